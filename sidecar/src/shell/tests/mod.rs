@@ -12,3 +12,4 @@ mod log;
 mod outbound;
 mod requests;
 mod site;
+mod waiting;

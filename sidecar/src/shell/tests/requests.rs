@@ -90,7 +90,7 @@ pub(super) async fn ask_host(address: SocketAddr, host: &str, head: &str, body: 
     )
 }
 
-fn route(rules: Value) -> Value {
+pub(super) fn route(rules: Value) -> Value {
     json!({ "parentRefs": [{ "group": "", "kind": "Service", "name": "checkout" }], "rules": rules })
 }
 

@@ -1,0 +1,84 @@
+//! HTTP/1 connections on which the client sends nothing, or too little. The tests move the clock of the runtime.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{advance, pause, resume, timeout};
+use tombolo_clusterset::endpoint::Protocol;
+use tombolo_daemon::seam::clock::{Clock, HostClock};
+use tombolo_traffic::Kind;
+
+use super::requests::{route, server};
+use super::site::{Site, World, in_time};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Real time in which the sidecar can react to a step of the clock.
+const REACTION: Duration = Duration::from_millis(50);
+
+/// A connection to a service that has a route, after its first request.
+async fn used_connection() -> (Site, TcpStream) {
+    let mut site = Site::start(&World::new());
+    let (backend, _) = server("checkout", 0).await;
+    site.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[backend])]);
+    let rules = json!([{ "backendRefs": [{ "name": "checkout", "port": 8080 }] }]);
+    site.policy(Kind::HttpRoute, "a", route(rules));
+    site.publish().await;
+    let mut stream = in_time(TcpStream::connect(site.listener(1))).await.unwrap();
+    request(&mut stream).await;
+    (site, stream)
+}
+
+/// Sends a request that must succeed. Its response has no body.
+async fn request(stream: &mut TcpStream) {
+    let request = b"HEAD / HTTP/1.1\r\nHost: checkout.shop\r\n\r\n";
+    stream.write_all(request).await.unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(in_time(stream.read_u8()).await.unwrap());
+    }
+    let head = String::from_utf8(head).unwrap();
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+}
+
+async fn skip(time: Duration) {
+    pause();
+    advance(time).await;
+    resume();
+}
+
+/// Moves the clock in steps until the sidecar ends the connection. Returns what it sent, and after which time.
+async fn await_end(stream: &mut TcpStream, step: Duration, limit: Duration) -> (String, Duration) {
+    let began = HostClock.now();
+    while timeout(REACTION, stream.peek(&mut [0])).await.is_err() {
+        assert!(HostClock.now() < began + limit, "the connection is still open");
+        skip(step).await;
+    }
+    let took = HostClock.now() - began;
+    let mut sent = String::new();
+    in_time(stream.read_to_string(&mut sent)).await.unwrap();
+    (sent, took)
+}
+
+#[tokio::test]
+async fn a_connection_ends_an_hour_after_its_last_request() {
+    let (_site, mut stream) = used_connection().await;
+    for _ in 0..2 {
+        skip(50 * MINUTE).await;
+        request(&mut stream).await;
+    }
+    let (sent, took) = await_end(&mut stream, 7 * MINUTE, 80 * MINUTE).await;
+    assert_eq!(sent, "");
+    assert!(took > 60 * MINUTE, "{took:?}");
+}
+
+#[tokio::test]
+async fn an_unfinished_head_is_refused_after_a_minute() {
+    let (_site, mut stream) = used_connection().await;
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: check").await.unwrap();
+    let (sent, took) = await_end(&mut stream, Duration::from_secs(7), 2 * MINUTE).await;
+    assert!(sent.starts_with("HTTP/1.1 408"), "{sent}");
+    assert!(took > MINUTE, "{took:?}");
+}
