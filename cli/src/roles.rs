@@ -182,7 +182,7 @@ pub(crate) async fn sidecar(config: &Path, workload: Option<&Caller>) -> Result<
 
 /// Runs the sidecar of the pod that this process is in.
 pub(crate) async fn sidecar_in_pod() -> Result<()> {
-    let config = tombolo_sidecar::pod::PodConfig::read(|name| std::env::var(name).ok())?;
+    let config = tombolo_sidecar::pod::PodConfig::read(&|name| std::env::var(name).ok())?;
     let cluster = config.settings.cluster.to_string();
     run("sidecar", &cluster, |seams, shutdown| {
         tombolo_sidecar::run_in_pod(config, seams, shutdown)

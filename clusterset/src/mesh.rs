@@ -171,6 +171,8 @@ pub fn contains_port(list: &str, port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::fixtures::endpoint;
 
@@ -178,13 +180,13 @@ mod tests {
     fn excluded_ports_and_pods_without_a_sidecar_are_called_in_plain_text() {
         let mut pod = endpoint("10.1.0.7", "");
         assert!(!pod.needs_mtls(80));
-        pod.labels.insert(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
+        Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
         assert!(pod.needs_mtls(80));
         assert!(
             !pod.needs_mtls(SIDECAR_ADMIN_PORT),
             "metrics are read without mTLS"
         );
-        pod.labels.insert(
+        Arc::make_mut(&mut pod.labels).insert(
             EXCLUDE_INBOUND_PORTS.annotation.to_owned(),
             "25, 3000-3100".to_owned(),
         );

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tombolo_clusterset::conditions::ExportValidity;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::endpoint::{IpFamily, share_labels};
 use tombolo_clusterset::{ClusterId, EndpointSlice, Export, Namespace, ServiceKey, ServiceSpec, ServiceType};
 
 use crate::export_identities::{ExportIdentities, ExportIdentity};
@@ -93,8 +93,13 @@ fn exportable<'a>(inputs: ExportInputs<'a>, key: &ServiceKey) -> Result<&'a Serv
 
 /// The export with only the labels in `names` on its endpoints.
 fn with_labels(mut export: Export, names: &BTreeSet<String>) -> Export {
-    for endpoint in export.slices.iter_mut().flat_map(|slice| &mut slice.endpoints) {
-        endpoint.labels.retain(|name, _| names.contains(name));
+    for slice in &mut export.slices {
+        for endpoint in &mut slice.endpoints {
+            if !endpoint.labels.keys().all(|name| names.contains(name)) {
+                Arc::make_mut(&mut endpoint.labels).retain(|name, _| names.contains(name));
+            }
+        }
+        share_labels(&mut slice.endpoints);
     }
     export
 }
@@ -317,7 +322,8 @@ mod tests {
         let mut manifests = manifests(&[&service, SLICE, EXPORT]);
         let labels = [("track", "canary"), ("owner", "payments")];
         for slice in manifests.slices.values_mut().flat_map(BTreeMap::values_mut) {
-            slice.slice.endpoints[0].labels = labels.map(|(name, value)| (name.into(), value.into())).into();
+            slice.slice.endpoints[0].labels =
+                Arc::new(labels.map(|(name, value)| (name.into(), value.into())).into());
         }
         manifests.exports.get_mut(&key()).unwrap().subset_labels = ["track".to_owned()].into();
         let view = view_of(manifests);

@@ -84,7 +84,7 @@ pub(crate) fn unlisted(
             hostname: None,
             zone: String::new(),
             node: String::new(),
-            labels,
+            labels: labels.into(),
         },
         port: address.port(),
     });

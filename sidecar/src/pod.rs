@@ -71,7 +71,8 @@ impl PodConfig {
     ///
     /// # Errors
     /// [`PodConfigError`] names the variable.
-    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, PodConfigError> {
+    // Not generic. It would then use the JSON code of the Kubernetes crates, and map 2 MiB more of the program.
+    pub fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, PodConfigError> {
         let text = |name: &'static str| {
             let value = variable(name).filter(|value| !value.is_empty());
             value.ok_or(PodConfigError::Missing(name))
@@ -146,13 +147,13 @@ mod tests {
 
     #[test]
     fn the_environment_has_all_values_and_errors_name_the_variable() {
-        let config = PodConfig::read(variable).unwrap();
+        let config = PodConfig::read(&variable).unwrap();
         assert_eq!(config.subject(), "ns/shop/sa/client");
         assert_eq!(config.ips.len(), 2);
         assert_eq!(config.probes, [(8080, "/ready".into())]);
         assert_eq!(config.roots, [CertificateDer::from(vec![0, 1, 2])]);
         for name in [SETTINGS_VARIABLE, "TOMBOLO_POD_IPS", "TOMBOLO_NODE_NAME"] {
-            let error = PodConfig::read(|asked| variable(asked).filter(|_| asked != name)).unwrap_err();
+            let error = PodConfig::read(&|asked| variable(asked).filter(|_| asked != name)).unwrap_err();
             assert!(error.to_string().contains(name), "{error}");
         }
     }

@@ -63,7 +63,7 @@ impl Workload {
                     continue;
                 };
                 let labels = workload.labels.get_or_insert_default();
-                labels.extend(pod.labels.clone());
+                labels.extend(BTreeMap::clone(&pod.labels));
                 let ports = slice.ports.iter().filter(|port| port.port == address.port());
                 workload
                     .services

@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn services_and_pods_with_a_sidecar_are_known() {
         let mut meshed = endpoint("10.1.0.1", "");
-        meshed.labels.insert(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
+        Arc::make_mut(&mut meshed.labels).insert(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
         let mut world = World::new().serves("home", vec![meshed, endpoint("10.1.0.2", "")]);
         world.import.ips = vec!["10.96.0.1".parse().unwrap()];
         let snapshot = world.whole();

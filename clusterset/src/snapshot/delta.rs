@@ -125,19 +125,19 @@ pub fn changed_entries<K: Ord + Clone, V: Eq>(
     old: &SharedMap<K, V>,
     new: &SharedMap<K, V>,
 ) -> Vec<Change<K, Arc<V>>> {
-    let (mut changes, mut upserted) = (Vec::new(), Vec::new());
+    let (mut removed, mut changes) = (Vec::new(), Vec::new());
     for difference in old.diff(new) {
         match difference {
-            DiffItem::Remove(key, _) => changes.push(Change::Remove(key.clone())),
+            DiffItem::Remove(key, _) => removed.push(Change::Remove(key.clone())),
             DiffItem::Add(key, value)
             | DiffItem::Update {
                 new: (key, value), ..
             } => {
-                upserted.push(Change::Upsert(key.clone(), Arc::clone(value)));
+                changes.push(Change::Upsert(key.clone(), Arc::clone(value)));
             }
         }
     }
-    changes.append(&mut upserted);
+    changes.splice(..0, removed);
     changes
 }
 

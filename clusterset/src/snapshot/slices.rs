@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{Import, LocalExport};
-use crate::endpoint::{Endpoint, EndpointSlice};
+use crate::endpoint::{Endpoint, EndpointSlice, share_labels};
 use crate::name::ClusterId;
 
 /// The changed endpoints of one cluster in an import, an export or a Service.
@@ -98,6 +98,7 @@ impl EndpointChanges {
                     endpoints.retain(|address, _| !removed.contains(address));
                     endpoints.extend(changed.iter().cloned().map(by_address));
                     slice.endpoints = endpoints.into_values().collect();
+                    share_labels(&mut slice.endpoints);
                 }
             }
         }
@@ -212,6 +213,27 @@ mod tests {
             panic!("the slice is the same apart from one endpoint");
         };
         assert_eq!((changed.len(), removed.len()), (1, 0));
+    }
+
+    #[test]
+    fn new_pods_share_equal_labels_with_old_ones() {
+        let pod = |address, version: &str| Endpoint {
+            labels: BTreeMap::from([("version".to_owned(), version.to_owned())]).into(),
+            ..endpoint(address, "a")
+        };
+        let old = crate::fixtures::slice(&[("http", 8080)], vec![pod("10.0.0.1", "1")]);
+        let changed = vec![pod("10.0.0.2", "2"), pod("10.0.0.3", "1")];
+        let changes = EndpointChanges {
+            cluster: id("home"),
+            slices: vec![SliceChange::Endpoints {
+                slice: old.name.clone(),
+                changed: changed.clone(),
+                removed: Vec::new(),
+            }],
+        };
+        let pods = &changes.apply(&[old]).unwrap()[0].endpoints;
+        assert_eq!(pods[1..], changed);
+        assert!(std::sync::Arc::ptr_eq(&pods[0].labels, &pods[2].labels));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use tombolo_clusterset::endpoint::IpFamily;
@@ -83,12 +84,12 @@ struct Conditions {
 
 pub(super) fn read(document: &Document<'_>) -> Result<SliceManifest, Problem> {
     let raw: Raw<ShortText, BackendAddress> = document.parse()?;
-    let labels = raw.metadata.labels.clone();
+    let labels = Arc::new(raw.metadata.labels.clone());
     let mut manifest = with_first_line(document, raw.into_manifest(document.first_line()))?;
     manifest.slice.endpoints = without_duplicates(manifest.slice.endpoints);
     // Outside Kubernetes, no pod has the labels.
     for endpoint in &mut manifest.slice.endpoints {
-        endpoint.labels.clone_from(&labels);
+        endpoint.labels = Arc::clone(&labels);
     }
     Ok(manifest)
 }
@@ -195,6 +196,6 @@ fn endpoint(
         hostname: raw.hostname,
         zone: raw.zone.into(),
         node: raw.node_name.into(),
-        labels: BTreeMap::new(),
+        labels: Arc::default(),
     })
 }

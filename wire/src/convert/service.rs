@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, Readiness, SlicePort};
+use tombolo_clusterset::endpoint::{
+    Endpoint, EndpointSlice, IpFamily, Protocol, Readiness, SlicePort, share_labels,
+};
 use tombolo_clusterset::export::{
     Export, ExportRecord, MAX_PORTS, ServicePort, ServiceSpec, ServiceType, SessionAffinity,
 };
@@ -56,7 +58,7 @@ impl TryFrom<&v1::Endpoint> for Endpoint {
             hostname,
             zone: text("zone", &endpoint.zone)?,
             node: text("node", &endpoint.node)?,
-            labels: texts("labels", &endpoint.labels)?,
+            labels: texts("labels", &endpoint.labels)?.into(),
         })
     }
 }
@@ -73,7 +75,7 @@ impl From<&Endpoint> for v1::Endpoint {
                 .unwrap_or_default(),
             zone: endpoint.zone.clone(),
             node: endpoint.node.clone(),
-            labels: endpoint.labels.clone().into_iter().collect(),
+            labels: BTreeMap::clone(&endpoint.labels).into_iter().collect(),
         }
     }
 }
@@ -95,6 +97,7 @@ impl TryFrom<&v1::EndpointSlice> for EndpointSlice {
             }
             endpoints.push(endpoint);
         }
+        share_labels(&mut endpoints);
         Ok(Self {
             name: text("name", &slice.name)?,
             family,

@@ -45,26 +45,36 @@ pub fn common_events(delta: &Delta) -> Vec<v1::SnapshotEvent> {
 }
 
 fn address_events(changes: &[Change<IpAddr, Arc<KnownAddress>>]) -> Vec<v1::SnapshotEvent> {
-    let mut gone = Vec::new();
-    let mut known: BTreeMap<&KnownAddress, Vec<IpAddr>> = BTreeMap::new();
+    let (mut gone, mut known) = (Vec::new(), Vec::new());
     for change in changes {
         match change {
-            Change::Upsert(address, meaning) => known.entry(meaning).or_default().push(*address),
+            Change::Upsert(address, meaning) => known.push((address, meaning)),
             Change::Remove(address) => gone.push(*address),
         }
     }
     let gone = address_lists(gone).into_iter();
     let gone = gone.map(|list| delete(Key::Addresses(list)));
-    let known = known.into_iter().flat_map(|(meaning, addresses)| {
-        address_lists(addresses).into_iter().map(|addresses| {
+    gone.chain(known_address_events(known)).collect()
+}
+
+/// The events that add or change these addresses.
+pub(super) fn known_address_events<'a>(
+    known: impl IntoIterator<Item = (&'a IpAddr, &'a Arc<KnownAddress>)>,
+) -> impl Iterator<Item = v1::SnapshotEvent> {
+    let mut by_meaning: BTreeMap<&KnownAddress, Vec<&IpAddr>> = BTreeMap::new();
+    for (address, meaning) in known {
+        by_meaning.entry(meaning).or_default().push(address);
+    }
+    by_meaning.into_iter().flat_map(|(meaning, addresses)| {
+        let lists = address_lists(addresses.into_iter().copied());
+        lists.into_iter().map(|addresses| {
             apply(Entry::Addresses(v1::KnownAddresses {
                 namespace: meaning.namespace.to_string(),
                 has_sidecar: meaning.has_sidecar,
                 addresses: Some(addresses),
             }))
         })
-    });
-    gone.chain(known).collect()
+    })
 }
 
 /// The events for changed traffic policies.

@@ -15,7 +15,9 @@ use tonic::{Code, Response, Status, Streaming};
 use tracing::warn;
 
 use super::AgentConnection;
-use super::events::{common_events, export_event, import_event, policy_events, service_event};
+use super::events::{
+    common_events, export_event, import_event, known_address_events, policy_events, service_event,
+};
 use super::needs::{Need, Needs};
 use super::subscription::{Event, TaskGuard, follow};
 use crate::convert::{InvalidField, SnapshotBatch, meta_of};
@@ -253,13 +255,19 @@ pub fn snapshot_events(snapshot: &Snapshot, interest: &Interest) -> Vec<v1::Snap
 /// Calls `take` for each of these events, so that not all of them are in memory at once.
 pub(super) fn each_event(snapshot: &Snapshot, interest: &Interest, mut take: impl FnMut(v1::SnapshotEvent)) {
     use v1::snapshot_event::Event::{Init, InitDone};
+    // The addresses are left out of the delta, because a copy of them would take a megabyte in each sidecar of a large mesh.
+    let only_addresses = Snapshot {
+        addresses: snapshot.addresses.clone(),
+        ..Snapshot::empty(snapshot.cluster.clone())
+    };
     // The trust settings are always sent, even if they are empty, because the client may have other ones.
     let delta = Delta {
         trust: Some(snapshot.trust()),
-        ..diff(&Snapshot::empty(snapshot.cluster.clone()), snapshot)
+        ..diff(&only_addresses, snapshot)
     };
     take(Init(v1::SnapshotInit {}).into());
     changes(&delta, interest).for_each(&mut take);
+    known_address_events(&snapshot.addresses).for_each(&mut take);
     take(InitDone(meta_of(snapshot)).into());
 }
 

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::endpoint::share_labels;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::policy::subset_labels;
 use tombolo_discovery::manifest::SliceManifest;
@@ -84,9 +85,10 @@ impl Cache {
         for (endpoint, pod) in manifest.slice.endpoints.iter_mut().zip(&slice.pods) {
             let id = ObjectId::new(manifest.service.namespace.as_str(), pod.as_str());
             if let Some(labels) = self.pod_labels.get(&id) {
-                endpoint.labels = labels.select(&names);
+                endpoint.labels = labels.select(&names).into();
             }
         }
+        share_labels(&mut manifest.slice.endpoints);
         manifest
     }
 

@@ -18,7 +18,7 @@ fn candidate(id: &str, address: &str, version: &str) -> Candidate {
             hostname: None,
             zone: String::new(),
             node: String::new(),
-            labels: BTreeMap::from([("version".to_owned(), version.to_owned())]),
+            labels: BTreeMap::from([("version".to_owned(), version.to_owned())]).into(),
         },
         port: 80,
     }

@@ -199,7 +199,7 @@ mod tests {
         service.clusters.retain(|cluster, _| *cluster == snapshot.cluster);
         let own = service.clusters.values_mut().next().unwrap();
         let pod = own.slices[0].endpoints.first_mut().unwrap();
-        pod.labels = BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned())]);
+        pod.labels = BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned())]).into();
         let pod = SocketAddr::new(pod.address, 9090);
         snapshot.services.insert(service.key.clone(), Arc::new(service));
 
