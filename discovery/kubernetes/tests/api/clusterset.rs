@@ -2,9 +2,9 @@
 //! a test can end one as abruptly as `kill -9` does.
 
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -38,9 +38,10 @@ pub(crate) fn address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(127, 64 + (high & 0x3f), low, host))
 }
 
-/// A port on `ip` that nobody has right now.
+/// A port on `ip` that no other part has. It is below the ports of imports, and below those that the kernel assigns.
 pub(crate) fn free(ip: IpAddr) -> SocketAddr {
-    TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap()
+    static NEXT: AtomicU16 = AtomicU16::new(9_600);
+    SocketAddr::new(ip, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// One part of a clusterset, with threads of its own.
