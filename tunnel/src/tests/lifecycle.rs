@@ -204,6 +204,11 @@ async fn a_too_old_tunnel_is_closed(transport: Transport) {
 
 async fn a_dropped_endpoint_closes_its_tunnels(transport: Transport) {
     let pair = Pair::new(transport).await;
+    // quinn sends no close while its congestion window is full. The probes for the packet size fill it in the first round trips.
+    let mut events = pair.tunnel.events();
+    for _ in 0..5 {
+        assert!(matches!(events.recv().await, Ok(TunnelEvent::Pong { .. })));
+    }
     drop(pair.west);
     pair.tunnel.closed().await;
     pair.inbound.closed().await;
