@@ -18,6 +18,8 @@ RELEASE := $(TARGET)/release
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
+# For tests that wait most of the time, so that more of them can run at once than there are processors.
+WAITING := --test-threads=4
 CHAOS := $(TARGET)/debug/tombolo-chaos run
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 # The release that new clusters must work with.
@@ -51,7 +53,16 @@ help: ## Show this list
 
 .PHONY: test
 test: ## Everything CI runs; needs root for Kubernetes nodes
-	$(call timed,tools check build programs unit sim e2e chaos clusters,exit 1)
+	$(call timed,tools check build local-and-programs api-servers clusters,exit 1)
+
+# The local tests mostly wait. Meanwhile, the idle processors build Kubernetes.
+.PHONY: local-and-programs
+local-and-programs:
+	@$(MAKE) --no-print-directory --jobs local programs
+
+.PHONY: local
+local: ## The tests that need no Kubernetes
+	$(call timed,unit sim e2e chaos,exit 1)
 
 .PHONY: tools
 tools: ## Install what the tests need, from Debian
@@ -99,8 +110,8 @@ build: ## Everything that the tests run
 
 .PHONY: unit
 unit: ## Tests of every crate, without a running clusterset
-	cargo test --workspace --locked --no-fail-fast --lib --bins
-	cargo test --workspace --locked --no-fail-fast --test '*' --exclude tombolo-chaos --exclude tombolo-sim --exclude tombolo-kubernetes-bed --exclude tombolo-conformance
+	cargo test --workspace --locked --no-fail-fast --lib --bins -- $(WAITING)
+	cargo test --workspace --locked --no-fail-fast --test '*' $(addprefix --exclude tombolo-,chaos sim install kubernetes kubernetes-bed conformance) -- $(WAITING)
 
 .PHONY: sim
 sim: ## The simulation over SEEDS seeds; SIM_PROFILE=checked for many
@@ -111,11 +122,16 @@ e2e: build ## A whole clusterset of real processes on loopback
 	cargo test --workspace --locked --test chaos -- --test-threads=1
 
 .PHONY: programs
-programs: build ## Kubernetes, etcd, CoreDNS and Helm from their pinned modules; minutes when nothing is cached
-	$(TARGET)/debug/bed build
+programs: build ## Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached
+	chrt --idle 0 $(TARGET)/debug/bed build
+	chrt --idle 0 $(TARGET)/debug/conformance --build
+
+.PHONY: api-servers
+api-servers: programs ## The installation and the agent at real API servers
+	cargo test --workspace --locked --no-fail-fast --test install --test api -- $(WAITING)
 
 .PHONY: clusters
-clusters: programs ## Tombolo in real clusters of one network: joins, outages, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
+clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
 	cargo test --workspace --locked --test flat --test mesh --test mesh_api -- --test-threads=1 --nocapture
 
 .PHONY: chaos
@@ -127,7 +143,7 @@ release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep stories soak search integrations kubernetes gateways conformance mesh-conformance sidecars outage access earlier bench-smoke
+NIGHTLY := licences sweep stories soak search integrations kubernetes flat gateways conformance mesh-conformance sidecars outage access earlier bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -168,6 +184,10 @@ integrations: build ## With Chromium, Prometheus, the OpenTelemetry collector an
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root
 	cargo test --workspace --locked --test testbed --test control_plane -- --test-threads=1
 	cargo test --workspace --locked --test '*' -- --ignored --test-threads=1 oldest
+
+.PHONY: flat
+flat: programs ## Real clusters of one network under traffic: outages of agents, API servers and etcd, an upgrade, leaving; needs root
+	cargo test --workspace --locked --test flat -- --ignored --nocapture
 
 .PHONY: gateways
 gateways: programs release ## Real clusters with equal address ranges, and brokers in a cluster: founded, upgraded, replaced; needs root

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed};
-use tombolo_conformance::{ExpectedFailure, Suite, Verdict};
+use tombolo_conformance::{ExpectedFailure, MeshSuite, Suite, Verdict};
 use tombolo_test_support::repository;
 
 /// Starts two clusters and runs the MCS conformance suite in them.
@@ -31,6 +31,9 @@ struct Args {
     /// Folder for report.yaml and report.html.
     #[arg(long, default_value = "target/conformance")]
     report: PathBuf,
+    /// Only build this suite and that of Gateway API.
+    #[arg(long)]
+    build: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -75,6 +78,9 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<ExitCode> {
     let suite = Suite::get()?;
+    if args.build {
+        return MeshSuite::get().map(|_| ExitCode::SUCCESS);
+    }
     let tombolo = repository().join(&args.tombolo);
     let folder = repository().join(&args.report);
     let began = Instant::now();

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, Shared};
@@ -54,22 +55,7 @@ impl Testbed {
             folder: folder.path(),
             archives: &archives,
         };
-        let clusters = thread::scope(|scope| {
-            let starting: Vec<_> = (0..plans.len())
-                .map(|index| {
-                    scope.spawn({
-                        let (plans, shared) = (&plans, &shared);
-                        move || Cluster::start(plans, index, shared)
-                    })
-                })
-                .collect();
-            let started = starting.into_iter().map(|thread| {
-                thread
-                    .join()
-                    .map_err(|_panic| anyhow!("the start of a cluster panicked"))?
-            });
-            started.collect::<Result<Vec<_>>>()
-        })?;
+        let clusters = at_once(0..plans.len(), |index| Cluster::start(&plans, index, &shared))?;
         let kubeconfig = folder.path().join("kubeconfig");
         let contexts: Vec<_> = clusters.iter().map(|cluster| cluster.plane().admin()).collect();
         kubeconfig::write(&kubeconfig, &contexts)?;
@@ -96,6 +82,14 @@ impl Testbed {
     pub fn cluster(&self, name: &str) -> &Cluster {
         let named = self.clusters.iter().find(|cluster| cluster.name() == name);
         named.unwrap_or_else(|| panic!("the testbed has no cluster {name}"))
+    }
+
+    /// Runs `work` for all clusters at once. Returns the results in the order of the clusters.
+    ///
+    /// # Errors
+    /// The first error of `work`.
+    pub fn in_each<T: Send>(&self, work: impl Fn(&Cluster) -> Result<T> + Sync) -> Result<Vec<T>> {
+        at_once(&self.clusters, work)
     }
 
     /// A kubeconfig with one context per cluster. The context has the cluster's name.
@@ -174,6 +168,20 @@ impl Drop for Testbed {
             ),
         }
     }
+}
+
+/// Runs `work` for each item in a thread of its own.
+fn at_once<Item: Send, T: Send>(
+    items: impl IntoIterator<Item = Item>,
+    work: impl Fn(Item) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
+        let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
+        results
+            .map(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
+    })
 }
 
 /// Removes files and control groups of testbeds whose program was killed.

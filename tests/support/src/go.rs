@@ -15,6 +15,21 @@ use data_encoding::HEXLOWER;
 /// Go may not be installed.
 const NO_GO: &str = "starting go; install Go, at least the version in go.mod";
 
+/// Large packages that tests spend little time in, most of them generated. They are compiled without optimisation.
+const UNOPTIMISED: [&str; 11] = [
+    "helm.sh/...",
+    "k8s.io/api/...",
+    "k8s.io/apiextensions-apiserver/...",
+    "k8s.io/client-go/applyconfigurations/...",
+    "k8s.io/client-go/informers/...",
+    "k8s.io/client-go/kubernetes/...",
+    "k8s.io/client-go/listers/...",
+    "k8s.io/kubectl/...",
+    "k8s.io/kubernetes/...",
+    "sigs.k8s.io/gateway-api/...",
+    "sigs.k8s.io/kustomize/...",
+];
+
 /// The folder of a module that the module in `folder` requires. Go downloads it if it is not cached.
 ///
 /// # Errors
@@ -59,8 +74,8 @@ impl Source {
             return Ok(path);
         }
         fs::create_dir_all(path.parent().context("the cache path has no parent folder")?)?;
-        // Only one build at a time: parallel builds would write the same file and share the processors.
-        let lock = File::create(cache().join("building.lock"))?;
+        // Parallel builds of this program would write the same file.
+        let lock = File::create(path.with_extension("lock"))?;
         lock.lock()?;
         if !path.is_file() {
             self.build(&path)?;
@@ -85,23 +100,20 @@ impl Source {
         eprintln!("building {} from {}", self.name, self.folder.display());
         let began = Instant::now();
         let unfinished = path.with_extension("unfinished");
-        let kind: &[&str] = if self.is_test { &["test", "-c"] } else { &["build"] };
+        // `go vet` would analyse every dependency.
+        let test = ["test", "-c", "-vet=off"];
+        let kind: &[&str] = if self.is_test { &test } else { &["build"] };
         let output = Command::new("go")
             .current_dir(&self.folder)
             .env("CGO_ENABLED", "0")
+            // The compiler collects garbage only when it has this much memory.
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "1500MiB")])
             .args(kind)
-            .args([
-                "-mod=readonly",
-                "-buildvcs=false",
-                "-trimpath",
-                "-p",
-                "2",
-                // The linker removes the debug information in any case.
-                "-gcflags=all=-dwarf=false",
-                "-ldflags",
-                &self.linker_flags,
-                "-o",
-            ])
+            .args(["-mod=readonly", "-buildvcs=false", "-trimpath", "-p", "2"])
+            // The linker removes the debug information in any case.
+            .arg("-gcflags=all=-dwarf=false")
+            .args(UNOPTIMISED.map(|packages| format!("-gcflags={packages}=-dwarf=false -N -l")))
+            .args(["-ldflags", &self.linker_flags, "-o"])
             .arg(&unfinished)
             .arg(&self.package)
             .output()

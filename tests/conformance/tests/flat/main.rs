@@ -1,6 +1,6 @@
 //! Tombolo in two real clusters on one network: the MCS API's conformance suite, joins, upgrades, failures and leaving.
 //!
-//! Needs root, and `TOMBOLO_BIN`, the Tombolo binary. All tests share one testbed, because it takes half a minute to start.
+//! Needs root, and `TOMBOLO_BIN`, the Tombolo binary. Each test has many steps, because a testbed takes half a minute to start.
 
 mod membership;
 mod outages;
@@ -21,32 +21,38 @@ use traffic::Client;
 /// Time limit for changes to objects, on two processors.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
+/// The service that c1 exports.
+const IMPORT: &str = "http://echo.shop.svc.clusterset.local/";
+
 #[test]
-fn clusters_join_conform_survive_outages_and_leave() {
+fn clusters_join_and_conform() {
     // Built first, because the clusters need the processors.
     let suite = Suite::get().expect("the conformance suite is built");
-    let testbed =
-        Testbed::start(&[ClusterSpec::numbered(1), ClusterSpec::numbered(2)]).expect("the testbed starts");
-    let mut membership = Membership::new(&testbed);
-    membership.join("c1");
-    membership.join("c2");
+    let testbed = start();
+    let _membership = Membership::of_all(&testbed);
+    pass_conformance_suite(&testbed, &suite);
+}
 
+#[test]
+#[ignore = "takes minutes: `make flat`"]
+fn clusters_survive_outages_and_upgrades_and_leave() {
+    let testbed = start();
+    let mut membership = Membership::of_all(&testbed);
     let (one, two) = (testbed.cluster("c1"), testbed.cluster("c2"));
-    one.plane()
-        .run_kubectl(&["create", "namespace", "shop"])
-        .expect("the namespace is created");
-    two.plane()
-        .run_kubectl(&["create", "namespace", "shop"])
-        .expect("the namespace is created");
+    for cluster in [one, two] {
+        cluster
+            .plane()
+            .run_kubectl(&["create", "namespace", "shop"])
+            .expect("the namespace is created");
+    }
     one.plane()
         .apply(include_str!("workloads.yaml"))
         .expect("the service is applied");
     one.plane()
         .apply(&export("shop", "echo"))
         .expect("the export is applied");
-    let clusterset = "http://echo.shop.svc.clusterset.local/";
-    let local = Client::start(one, "local", clusterset);
-    let remote = Client::start(two, "remote", clusterset);
+    let local = Client::start(one, "local", IMPORT);
+    let remote = Client::start(two, "remote", IMPORT);
     let normal = Client::start(one, "normal", "http://echo.shop.svc.cluster.local/");
 
     // This comes first because it measures the EndpointSlice controller, which backs off for seconds after the other outages.
@@ -59,12 +65,10 @@ fn clusters_join_conform_survive_outages_and_leave() {
 
     membership.upgrade("c1", &[&local, &remote]);
     membership.leave_and_rejoin(&local);
+}
 
-    // This comes last, because its many pods keep the processors busy until long after its end.
-    for client in [local, remote, normal] {
-        client.stop();
-    }
-    pass_conformance_suite(&testbed, &suite);
+fn start() -> Testbed {
+    Testbed::start(&[ClusterSpec::numbered(1), ClusterSpec::numbered(2)]).expect("the testbed starts")
 }
 
 fn pass_conformance_suite(testbed: &Testbed, suite: &Suite) {

@@ -17,41 +17,33 @@ use crate::{binary, get, get_by_label, until};
 pub(crate) struct Membership<'a> {
     testbed: &'a Testbed,
     installation: Installation,
-    /// Manifests of the installer's account.
-    account: String,
     /// One kubeconfig per cluster, with one context each.
     kubeconfigs: BTreeMap<String, PathBuf>,
 }
 
 impl<'a> Membership<'a> {
-    /// Creates a clusterset without members.
-    pub(crate) fn new(testbed: &'a Testbed) -> Self {
+    /// Creates a clusterset, which all clusters join.
+    pub(crate) fn of_all(testbed: &'a Testbed) -> Self {
         let archive = tombolo_image(&binary()).expect("the image is built");
-        let account = run(Command::new(binary()).args(["install", "--print-installer"])).0;
-        for cluster in testbed.clusters() {
-            cluster.load_image(&archive).expect("the image is loaded");
-        }
-        Self {
+        let membership = Self {
             testbed,
             installation: Installation::without_members(testbed, &binary()).expect("the broker starts"),
-            account,
-            kubeconfigs: BTreeMap::new(),
-        }
+            kubeconfigs: testbed.clusters().iter().map(create_account).collect(),
+        };
+        let join = |cluster: &Cluster| {
+            cluster.load_image(&archive)?;
+            membership.join(cluster);
+            Ok(())
+        };
+        testbed.in_each(join).expect("the image is loaded");
+        membership
     }
 
-    /// Joins with a new token. An administrator has created the installer's account.
-    pub(crate) fn join(&mut self, name: &str) {
-        let plane = self.testbed.cluster(name).plane();
-        plane
-            .apply(&self.account)
-            .expect("the installer's account is created");
-        let kubeconfig = plane
-            .service_account_kubeconfig("tombolo-system", "tombolo-installer")
-            .expect("the kubeconfig is written");
-        self.kubeconfigs.insert(name.to_owned(), kubeconfig);
+    /// Joins with a new token.
+    fn join(&self, cluster: &Cluster) {
         let output = self
             .installation
-            .join(self.testbed.cluster(name), &self.kubeconfig(), &[])
+            .join(cluster, &self.kubeconfig(), &[])
             .expect("the cluster joins");
         assert!(
             output.contains("dns-version.clusterset.local resolves from a pod"),
@@ -124,7 +116,8 @@ impl<'a> Membership<'a> {
         let members = self.run(&["get", "clusters", "-o", "json"]);
         assert!(!members.contains("\"c2\""), "{members}");
 
-        self.join("c2");
+        self.kubeconfigs.extend([create_account(two)]);
+        self.join(two);
         self.await_exporters(&["c1", "c2"]);
         local.await_answers();
         let one_left = get_by_label(one, "shop", "services", "tombolo.io/import=echo");
@@ -166,6 +159,17 @@ impl<'a> Membership<'a> {
     fn kubeconfig(&self) -> OsString {
         env::join_paths(self.kubeconfigs.values()).expect("the paths contain no colons")
     }
+}
+
+/// Creates the installer's account, as an administrator does. Returns the name of the cluster and the account's kubeconfig.
+fn create_account(cluster: &Cluster) -> (String, PathBuf) {
+    let account = run(Command::new(binary()).args(["install", "--print-installer"])).0;
+    let plane = cluster.plane();
+    plane.apply(&account).expect("the installer's account is created");
+    let kubeconfig = plane
+        .service_account_kubeconfig("tombolo-system", "tombolo-installer")
+        .expect("the kubeconfig is written");
+    (cluster.name().to_owned(), kubeconfig)
 }
 
 fn image(cluster: &Cluster) -> String {

@@ -109,12 +109,11 @@ fn start_joined(specs: &[ClusterSpec], option: &str) -> (Testbed, Installation) 
     let image = tombolo_image(&binary()).expect("the image is built");
     let testbed = Testbed::start(specs).expect("the testbed starts");
     let installation = Installation::without_members(&testbed, &binary()).expect("the broker starts");
-    for cluster in testbed.clusters() {
-        cluster.load_image(&image).expect("the image is loaded");
-        installation
-            .join(cluster, testbed.kubeconfig().as_os_str(), &[option])
-            .expect("the cluster joins");
-    }
+    let join = |cluster: &Cluster| {
+        cluster.load_image(&image)?;
+        installation.join(cluster, testbed.kubeconfig().as_os_str(), &[option])
+    };
+    testbed.in_each(join).expect("the clusters join");
     (testbed, installation)
 }
 
