@@ -20,6 +20,8 @@ export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
 # For tests that wait most of the time, so that more of them can run at once than there are processors.
 WAITING := --test-threads=4
+# Runs a command only on processors that nothing else needs.
+IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 # The release that new clusters must work with.
@@ -123,11 +125,11 @@ e2e: build ## A whole clusterset of real processes on loopback
 
 .PHONY: programs
 programs: build ## Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached
-	chrt --idle 0 $(TARGET)/debug/bed build
-	chrt --idle 0 $(TARGET)/debug/conformance --build
+	$(IDLE) $(TARGET)/debug/bed build
+	$(IDLE) $(TARGET)/debug/conformance --build
 
 .PHONY: api-servers
-api-servers: programs ## The installation and the agent at real API servers
+api-servers: programs ## The installation and the agent against real API servers
 	cargo test --workspace --locked --no-fail-fast --test install --test api -- $(WAITING)
 
 .PHONY: clusters

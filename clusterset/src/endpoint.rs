@@ -104,7 +104,7 @@ pub struct Endpoint {
     pub labels: Arc<BTreeMap<String, String>>,
 }
 
-/// Lets endpoints with equal labels use one copy of them. A copy needs five times the memory of an endpoint.
+/// Lets endpoints with equal labels use one copy of them. A map of labels needs five times the memory of the rest of an endpoint.
 pub fn share_labels(endpoints: &mut [Endpoint]) {
     let mut copies = BTreeSet::new();
     for endpoint in endpoints {

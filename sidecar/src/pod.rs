@@ -71,7 +71,8 @@ impl PodConfig {
     ///
     /// # Errors
     /// [`PodConfigError`] names the variable.
-    // Not generic. It would then use the JSON code of the Kubernetes crates, and map 2 MiB more of the program.
+    // A generic function would be compiled into the caller. There it shares JSON code with the Kubernetes crates, and the sidecar
+    // maps 2 MiB more of the program.
     pub fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, PodConfigError> {
         let text = |name: &'static str| {
             let value = variable(name).filter(|value| !value.is_empty());

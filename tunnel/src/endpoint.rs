@@ -147,7 +147,8 @@ pub struct Drained {
     pub reset: usize,
 }
 
-/// Listens and dials. Cheap to clone. Everything closes when the last clone is dropped.
+/// Listens and dials. Cheap to clone. Everything closes when the last clone is dropped. Over a congested QUIC path, the peer
+/// is not told, and notices only that its pings get no answer.
 #[derive(Clone)]
 pub struct Endpoint {
     shared: Arc<Shared>,

@@ -13,7 +13,8 @@ const BUSY: f64 = 0.15;
 pub struct Ticks {
     /// Total time of all processors, including idle time.
     all: u64,
-    /// Time in which processors were busy, or taken by the hypervisor.
+    /// Time in which processors were busy, or taken by the hypervisor. Processes with a lowered priority do not count: `make test`
+    /// builds Kubernetes in such processes, and must not repeat failed stories because of them.
     busy: u64,
     /// Time of this process and its ended children.
     own: u64,
@@ -41,7 +42,7 @@ impl Ticks {
         let own = numbers(behind_name.split_whitespace().skip(11).take(4))?;
         (ticks.len() == 8 && own.len() == 4).then(|| Self {
             all,
-            busy: all - ticks[3] - ticks[4],
+            busy: all - ticks[1] - ticks[3] - ticks[4],
             own: own.iter().sum(),
         })
     }
@@ -77,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn time_of_other_processes_excludes_idle_and_own_time() {
+    fn time_of_other_processes_excludes_idle_low_priority_and_own_time() {
         let before = ticks([100, 0, 50, 1_000, 10, 1, 1, 0], [10, 10, 5, 5]);
-        // 400 ticks later: 240 are busy, 140 of them by this process. 40 of the rest were stolen.
-        let after = ticks([240, 10, 90, 1_140, 30, 1, 11, 40], [20, 10, 105, 35]);
+        // 400 ticks later: 240 are busy, 140 of them by this process. 40 of the rest were stolen. 100 more had a low priority.
+        let after = ticks([250, 100, 90, 1_040, 30, 1, 11, 40], [20, 10, 105, 35]);
         assert!((after.others_since(&before) - 0.25).abs() < 1e-9);
         assert!(were_busy(0.25) && !were_busy(0.05));
         assert!(after.others_since(&after) < 1e-9);
@@ -89,6 +90,6 @@ mod tests {
     #[test]
     fn the_values_of_this_kernel_can_be_read() {
         let now = Ticks::now().unwrap();
-        assert!(now.all > now.busy && now.busy >= now.own);
+        assert!(now.all > now.busy && now.all >= now.own);
     }
 }

@@ -9,7 +9,7 @@ use tombolo_test_support::{binary, repository};
 
 #[test]
 fn sidecars_pass_the_suite_of_gateway_api() {
-    pass_the_suite(ClusterSpec::numbered(1), "ipv4");
+    pass_the_suite(ClusterSpec::numbered(1).quick_dns(), "ipv4");
 }
 
 #[test]

@@ -236,7 +236,12 @@ fn dns_manifest(plan: &ClusterPlan) -> String {
     } else {
         "SingleStack"
     };
+    let reload = match plan.spec.has_quick_dns {
+        true => "reload 2s 1s",
+        false => "reload",
+    };
     include_str!("cluster/coredns.yaml")
+        .replace("@RELOAD@", reload)
         .replace("@IMAGE@", COREDNS_IMAGE)
         .replace("@POLICY@", policy)
         .replace("@ADDRESS@", &json!(plan.dns[0]).to_string())

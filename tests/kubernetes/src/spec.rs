@@ -54,6 +54,8 @@ pub struct ClusterSpec {
     pub zones: Vec<String>,
     /// Feature gates of all components.
     pub feature_gates: BTreeMap<String, bool>,
+    /// Whether CoreDNS uses a changed Corefile within 3 s. With the settings of kubeadm, it takes up to 45 s.
+    pub has_quick_dns: bool,
 }
 
 impl ClusterSpec {
@@ -70,7 +72,15 @@ impl ClusterSpec {
             region: None,
             zones: Vec::new(),
             feature_gates: BTreeMap::new(),
+            has_quick_dns: false,
         }
+    }
+
+    /// Shortens `tombolo join`, which waits until CoreDNS uses the changed Corefile.
+    #[must_use]
+    pub fn quick_dns(mut self) -> Self {
+        self.has_quick_dns = true;
+        self
     }
 
     /// Adds IPv6. The IPv6 ranges are computed from the IPv4 ranges, so clusters with equal IPv4 ranges also have equal IPv6

@@ -1,7 +1,7 @@
 //! Builds Go programs and caches them.
 //!
 //! The cache is outside the repository. Its key includes all inputs of the build: the toolchain, the files of the module and
-//! the linker flags.
+//! the flags of the compiler and the linker.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use data_encoding::HEXLOWER;
 /// Go may not be installed.
 const NO_GO: &str = "starting go; install Go, at least the version in go.mod";
 
-/// Large packages that tests spend little time in, most of them generated. They are compiled without optimisation.
+/// Large packages that are compiled without optimisation. The programs of Kubernetes spend most of their time in other packages:
+/// those of Go itself, and those that encode objects.
 const UNOPTIMISED: [&str; 11] = [
     "helm.sh/...",
     "k8s.io/api/...",
@@ -107,12 +108,10 @@ impl Source {
             .current_dir(&self.folder)
             .env("CGO_ENABLED", "0")
             // The compiler collects garbage only when it has this much memory.
-            .envs([("GOGC", "off"), ("GOMEMLIMIT", "1500MiB")])
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "1GiB")])
             .args(kind)
             .args(["-mod=readonly", "-buildvcs=false", "-trimpath", "-p", "2"])
-            // The linker removes the debug information in any case.
-            .arg("-gcflags=all=-dwarf=false")
-            .args(UNOPTIMISED.map(|packages| format!("-gcflags={packages}=-dwarf=false -N -l")))
+            .args(compiler_flags())
             .args(["-ldflags", &self.linker_flags, "-o"])
             .arg(&unfinished)
             .arg(&self.package)
@@ -147,11 +146,18 @@ impl Source {
             .collect::<Result<_>>()?;
         files.sort();
         let mut parts = vec![version.stdout, self.linker_flags.as_bytes().to_vec()];
+        parts.extend(compiler_flags().map(String::into_bytes));
         for file in files {
             parts.push(fs::read(&file).with_context(|| format!("reading {}", file.display()))?);
         }
         Ok(digest_of(parts.iter().map(Vec::as_slice)))
     }
+}
+
+/// The last flag that matches a package counts. The linker removes the debug information in any case.
+fn compiler_flags() -> impl Iterator<Item = String> {
+    let unoptimised = UNOPTIMISED.map(|packages| format!("-gcflags={packages}=-dwarf=false -N -l"));
+    std::iter::once("-gcflags=all=-dwarf=false".to_owned()).chain(unoptimised)
 }
 
 /// The cache folder: `$XDG_CACHE_HOME/tombolo/kubernetes`.

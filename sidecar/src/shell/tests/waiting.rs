@@ -69,7 +69,7 @@ async fn a_connection_ends_an_hour_after_its_last_request() {
         skip(50 * MINUTE).await;
         request(&mut stream).await;
     }
-    let (sent, took) = await_end(&mut stream, 7 * MINUTE, 80 * MINUTE).await;
+    let (sent, took) = await_end(&mut stream, 3 * MINUTE, 68 * MINUTE).await;
     assert_eq!(sent, "");
     assert!(took > 60 * MINUTE, "{took:?}");
 }
@@ -78,7 +78,7 @@ async fn a_connection_ends_an_hour_after_its_last_request() {
 async fn an_unfinished_head_is_refused_after_a_minute() {
     let (_site, mut stream) = used_connection().await;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: check").await.unwrap();
-    let (sent, took) = await_end(&mut stream, Duration::from_secs(7), 2 * MINUTE).await;
+    let (sent, took) = await_end(&mut stream, MINUTE / 20, MINUTE * 5 / 4).await;
     assert!(sent.starts_with("HTTP/1.1 408"), "{sent}");
     assert!(took > MINUTE, "{took:?}");
 }

@@ -28,7 +28,8 @@ const IMPORT: &str = "http://echo.shop.svc.clusterset.local/";
 fn clusters_join_and_conform() {
     // Built first, because the clusters need the processors.
     let suite = Suite::get().expect("the conformance suite is built");
-    let testbed = start();
+    let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns());
+    let testbed = Testbed::start(&specs).expect("the testbed starts");
     let _membership = Membership::of_all(&testbed);
     pass_conformance_suite(&testbed, &suite);
 }
@@ -36,7 +37,7 @@ fn clusters_join_and_conform() {
 #[test]
 #[ignore = "takes minutes: `make flat`"]
 fn clusters_survive_outages_and_upgrades_and_leave() {
-    let testbed = start();
+    let testbed = Testbed::start(&[1, 2].map(ClusterSpec::numbered)).expect("the testbed starts");
     let mut membership = Membership::of_all(&testbed);
     let (one, two) = (testbed.cluster("c1"), testbed.cluster("c2"));
     for cluster in [one, two] {
@@ -65,10 +66,6 @@ fn clusters_survive_outages_and_upgrades_and_leave() {
 
     membership.upgrade("c1", &[&local, &remote]);
     membership.leave_and_rejoin(&local);
-}
-
-fn start() -> Testbed {
-    Testbed::start(&[ClusterSpec::numbered(1), ClusterSpec::numbered(2)]).expect("the testbed starts")
 }
 
 fn pass_conformance_suite(testbed: &Testbed, suite: &Suite) {

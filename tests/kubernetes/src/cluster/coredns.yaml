@@ -1,5 +1,5 @@
 # The cluster's DNS server, as kubeadm installs it. Its upstream is a server that knows no names, instead of the host's
-# resolver. It reads a changed Corefile within 3 s instead of 45, because each `tombolo join` waits for that.
+# resolver.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -40,7 +40,9 @@ data:
   Corefile: |
     .:53 {
         errors
-        health
+        health {
+            lameduck 5s
+        }
         ready
         kubernetes cluster.local in-addr.arpa ip6.arpa {
             pods insecure
@@ -51,7 +53,7 @@ data:
         forward . 127.0.0.1:5300
         cache 30
         loop
-        reload 2s 1s
+        @RELOAD@
         loadbalance
     }
     .:5300 {
