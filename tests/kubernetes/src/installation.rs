@@ -42,11 +42,14 @@ impl Installation {
     /// If a command fails. The message contains its output.
     pub fn new(testbed: &Testbed, binary: &Path) -> Result<Self> {
         let archive = tombolo_image(binary)?;
+        testbed
+            .clusters()
+            .iter()
+            .try_for_each(|cluster| cluster.load_image(&archive))?;
         let installation = Self::without_members(testbed, binary)?;
-        testbed.in_each(|cluster| {
-            cluster.load_image(&archive)?;
-            installation.join(cluster, testbed.kubeconfig().as_os_str(), &[])
-        })?;
+        for cluster in testbed.clusters() {
+            installation.join(cluster, testbed.kubeconfig().as_os_str(), &[])?;
+        }
         Ok(installation)
     }
 
