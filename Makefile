@@ -18,8 +18,6 @@ RELEASE := $(TARGET)/release
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
-# For tests that wait most of the time, so that more of them can run at once than there are processors.
-WAITING := --test-threads=4
 # Runs a command only on processors that nothing else needs.
 IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
@@ -112,8 +110,8 @@ build: ## Everything that the tests run
 
 .PHONY: unit
 unit: ## Tests of every crate, without a running clusterset
-	cargo test --workspace --locked --no-fail-fast --lib --bins -- $(WAITING)
-	cargo test --workspace --locked --no-fail-fast --test '*' $(addprefix --exclude tombolo-,chaos sim install kubernetes kubernetes-bed conformance) -- $(WAITING)
+	cargo test --workspace --locked --no-fail-fast --lib --bins
+	cargo test --workspace --locked --no-fail-fast --test '*' $(addprefix --exclude tombolo-,chaos sim install kubernetes kubernetes-bed conformance)
 
 .PHONY: sim
 sim: ## The simulation over SEEDS seeds; SIM_PROFILE=checked for many
@@ -130,7 +128,7 @@ programs: build ## Kubernetes, etcd, CoreDNS, Helm and the conformance suites fr
 
 .PHONY: api-servers
 api-servers: programs ## The installation and the agent against real API servers
-	cargo test --workspace --locked --no-fail-fast --test install --test api -- $(WAITING)
+	cargo test --workspace --locked --no-fail-fast --test install --test api -- --test-threads=4 # They wait half of the time.
 
 .PHONY: clusters
 clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
