@@ -147,8 +147,8 @@ pub struct Drained {
     pub reset: usize,
 }
 
-/// Listens and dials. Cheap to clone. Everything closes when the last clone is dropped. Over a congested QUIC path, the peer
-/// is not told, and notices only that its pings get no answer.
+/// Listens and dials. Cheap to clone. Everything closes when the last clone is dropped. QUIC sends no close message while a
+/// path is congested. The peer then detects the end by a timeout.
 #[derive(Clone)]
 pub struct Endpoint {
     shared: Arc<Shared>,
