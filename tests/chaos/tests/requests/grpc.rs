@@ -44,7 +44,7 @@ pub(super) fn h2spec_passes(programs: &Programs, server: SocketAddr) {
         // Some cases leave a request unfinished, and then send a wrong frame. If the backend has answered before that frame arrives,
         // the stream is already reset, as RFC 9113, section 8.1, allows.
         let mut answers = text.lines().filter(|line| line.contains("Actual:"));
-        let was_too_late = answers.all(|line| line.contains("RST_STREAM"));
+        let was_too_late = text.contains("Actual:") && answers.all(|line| line.contains("RST_STREAM"));
         assert!(was_too_late && run < H2SPEC_RUNS, "{text}");
     }
 }
