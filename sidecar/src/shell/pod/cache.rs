@@ -84,6 +84,7 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use tokio::sync::watch;
+    use tombolo_clusterset::snapshot::KnownAddress;
     use tombolo_test_support::fixtures;
 
     use super::*;
@@ -92,6 +93,11 @@ mod tests {
     async fn a_restarted_sidecar_has_the_last_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let mut snapshot = fixtures::snapshot();
+        let known = KnownAddress {
+            namespace: "shop".parse().unwrap(),
+            has_sidecar: true,
+        };
+        snapshot.addresses.insert([10, 1, 0, 7].into(), Arc::new(known));
         let cache = Cache::new(dir.path(), snapshot.cluster.clone(), Seams::host());
         assert_eq!(cache.load().await, None);
         let (sender, receiver) = watch::channel(None);
