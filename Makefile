@@ -53,12 +53,12 @@ help: ## Show this list
 
 .PHONY: test
 test: ## Everything CI runs; needs root for Kubernetes nodes
-	$(call timed,tools check build local-and-programs api-servers clusters,exit 1)
+	$(call timed,tools check build local+control-planes api-servers+programs clusters,exit 1)
 
-# The local tests mostly wait. Meanwhile, the idle processors build Kubernetes.
-.PHONY: local-and-programs
-local-and-programs:
-	@$(MAKE) --no-print-directory --jobs local programs
+# These tests often wait. Meanwhile, the idle processors build the programs that the next stage needs.
+.PHONY: local+control-planes api-servers+programs
+local+control-planes api-servers+programs:
+	@$(MAKE) --no-print-directory --jobs $(subst +, ,$@)
 
 .PHONY: local
 local: ## The tests that need no Kubernetes
@@ -121,18 +121,29 @@ sim: ## The simulation over SEEDS seeds; SIM_PROFILE=checked for many
 e2e: build ## A whole clusterset of real processes on loopback
 	cargo test --workspace --locked --test chaos -- --test-threads=1
 
+# The programs that the tests against API servers need.
+.PHONY: control-planes
+control-planes: build
+	$(IDLE) $(TARGET)/debug/bed build etcd kube-apiserver kubectl kube-controller-manager helm
+
 .PHONY: programs
-programs: build ## Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached
+programs: control-planes ## Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached
 	$(IDLE) $(TARGET)/debug/bed build
 	$(IDLE) $(TARGET)/debug/conformance --build
 
 .PHONY: api-servers
-api-servers: programs ## The installation and the agent against real API servers
+api-servers: control-planes ## The installation and the agent against real API servers
 	cargo test --workspace --locked --no-fail-fast --test install --test api -- --test-threads=4 # They wait half of the time.
 
 .PHONY: clusters
 clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
-	cargo test --workspace --locked --test flat --test mesh --test mesh_api -- --test-threads=1 --nocapture
+	@$(MAKE) --no-print-directory --jobs --output-sync suite-flat suite-mesh_api
+	cargo test --workspace --locked --test mesh -- --test-threads=1 --nocapture
+
+# The two conformance suites often wait, so they run at the same time. Each has its own clusters.
+.PHONY: suite-flat suite-mesh_api
+suite-flat suite-mesh_api:
+	cargo test --workspace --locked --test $(@:suite-%=%) -- --nocapture
 
 .PHONY: chaos
 chaos: build ## Stories of failure in network namespaces, under traffic: those of every change; see docs/chaos.md; needs root
