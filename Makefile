@@ -55,7 +55,7 @@ help: ## Show this list
 test: ## Everything CI runs; needs root for Kubernetes nodes
 	$(call timed,tools check build local+control-planes api-servers+programs clusters,exit 1)
 
-# These tests often wait. Meanwhile, the idle processors build the programs that the next stage needs.
+# `a+b` runs both targets at the same time. While the tests of `a` wait, the idle processors build `b` for the next stage.
 .PHONY: local+control-planes api-servers+programs
 local+control-planes api-servers+programs:
 	@$(MAKE) --no-print-directory --jobs $(subst +, ,$@)
@@ -137,7 +137,7 @@ api-servers: control-planes ## The installation and the agent against real API s
 
 .PHONY: clusters
 clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
-	@$(MAKE) --no-print-directory --jobs --output-sync suite-flat suite-mesh_api
+	@$(MAKE) --no-print-directory --jobs suite-flat suite-mesh_api
 	cargo test --workspace --locked --test mesh -- --test-threads=1 --nocapture
 
 # The two conformance suites often wait, so they run at the same time. Each has its own clusters.

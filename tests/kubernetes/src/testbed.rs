@@ -186,8 +186,12 @@ fn at_once<Item: Send, T: Send>(
 
 /// Removes files and control groups of testbeds whose program was killed.
 fn remove_leftovers() -> Result<()> {
+    let temporary = std::env::temp_dir();
+    // Testbeds that start at the same time would remove the same files.
+    let lock = fs::File::open(&temporary).and_then(|folder| folder.lock().map(|()| folder));
+    let _lock = lock.with_context(|| format!("locking {}", temporary.display()))?;
     cgroups::remove_leftovers()?;
-    for folder in leftovers::in_folder(&std::env::temp_dir())? {
+    for folder in leftovers::in_folder(&temporary)? {
         fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display()))?;
     }
     Ok(())
