@@ -143,9 +143,9 @@ fn lose_disk_of_broker_1(operator: &Operator<'_>) {
         .plane()
         .run_kubectl(&delete)
         .expect("broker 1 restarts");
-    within(TIMEOUT, "broker 1 reports that its disk is lost", || {
+    within(TIMEOUT, "broker 1 says how to replace it", || {
         let status = operator.get("pod", pod)["status"]["containerStatuses"].to_string();
-        if status.contains("its disk is lost") {
+        if status.contains("tombolo broker remove --id 1") {
             Ok(())
         } else {
             Err(status)
