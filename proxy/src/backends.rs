@@ -213,7 +213,7 @@ pub fn of_endpoint(
         Side::Export => exported(snapshot, port, address),
         Side::Import => imported(snapshot, port, cluster, address),
     };
-    let Some(Found {
+    let Some(HeadlessEndpoint {
         number,
         stand_in,
         needs_mtls,
@@ -251,7 +251,7 @@ fn mtls(snapshot: &Snapshot, scope: Scope, service: &ServiceKey) -> Option<bool>
 }
 
 /// One endpoint of a headless service.
-struct Found {
+struct HeadlessEndpoint {
     /// Its port.
     number: u16,
     /// The address of the local gateway that forwards to this endpoint.
@@ -259,22 +259,27 @@ struct Found {
     needs_mtls: bool,
 }
 
-fn imported(snapshot: &Snapshot, port: &PortId, cluster: &ClusterId, address: IpAddr) -> Option<Found> {
+fn imported(
+    snapshot: &Snapshot,
+    port: &PortId,
+    cluster: &ClusterId,
+    address: IpAddr,
+) -> Option<HeadlessEndpoint> {
     let import = snapshot.service(port.scope, &port.service)?;
     let service_port = import.port(port.protocol, port.port)?;
     let imported = import.clusters.get(cluster)?;
     let (endpoint, number) = imported
         .endpoints(service_port, None)
         .find(|(endpoint, _)| endpoint.address == address && endpoint.readiness != Readiness::NotReady)?;
-    Some(Found {
+    Some(HeadlessEndpoint {
         number,
         stand_in: imported.stand_ins.get(&address).copied(),
         needs_mtls: endpoint.needs_mtls(number),
     })
 }
 
-/// The port number of an exported endpoint.
-fn exported(snapshot: &Snapshot, port: &PortId, address: IpAddr) -> Option<Found> {
+/// The endpoint with this address, of a service that this cluster exports.
+fn exported(snapshot: &Snapshot, port: &PortId, address: IpAddr) -> Option<HeadlessEndpoint> {
     let export = snapshot.exports.get(&port.service)?;
     let mut ports = export.spec.ports.iter();
     let service_port = ports.find(|own| own.protocol == port.protocol && own.port == port.port)?;
@@ -282,7 +287,7 @@ fn exported(snapshot: &Snapshot, port: &PortId, address: IpAddr) -> Option<Found
         let mut endpoints = slice.endpoints.iter();
         let endpoint = endpoints.find(|endpoint| endpoint.address == address)?;
         let number = slice.port(&service_port.name, port.protocol)?;
-        Some(Found {
+        Some(HeadlessEndpoint {
             number,
             stand_in: None,
             needs_mtls: endpoint.needs_mtls(number),
