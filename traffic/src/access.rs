@@ -8,7 +8,9 @@
 mod authorizer;
 mod call;
 mod condition;
+mod header;
 mod holds;
+mod host;
 mod path;
 mod pattern;
 mod preview;

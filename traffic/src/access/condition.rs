@@ -10,7 +10,8 @@ use super::call::{ANY_TRUST_DOMAIN, Facts, Identity, Peer};
 use super::holds::Holds;
 use super::path::PathPattern;
 use super::pattern::Pattern;
-use crate::request::{Request, host_of};
+use super::{header, host};
+use crate::request::Request;
 use crate::token::{Claims, claim};
 
 /// A condition, or its opposite.
@@ -136,14 +137,8 @@ impl On {
             Self::From(networks) => contains(networks, call.from),
             Self::To(networks) => contains(networks, call.to.ip()),
             Self::Port(ports) => ports.contains(&call.to.port()).into(),
-            Self::Host(patterns) => of_request(&|request| is_host(patterns, request.authority())),
-            Self::Method(patterns) => of_request(&|request| {
-                let method = request.method().as_bytes();
-                let mut patterns = patterns.iter();
-                patterns
-                    .any(|pattern| pattern.matches_ignoring_case(method))
-                    .into()
-            }),
+            Self::Host(patterns) => of_request(&|request| host::holds(patterns, request.authority())),
+            Self::Method(patterns) => of_request(&|request| is_method(patterns, request.method().as_bytes())),
             Self::Path(patterns) => match call.request {
                 None => Holds::Unknown,
                 Some(request) => {
@@ -151,12 +146,7 @@ impl On {
                     Holds::any(patterns.iter().map(|pattern| pattern.holds(path)))
                 }
             },
-            Self::Header(name, patterns) => of_request(&|request| {
-                let value = request.merged_header(name);
-                // `*` asks for the header, which may be empty.
-                let matches = |value: &[u8]| patterns.contains(&Pattern::Present) || any(patterns, value);
-                value.is_some_and(|value| matches(&value)).into()
-            }),
+            Self::Header(name, patterns) => of_request(&|request| header::holds(name, patterns, request)),
             Self::TokenSubject(patterns) => of_request(&|_| {
                 let claim = |name: &str| facts.caller.token.as_ref()?.get(name)?.as_str();
                 let (issuer, subject) = (claim("iss"), claim("sub"));
@@ -195,18 +185,12 @@ fn identity(facts: &Facts<'_>, holds: impl FnOnce(&Identity) -> bool) -> Holds {
     }
 }
 
-/// A rule names the host as the client sent it, with its port. Without the port, it may be meant as well.
-fn is_host(patterns: &[Pattern], authority: &str) -> Holds {
-    let matches = |host: &str| {
-        let mut patterns = patterns.iter();
-        patterns.any(|pattern| pattern.matches_ignoring_case(host.as_bytes()))
-    };
-    let host = host_of(authority);
-    let host = host.strip_suffix('.').unwrap_or(host);
-    match (matches(authority), matches(host)) {
-        (true, _) => Holds::Yes,
-        (false, true) => Holds::Unknown,
-        (false, false) => Holds::No,
+/// The letter case of a method matters (RFC 9110 §9.1), but some applications ignore it.
+fn is_method(patterns: &[Pattern], method: &[u8]) -> Holds {
+    match any(patterns, method) {
+        true => Holds::Yes,
+        false if patterns.iter().any(|one| one.matches_ignoring_case(method)) => Holds::Unknown,
+        false => Holds::No,
     }
 }
 

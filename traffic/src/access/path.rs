@@ -1,7 +1,8 @@
 //! Paths as applications may read them.
 //!
 //! Applications disagree about a few paths: `/a%2Fb`, `/a//b`, `/a/`, `/a;b`. Both readings are compared with a rule, and if only one
-//! matches, the rule cannot be evaluated for the request. The same is true of paths that no honest client sends, such as `/a/../b`.
+//! matches, the rule cannot be evaluated for the request. The same is true of a path that only matches in another letter case, and of
+//! paths that no honest client sends, such as `/a/../b`.
 
 use std::borrow::Cow;
 
@@ -13,7 +14,11 @@ use super::pattern::Pattern;
 pub(crate) enum Path<'a> {
     /// It has a meaning for some applications alone.
     Unclear,
-    Clear(Readings<Cow<'a, str>>),
+    Clear {
+        written: Readings<Cow<'a, str>>,
+        /// Both readings after [`folded`].
+        caseless: Readings<Cow<'a, str>>,
+    },
 }
 
 /// A text in two readings. Both are decoded.
@@ -29,10 +34,17 @@ impl<'a> Path<'a> {
     /// Reads a path without its query.
     pub(crate) fn new(path: &'a str) -> Self {
         if !is_special(path) {
-            return Self::Clear(Readings {
-                literal: path.into(),
-                resolved: path.into(),
-            });
+            let caseless = folded(path);
+            return Self::Clear {
+                written: Readings {
+                    literal: path.into(),
+                    resolved: path.into(),
+                },
+                caseless: Readings {
+                    literal: caseless.clone(),
+                    resolved: caseless,
+                },
+            };
         }
         let Some(Readings { literal, resolved }) = decoded(path) else {
             return Self::Unclear;
@@ -40,19 +52,37 @@ impl<'a> Path<'a> {
         if path.contains('#') || resolved.split('/').any(|name| matches!(name, "." | "..")) {
             return Self::Unclear;
         }
-        Self::Clear(Readings {
-            literal: literal.into(),
-            resolved: resolved.into(),
-        })
+        Self::Clear {
+            caseless: Readings {
+                literal: folded(&literal).into_owned().into(),
+                resolved: folded(&resolved).into_owned().into(),
+            },
+            written: Readings {
+                literal: literal.into(),
+                resolved: resolved.into(),
+            },
+        }
     }
 
-    /// Both readings. None if the path is unclear.
+    /// Both readings without their letter case. None if the path is unclear.
     pub(super) fn readings(&self) -> Option<[&str; 2]> {
         match self {
             Self::Unclear => None,
-            Self::Clear(Readings { literal, resolved }) => Some([literal, resolved]),
+            Self::Clear { caseless, .. } => Some([&caseless.literal, &caseless.resolved]),
         }
     }
+}
+
+/// A text without its letter case. Capitals come first, because some letters share one: `ſ` and `s`.
+fn folded(text: &str) -> Cow<'_, str> {
+    if text
+        .bytes()
+        .all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase())
+    {
+        return text.into();
+    }
+    let capitals = text.chars().flat_map(char::to_uppercase);
+    capitals.flat_map(char::to_lowercase).collect()
 }
 
 fn is_special(path: &str) -> bool {
@@ -110,7 +140,14 @@ fn decoded(path: &str) -> Option<Readings<String>> {
 
 /// A path in a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum PathPattern {
+pub(crate) struct PathPattern {
+    written: Form,
+    /// The pattern after [`folded`].
+    caseless: Form,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Form {
     Text(Readings<Pattern>),
     Template(Readings<Template>),
 }
@@ -130,22 +167,16 @@ impl PathPattern {
     /// # Errors
     /// What is wrong with it.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
-        const ENCODING: &str = "is not encoded like the path of a request";
-        if text.contains(['{', '}']) {
-            return Template::new(text, ENCODING).map(Self::Template);
-        }
-        let pattern = Pattern::new(text);
-        let Readings { literal, resolved } = decoded(pattern.text()).ok_or(ENCODING)?;
-        Ok(Self::Text(Readings {
-            literal: pattern.map(|_| literal.into()),
-            resolved: pattern.map(|_| resolved.into()),
-        }))
+        Ok(Self {
+            written: Form::new(text, str::to_owned)?,
+            caseless: Form::new(text, |text| folded(text).into_owned())?,
+        })
     }
 
-    /// For each reading, a text with which every path begins that matches.
+    /// For each of [`Path::readings`], a text with which every path begins that matches.
     pub(super) fn beginnings(&self) -> [&str; 2] {
-        match self {
-            Self::Text(Readings { literal, resolved }) if !matches!(literal, Pattern::Suffix(_)) => {
+        match &self.caseless {
+            Form::Text(Readings { literal, resolved }) if !matches!(literal, Pattern::Suffix(_)) => {
                 [literal.text(), resolved.text()]
             }
             _ => ["", ""],
@@ -153,10 +184,35 @@ impl PathPattern {
     }
 
     pub(crate) fn holds(&self, path: &Path<'_>) -> Holds {
-        let Path::Clear(path) = path else {
+        let Path::Clear { written, caseless } = path else {
             return Holds::Unknown;
         };
-        let (literal, resolved) = match self {
+        match self.written.matches(written) {
+            (true, true) => Holds::Yes,
+            (false, false) if self.caseless.matches(caseless) == (false, false) => Holds::No,
+            _ => Holds::Unknown,
+        }
+    }
+}
+
+impl Form {
+    /// `spelled` changes each text after it is decoded.
+    fn new(text: &str, spelled: fn(&str) -> String) -> Result<Self, String> {
+        const ENCODING: &str = "is not encoded like the path of a request";
+        if text.contains(['{', '}']) {
+            return Template::new(text, ENCODING, spelled).map(Self::Template);
+        }
+        let pattern = Pattern::new(text);
+        let Readings { literal, resolved } = decoded(pattern.text()).ok_or(ENCODING)?;
+        Ok(Self::Text(Readings {
+            literal: pattern.map(|_| spelled(&literal).into()),
+            resolved: pattern.map(|_| spelled(&resolved).into()),
+        }))
+    }
+
+    /// Whether the literal reading matches, and whether the resolved one does.
+    fn matches(&self, path: &Readings<Cow<'_, str>>) -> (bool, bool) {
+        match self {
             Self::Text(Readings { literal, resolved }) => {
                 let ends_at_slash = matches!(resolved, Pattern::Prefix(_)) || resolved.text().ends_with('/');
                 let read = without_last_slash(&path.resolved, ends_at_slash);
@@ -169,10 +225,6 @@ impl PathPattern {
                 let read = without_last_slash(&path.resolved, resolved.ends_at_slash());
                 (literal.matches(&path.literal), resolved.matches(read))
             }
-        };
-        match literal == resolved {
-            true => literal.into(),
-            false => Holds::Unknown,
         }
     }
 }
@@ -186,7 +238,7 @@ fn without_last_slash(path: &str, is_wanted: bool) -> &str {
 }
 
 impl Template {
-    fn new(text: &str, encoding: &str) -> Result<Readings<Self>, String> {
+    fn new(text: &str, encoding: &str, spelled: fn(&str) -> String) -> Result<Readings<Self>, String> {
         let rest = text
             .strip_prefix('/')
             .ok_or("must begin with `/`, because it contains `{*}` or `{**}`")?;
@@ -213,8 +265,8 @@ impl Template {
                 }
                 name => {
                     let read = decoded(name).ok_or(encoding)?;
-                    literal.push(read.literal);
-                    resolved.push(read.resolved);
+                    literal.push(spelled(&read.literal));
+                    resolved.push(spelled(&read.resolved));
                 }
             }
         }
@@ -290,7 +342,16 @@ mod tests {
             ("/a/b", "/a\\b", Unknown),
             ("/admin", "/admin;x=y", Unknown),
             ("/public/{*}", "/public/a%2Fb", Unknown),
+            ("/admin*", "/Admin", Unknown),
+            ("/Admin", "/admin", Unknown),
+            ("/admin", "/%41dmin/", Unknown),
+            ("/caf%C3%A9", "/CAF%C3%89", Unknown),
+            ("/users", "/u%C5%BFers", Unknown),
+            ("*.json", "/a.JSON", Unknown),
+            ("/a/{*}/c", "/A/b/C", Unknown),
+            ("/admin*", "/Other", No),
             // Both readings match.
+            ("/Admin/*", "/Admin/Users", Yes),
             ("/projects/*", "/projects/a%2Fb", Yes),
             ("/a%2Fb", "/a%2Fb", Yes),
             ("/admin/", "/admin/", Yes),

@@ -26,7 +26,7 @@ pub(super) struct Sieve {
 /// A call as sieves see it.
 pub(super) struct Sifted<'f> {
     account: u64,
-    /// Both readings. None if the path cannot exclude a rule.
+    /// Both readings, without their letter case. None if the path cannot exclude a rule.
     path: Option<[&'f str; 2]>,
 }
 

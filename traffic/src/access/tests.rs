@@ -3,6 +3,7 @@
 mod authorizers;
 mod laws;
 mod own;
+mod spellings;
 mod world;
 
 use serde_json::{Value, json};

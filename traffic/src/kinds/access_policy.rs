@@ -246,7 +246,8 @@ fn rule(value: &Value, path: &str, findings: &mut Findings) -> Rule {
     }
     let patterns = |texts: Vec<&str>| texts.into_iter().map(Pattern::new).collect();
     if let Some(methods) = texts(value, "methods", path, findings) {
-        add(On::Method(patterns(methods)));
+        let capitals = methods.into_iter().map(str::to_ascii_uppercase);
+        add(On::Method(capitals.map(|method| Pattern::new(&method)).collect()));
     }
     if let Some(paths) = texts(value, "paths", path, findings) {
         match self::paths(&paths) {

@@ -120,14 +120,14 @@ impl Request for Sent {
         self.target.split_once('?').map(|(_, query)| query)
     }
     fn header(&self, name: &str) -> Option<&[u8]> {
-        self.headers.get(name)?.split(',').next().map(str::as_bytes)
+        self.headers.get(name)?.split('|').next().map(str::as_bytes)
     }
     fn merged_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        Some(self.headers.get(name)?.as_bytes().into())
+        Some(self.headers.get(name)?.replace('|', ",").into_bytes().into())
     }
 }
 
-/// Reads `CALLER METHOD TARGET [NAME=VALUE…]`, or `CALLER TCP`.
+/// Reads `CALLER METHOD TARGET [NAME=VALUE…]`, or `CALLER TCP`. `|` separates the lines of a header.
 pub(super) fn with_call<T>(text: &str, judge: impl FnOnce(&Caller, Call<'_>) -> T) -> T {
     let mut words = text.split(' ');
     let peer = match words.next().unwrap() {
