@@ -215,6 +215,8 @@ pub struct Timeouts {
     pub request: Option<Duration>,
     /// For each try.
     pub each_try: Option<Duration>,
+    /// Whether `each_try` lasts until the whole response has arrived. Otherwise it ends with the head of the response.
+    pub each_try_covers_body: bool,
     /// For a connection to a backend without requests.
     pub idle: Option<Duration>,
     /// For connecting.
@@ -228,6 +230,10 @@ impl Timeouts {
         Self {
             request: self.request.or(others.request),
             each_try: self.each_try.or(others.each_try),
+            each_try_covers_body: match self.each_try {
+                Some(_) => self.each_try_covers_body,
+                None => others.each_try_covers_body,
+            },
             idle: self.idle.or(others.idle),
             connect: self.connect.or(others.connect),
         }
@@ -326,8 +332,10 @@ pub struct Tls {
 pub struct Ejection {
     /// False: endpoints are never ejected.
     pub enabled: bool,
-    /// Which failures eject, and for how long.
+    /// How many gateway errors eject, and how long any ejection lasts. Gateway errors are 502 to 504, lost connections and timeouts.
     pub policy: OutlierPolicy,
+    /// So many 5xx responses and gateway errors in a row eject as well. None: a 5xx other than 502 to 504 does not count.
+    pub consecutive_5xx: Option<u32>,
 }
 
 impl Default for Ejection {
@@ -335,6 +343,7 @@ impl Default for Ejection {
         Self {
             enabled: true,
             policy: OutlierPolicy::default(),
+            consecutive_5xx: None,
         }
     }
 }

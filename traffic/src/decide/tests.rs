@@ -298,3 +298,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_the_limit_of_an_http_route_for_each_try_covers_the_body() {
+    let route = json!({ "parentRefs": parent(), "rules": [{ "backendRefs": to("a"), "timeouts": { "backendRequest": "1s" } }] });
+    let istio = json!({ "hosts": ["checkout"], "http": [
+        { "route": [{ "destination": { "host": "a" } }], "retries": { "attempts": 1, "perTryTimeout": "1s" } },
+    ] });
+    let timeouts = |kind, spec| {
+        let policies = Policies::new(&[object(kind, "a", spec)], checkout().namespace);
+        policies.rules().next().unwrap().timeouts
+    };
+    let (route, istio) = (
+        timeouts(Kind::HttpRoute, route),
+        timeouts(Kind::VirtualService, istio),
+    );
+    assert!(route.or(istio).each_try_covers_body);
+    assert!(!istio.or(route).each_try_covers_body);
+}

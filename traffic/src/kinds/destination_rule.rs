@@ -506,17 +506,22 @@ impl LoadBalancer {
 }
 
 impl OutlierDetection {
-    /// Istio's defaults count where the object sets ejection but not a value: five errors, 30 s, 10 %.
+    /// Istio's defaults count where the object sets ejection but not a value: five 5xx, no limit of gateway errors, 30 s, 10 %.
     fn parse(&self) -> Ejection {
-        let errors = [self.consecutive_gateway_errors, self.consecutive_5xx_errors];
-        let failures = errors.into_iter().flatten().filter(|count| *count > 0).min();
-        let is_off = failures.is_none() && errors.iter().any(Option::is_some);
+        let is_on = |count: &u32| *count > 0;
+        let consecutive_5xx = self.consecutive_5xx_errors.or(Some(5)).filter(is_on);
+        // A gateway error is a 5xx as well, so it counts for both limits.
+        let gateway_errors = self.consecutive_gateway_errors.filter(is_on);
+        let gateway_errors = gateway_errors.into_iter().chain(consecutive_5xx).min();
         let mut ejection = Ejection {
-            enabled: !is_off,
+            enabled: gateway_errors.is_some(),
+            consecutive_5xx,
             ..Ejection::default()
         };
         let policy = &mut ejection.policy;
-        policy.consecutive_failures = failures.unwrap_or(5);
+        policy.consecutive_failures = gateway_errors.unwrap_or(u32::MAX);
+        // Istio does not eject by the success rate.
+        policy.success_percent_min = 0;
         policy.ejection = self
             .base_ejection_time
             .as_deref()
@@ -525,5 +530,34 @@ impl OutlierDetection {
         policy.ejection_max = policy.ejection_max.max(policy.ejection * 10);
         policy.ejected_percent_max = self.max_ejection_percent.unwrap_or(10).min(100);
         ejection
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn gateway_errors_and_5xx_have_their_own_limits() {
+        let table = [
+            (json!({}), Some((5, Some(5)))),
+            (json!({ "consecutive5xxErrors": 3 }), Some((3, Some(3)))),
+            (json!({ "consecutiveGatewayErrors": 2 }), Some((2, Some(5)))),
+            (json!({ "consecutiveGatewayErrors": 9 }), Some((5, Some(5)))),
+            (json!({ "consecutiveGatewayErrors": 0 }), Some((5, Some(5)))),
+            (
+                json!({ "consecutiveGatewayErrors": 9, "consecutive5xxErrors": 0 }),
+                Some((9, None)),
+            ),
+            (json!({ "consecutive5xxErrors": 0 }), None),
+        ];
+        for (spec, expected) in table {
+            let found = OutlierDetection::deserialize(&spec).unwrap().parse();
+            let limits = (found.policy.consecutive_failures, found.consecutive_5xx);
+            assert_eq!(found.enabled.then_some(limits), expected, "{spec}");
+        }
+        assert_eq!(Ejection::default().consecutive_5xx, None);
     }
 }

@@ -342,6 +342,7 @@ fn timeouts(spec: &TimeoutSpec, path: &str, findings: &mut Findings) -> Timeouts
     Timeouts {
         request,
         each_try,
+        each_try_covers_body: each_try.is_some(),
         ..Timeouts::default()
     }
 }

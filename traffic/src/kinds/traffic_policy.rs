@@ -271,6 +271,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         timeouts: Timeouts {
             request: parse(&spec.timeouts.request),
             each_try: parse(&spec.timeouts.backend_request),
+            each_try_covers_body: false,
             idle: parse(&spec.timeouts.idle),
             connect: parse(&spec.timeouts.connect),
         },
