@@ -58,6 +58,14 @@ pub const SIDECAR_ADMIN_PORT: u16 = 7448;
 /// User and group id of sidecars in pods. Connections of this user are not redirected, so no application may use it.
 pub const SIDECAR_UID: u32 = 7474;
 
+/// The rules of a pod swap source and destination of the sidecar's connections with this `SO_PRIORITY`. So the application sees the
+/// address of its caller. Priorities up to 6 need no capability.
+pub const SWAP_PRIORITY: u8 = 5;
+
+/// They also flip these bits of the destination port. Otherwise connection tracking could mistake such a connection for a real one to the
+/// same port of the caller.
+pub const SWAP_PORT_MASK: u16 = 0xffff;
+
 /// An annotation of a pod that a container of the mesh gets as an environment variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PodSetting {

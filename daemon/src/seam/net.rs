@@ -9,7 +9,7 @@ mod stream;
 
 use std::fmt::Debug;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +29,17 @@ pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub trait Network: Send + Sync + Debug {
     /// Connects to `peer`. The caller sets a timeout.
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
+
+    /// Connects from `source` to `peer`, on a socket with `SO_PRIORITY`, by which firewall rules recognise it. The caller sets a timeout.
+    /// Errors do not contain the address. Only the host's network has such sockets.
+    fn dial_marked(
+        &self,
+        _source: IpAddr,
+        _peer: SocketAddr,
+        _priority: u8,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
 
     /// Listens on `address`. With port 0 the operating system chooses the port ([`Listener::local_addr`]).
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>>;

@@ -12,18 +12,18 @@ use nix::sys::socket::{
 use crate::Exclusions;
 use crate::message::{Chain, Step, Transaction};
 use crate::netlink;
-use crate::rules::{self, Match, Rule};
+use crate::rules::{self, Family, Match, Rule};
 
 /// The start of an answer, with the error. The rest repeats the message.
 const ANSWER_BYTES: usize = 64;
 
-/// The rules apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loaded {
-    /// Connections to ports where no process listens are refused, as without a sidecar.
-    OpenPortsOnly,
+/// The rules apply. Each field has the kernel's answer if it lacks the feature.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Loaded {
     /// The sidecar accepts connections to closed ports too, because the kernel cannot look up sockets.
-    ClosedPortsToo(Errno),
+    pub without_socket_lookup: Option<Errno>,
+    /// The application sees its pod's address instead of the caller's, because the kernel cannot swap addresses.
+    pub without_address_swap: Option<Errno>,
 }
 
 /// Why no rule applies.
@@ -59,28 +59,43 @@ pub enum Error {
 /// # Errors
 /// The kernel refuses. Then the rules from before still apply.
 pub fn load(exclusions: &Exclusions) -> Result<Loaded, Error> {
-    match replace(exclusions, Match::Listened)? {
-        Ok(()) => Ok(Loaded::OpenPortsOnly),
-        Err((Step::Rule(Rule::Redirect(Match::Listened, _)), answer)) if is_unknown(answer) => {
-            let loaded = replace(exclusions, Match::Tcp)?;
-            loaded.map_err(explain).map(|()| Loaded::ClosedPortsToo(answer))
-        }
-        Err(failed) => Err(explain(failed)),
+    let mut loaded = Loaded::default();
+    // Each repetition leaves out one of the two optional features.
+    while let Err((step, answer)) = replace(exclusions, loaded)? {
+        let missing = match step {
+            _ if !is_unknown(answer) => return Err(explain((step, answer))),
+            Step::Rule(Rule::Redirect(Match::Listened, _)) => &mut loaded.without_socket_lookup,
+            Step::Rule(Rule::SwapDestination(_) | Rule::SwapSource(_)) => &mut loaded.without_address_swap,
+            _ => return Err(explain((step, answer))),
+        };
+        *missing = Some(answer);
     }
+    Ok(loaded)
 }
 
-/// Replaces the table. Returns the first step that failed and the kernel's answer.
-fn replace(exclusions: &Exclusions, redirected: Match) -> io::Result<Result<(), (Step, Errno)>> {
+/// Replaces the table, without the features that the kernel lacks. Returns the first step that failed and the kernel's answer.
+fn replace(exclusions: &Exclusions, loaded: Loaded) -> io::Result<Result<(), (Step, Errno)>> {
+    let redirected = loaded
+        .without_socket_lookup
+        .map_or(Match::Listened, |_| Match::Tcp);
+    let swapped = (Family::ALL.into_iter()).filter(|_| loaded.without_address_swap.is_none());
     let transaction = Transaction::replace_table(&[
         Chain {
             name: "outgoing",
             hook: libc::NF_INET_LOCAL_OUT,
-            rules: rules::outgoing(exclusions),
+            rules: (swapped.clone().map(Rule::SwapDestination))
+                .chain(rules::outgoing(exclusions))
+                .collect(),
         },
         Chain {
             name: "incoming",
             hook: libc::NF_INET_PRE_ROUTING,
             rules: rules::incoming(exclusions, redirected),
+        },
+        Chain {
+            name: "callers",
+            hook: libc::NF_INET_POST_ROUTING,
+            rules: swapped.map(Rule::SwapSource).collect(),
         },
     ]);
     let socket = match open() {

@@ -5,10 +5,11 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use nix::libc;
+use tombolo_clusterset::mesh::{SIDECAR_UID, SWAP_PORT_MASK, SWAP_PRIORITY};
 
 use crate::netlink::Value::{Bytes, Nested, Number, Text};
 use crate::netlink::{Attribute, Header, Value, append};
-use crate::rules::{Match, Rule};
+use crate::rules::{Family, Match, Rule};
 
 /// Name of the table with all rules.
 const TABLE: &str = "tombolo";
@@ -19,8 +20,18 @@ const REGISTER: Value = Number(libc::NFT_REG_1.cast_unsigned());
 /// Flag of `redir`: the port is given.
 const NF_NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
 
-/// Key of `socket`: whether the socket listens on all addresses. Known since Linux 5.10.
-const NFT_SOCKET_WILDCARD: u32 = 2;
+/// The register for the port of `nat`, beside the one for its address.
+const PORT_REGISTER: Value = Number(libc::NFT_REG_2.cast_unsigned());
+
+/// Key of `socket`: whether the socket has `IP_TRANSPARENT`.
+const NFT_SOCKET_TRANSPARENT: u32 = 0;
+
+/// Keys of `ct`: the destination address of IPv4 and of IPv6.
+const NFT_CT_DST_IP: u32 = 20;
+const NFT_CT_DST_IP6: u32 = 22;
+
+/// Direction of `ct`: that of the first packet.
+const IP_CT_DIR_ORIGINAL: u8 = 0;
 
 /// A chain of rules at a hook of the kernel.
 #[derive(Debug)]
@@ -107,9 +118,13 @@ impl Transaction {
 }
 
 fn chain_attributes(chain: &Chain) -> [Attribute; 4] {
+    let priority = match chain.hook {
+        libc::NF_INET_POST_ROUTING => libc::NF_IP_PRI_NAT_SRC,
+        _ => libc::NF_IP_PRI_NAT_DST,
+    };
     let hook = vec![
         (1, Number(chain.hook.cast_unsigned())),
-        (2, Number(libc::NF_IP_PRI_NAT_DST.cast_unsigned())),
+        (2, Number(priority.cast_unsigned())),
     ];
     [
         (1, Text(TABLE)),
@@ -120,13 +135,76 @@ fn chain_attributes(chain: &Chain) -> [Attribute; 4] {
 }
 
 fn expressions(rule: &Rule) -> Vec<Attribute> {
-    let (connections, action) = match rule {
-        Rule::Pass(connections) => (connections, vec![verdict(libc::NFT_RETURN)]),
-        Rule::Redirect(connections, port) => (connections, redirect(*port)),
+    match rule {
+        Rule::Pass(connections) => [conditions(connections), vec![verdict(libc::NFT_RETURN)]].concat(),
+        Rule::Redirect(connections, port) => [conditions(connections), redirect(*port)].concat(),
+        Rule::SwapDestination(family) => [marked(*family), swap_destination(*family)].concat(),
+        Rule::SwapSource(family) => [marked(*family), swap_source(*family)].concat(),
+    }
+}
+
+/// `meta l4proto tcp meta skuid 7474 meta priority 0:5 meta nfproto …`
+fn marked(family: Family) -> Vec<Attribute> {
+    let own = vec![
+        meta(libc::NFT_META_PRIORITY),
+        compare(libc::NFT_CMP_EQ, u32::from(SWAP_PRIORITY).to_ne_bytes().to_vec()),
+        meta(libc::NFT_META_NFPROTO),
+        compare(libc::NFT_CMP_EQ, vec![protocol(family).to_le_bytes()[0]]),
+    ];
+    [conditions(&Match::Tcp), conditions(&Match::Of(SIDECAR_UID)), own].concat()
+}
+
+fn protocol(family: Family) -> u32 {
+    match family {
+        Family::V4 => libc::NFPROTO_IPV4.cast_unsigned(),
+        Family::V6 => libc::NFPROTO_IPV6.cast_unsigned(),
+    }
+}
+
+/// `dnat to ip saddr : tcp dport ^ 0xffff`
+fn swap_destination(family: Family) -> Vec<Attribute> {
+    let (offset, length) = match family {
+        Family::V4 => (12, 4),
+        Family::V6 => (8, 16),
     };
-    let mut expressions = conditions(connections);
-    expressions.extend(action);
-    expressions
+    let flipped = [
+        (1, REGISTER),
+        (2, PORT_REGISTER),
+        (3, Number(2)),
+        (4, data(vec![0xff; 2])),
+        (5, data(SWAP_PORT_MASK.to_be_bytes().to_vec())),
+    ];
+    let to = [
+        (1, Number(libc::NFT_NAT_DNAT.cast_unsigned())),
+        (2, Number(protocol(family))),
+        (3, REGISTER),
+        (5, PORT_REGISTER),
+    ];
+    vec![
+        payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2),
+        expression("bitwise", flipped),
+        payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
+        expression("nat", to),
+    ]
+}
+
+/// `snat to ct original ip daddr`
+fn swap_source(family: Family) -> Vec<Attribute> {
+    let key = match family {
+        Family::V4 => NFT_CT_DST_IP,
+        Family::V6 => NFT_CT_DST_IP6,
+    };
+    let dialled = [
+        (1, REGISTER),
+        (2, Number(key)),
+        (3, Bytes(vec![IP_CT_DIR_ORIGINAL])),
+    ];
+    let to = [
+        (1, Number(libc::NFT_NAT_SNAT.cast_unsigned())),
+        (2, Number(protocol(family))),
+        (3, REGISTER),
+    ];
+    vec![expression("ct", dialled), expression("nat", to)]
 }
 
 fn conditions(connections: &Match) -> Vec<Attribute> {
@@ -162,13 +240,13 @@ fn destination_port(ports: &RangeInclusive<u16>) -> Vec<Attribute> {
     }
 }
 
-/// `socket wildcard <= 1`: `socket` matches only if there is a socket, and the value is 0 or 1.
+/// `socket transparent <= 1`: `socket` matches only if there is a socket, and the value is 0 or 1.
+///
+/// Only this key also matches a socket in TIME_WAIT. The application has such sockets with the addresses of its callers, so with another
+/// key, a caller with the right source port would pass the sidecar by.
 fn listened() -> Vec<Attribute> {
-    let wildcard = [(1, Number(NFT_SOCKET_WILDCARD)), (2, REGISTER)];
-    vec![
-        expression("socket", wildcard),
-        compare(libc::NFT_CMP_LTE, vec![1]),
-    ]
+    let key = [(1, Number(NFT_SOCKET_TRANSPARENT)), (2, REGISTER)];
+    vec![expression("socket", key), compare(libc::NFT_CMP_LTE, vec![1])]
 }
 
 /// The offsets are those of the destination address in the IP header.

@@ -15,6 +15,21 @@ pub(crate) enum Rule {
     Pass(Match),
     /// These connections go to this port of the pod.
     Redirect(Match, u16),
+    /// The sidecar's connections with the priority for a swap go to their own source address, at the port with flipped bits.
+    SwapDestination(Family),
+    /// The same connections come from the address that was dialled.
+    SwapSource(Family),
+}
+
+/// A version of IP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub(crate) const ALL: [Self; 2] = [Self::V4, Self::V6];
 }
 
 /// A group of connections.
@@ -24,7 +39,7 @@ pub(crate) enum Match {
     Tcp,
     /// TCP connections to these ports.
     Ports(RangeInclusive<u16>),
-    /// TCP connections to a port where a process of the pod listens.
+    /// TCP connections to a port where a process of the pod listens, or has had a connection with the same ends.
     Listened,
     /// Connections to these addresses.
     To(IpNet),

@@ -2,17 +2,19 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::fs::File;
-use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::io::{Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, id};
 use std::thread;
 
 use nix::sched::{CloneFlags, setns, unshare};
-use socket2::SockRef;
+use nix::sys::socket::{setsockopt, sockopt};
+use nix::unistd::{Uid, setfsuid};
+use socket2::{Domain, SockRef, Socket, Type};
 use tombolo_capture::{Exclusions, Loaded, load};
-use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT, SIDECAR_UID};
+use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT, SIDECAR_UID, SWAP_PORT_MASK, SWAP_PRIORITY};
 
 const APPLICATION_UID: u32 = 1000;
 
@@ -61,6 +63,25 @@ impl Namespace {
                 stream.write_all(answer.as_bytes()).unwrap();
             }
         });
+    }
+
+    /// Connects from `source` to `to`. The socket belongs to `user`, and has `priority`.
+    fn connect(
+        &self,
+        user: u32,
+        priority: u8,
+        source: SocketAddr,
+        to: SocketAddr,
+    ) -> std::io::Result<TcpStream> {
+        self.within(|| {
+            // It concerns only this thread.
+            setfsuid(Uid::from_raw(user));
+            let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+            setsockopt(&socket, sockopt::Priority, &priority.into())?;
+            socket.bind(&source.into())?;
+            socket.connect(&to.into())?;
+            Ok(socket.into())
+        })
     }
 
     /// Connects as `user` and returns the answer of the server.
@@ -122,7 +143,7 @@ fn outgoing_connections_reach_the_sidecar_with_their_destination() {
     check(application, "10.9.0.1:80", "node");
     assert_eq!(
         pod.within(|| load(&Exclusions::default())).unwrap(),
-        Loaded::OpenPortsOnly
+        Loaded::default()
     );
     for address in [
         "10.9.0.1:80",
@@ -176,6 +197,47 @@ fn incoming_connections_reach_the_sidecar_if_the_application_listens() {
     assert_eq!(call("10.9.0.2:8080"), Ok("application".to_owned()));
 }
 
+fn read(mut stream: TcpStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+#[test]
+fn the_application_sees_its_caller_and_no_source_port_passes_the_sidecar_by() {
+    let (pod, node) = pod_and_node();
+    let application = pod.within(|| TcpListener::bind("[::]:5432").unwrap());
+    pod.within(|| load(&Exclusions::default())).unwrap();
+    for addresses in [["10.9.0.2", "10.9.0.1"], ["fd09::2", "fd09::1"]] {
+        let [own, caller] = addresses.map(|text| text.parse::<IpAddr>().unwrap());
+        let (source, called) = (SocketAddr::new(own, 0), SocketAddr::new(own, 5432));
+        let disguise = SocketAddr::new(caller, 5432 ^ SWAP_PORT_MASK);
+        let sidecar = pod.connect(SIDECAR_UID, SWAP_PRIORITY, source, disguise).unwrap();
+        let (accepted, seen) = application.accept().unwrap();
+        assert!(same(accepted.local_addr().unwrap(), called));
+        assert_eq!(seen.ip().to_canonical(), caller);
+
+        // The application closes first, so its socket stays in TIME_WAIT.
+        drop(accepted);
+        assert_eq!(read(sidecar), "");
+        let real = node
+            .connect(0, 0, SocketAddr::new(caller, seen.port()), called)
+            .unwrap();
+        real.set_read_timeout(Some(std::time::Duration::from_secs(10)))
+            .unwrap();
+        assert_eq!(read(real), format!("inbound for {called}"));
+
+        let other = pod
+            .connect(APPLICATION_UID, SWAP_PRIORITY, source, disguise)
+            .unwrap();
+        assert_eq!(
+            read(other),
+            format!("outbound for {disguise}"),
+            "only the sidecar can swap"
+        );
+    }
+}
+
 #[test]
 fn loading_again_replaces_the_rules() {
     let pod = Namespace::new();
@@ -191,7 +253,7 @@ fn loading_again_replaces_the_rules() {
     };
     pod.within(|| load(&Exclusions::default())).unwrap();
     let first = rules();
-    assert!(first.contains("socket wildcard <= 1"), "{first}");
+    assert!(first.contains("socket transparent <= 1"), "{first}");
     pod.within(|| load(&exclusions)).unwrap();
     assert_ne!(rules(), first);
     pod.within(|| load(&Exclusions::default())).unwrap();

@@ -1,13 +1,14 @@
 //! The host's network.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nix::sys::socket::{setsockopt, sockopt};
 use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
 };
@@ -67,6 +68,25 @@ impl Network for HostNetwork {
         .boxed()
     }
 
+    fn dial_marked(
+        &self,
+        source: IpAddr,
+        peer: SocketAddr,
+        priority: u8,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
+        async move {
+            let socket = tcp_socket(peer)?;
+            setsockopt(&socket, sockopt::Priority, &priority.into())?;
+            // The port is chosen when the peer is known. Otherwise all peers would share one range of ports.
+            setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+            socket.set_nodelay(true)?;
+            keep_alive(&socket)?;
+            socket.bind(SocketAddr::new(source, 0))?;
+            socket.connect(peer).await.map(Stream::Tcp)
+        }
+        .boxed()
+    }
+
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>> {
         async move { bind(address).map_err(|error| explain(address, &error)) }.boxed()
     }
@@ -98,12 +118,15 @@ fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
+fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
+}
+
 fn bind(address: SocketAddr) -> io::Result<Listener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
+    let socket = tcp_socket(address)?;
     // A restart must not wait for old connections in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit it.
