@@ -154,7 +154,7 @@ release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep stories soak search integrations kubernetes flat gateways conformance mesh-conformance sidecars outage access earlier bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance sidecars outage access earlier bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -163,6 +163,10 @@ nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
 .PHONY: sweep
 sweep: ## 5,000 seeds of the simulation
 	$(MAKE) sim SEEDS=5000 SIM_PROFILE=checked
+
+.PHONY: transparency
+transparency: build release ## 2,000 generated scripts of clients and a server, with and without sidecars
+	TOMBOLO_SEEDS=0..2000 $(RELEASED) cargo test --workspace --locked --test chaos transparency::client_and_server
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak

@@ -47,12 +47,23 @@ impl Default for OutlierPolicy {
             success_percent_min: 50,
             // A pod restarts in about this time.
             ejection: Duration::from_secs(5),
-            // A repaired endpoint is back within a minute or so.
-            ejection_max: Duration::from_secs(80),
+            // A repaired endpoint has its share again within half a minute.
+            ejection_max: Duration::from_secs(20),
             // When more than half fail, the cause is elsewhere.
             ejected_percent_max: 50,
         }
     }
+}
+
+/// How a flow or a request to an endpoint has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Observation {
+    /// The endpoint did its work.
+    Success,
+    /// It refused, reset or timed out, or answered 502, 503 or 504.
+    Failure,
+    /// It answered with another status from 500 on. The request can be the cause as well.
+    ServerError,
 }
 
 /// What changed; the caller publishes the ejected set.
@@ -89,6 +100,8 @@ pub enum Cause {
 #[derive(Debug, Clone)]
 pub struct Outliers<K> {
     policy: OutlierPolicy,
+    /// Failures and server errors in a row that eject.
+    consecutive_5xx: Option<u32>,
     members: BTreeMap<K, Health>,
     /// Size of the group, with the members beyond [`MEMBERS_MAX`].
     size: usize,
@@ -100,9 +113,15 @@ impl<K: Ord + Clone> Outliers<K> {
     pub fn new(policy: OutlierPolicy) -> Self {
         Self {
             policy,
+            consecutive_5xx: None,
             members: BTreeMap::new(),
             size: 0,
         }
+    }
+
+    /// These rules hold from now on. `consecutive_5xx` counts failures and server errors together.
+    pub fn set_policy(&mut self, policy: OutlierPolicy, consecutive_5xx: Option<u32>) {
+        (self.policy, self.consecutive_5xx) = (policy, consecutive_5xx);
     }
 
     /// The group is `keys` from now on. Who stays keeps its history; who leaves is forgotten.
@@ -126,6 +145,7 @@ impl<K: Ord + Clone> Outliers<K> {
             .filter(|health| health.ejected_until.is_none())
         {
             health.failures_in_a_row = 0;
+            health.errors_in_a_row = 0;
             health.on_probation = false;
             health.window.count(true, self.policy.window, now);
         }
@@ -133,14 +153,30 @@ impl<K: Ord + Clone> Outliers<K> {
 
     /// A flow to `key` failed through the endpoint's fault: refused, reset or timed out before an answer.
     pub fn on_failure(&mut self, key: &K, now: Instant) -> Option<Change<K>> {
+        self.on_error(key, true, now)
+    }
+
+    /// A request to `key` got an [`Observation::ServerError`]. As in Envoy, it ends a row of failures.
+    pub fn on_server_error(&mut self, key: &K, now: Instant) -> Option<Change<K>> {
+        self.on_error(key, false, now)
+    }
+
+    fn on_error(&mut self, key: &K, is_failure: bool, now: Instant) -> Option<Change<K>> {
         let room = self.has_room();
         let health = self
             .members
             .get_mut(key)
             .filter(|health| health.ejected_until.is_none())?;
-        health.failures_in_a_row = health.failures_in_a_row.saturating_add(1);
-        health.window.count(false, self.policy.window, now);
-        let cause = health.cause(&self.policy).filter(|_| room)?;
+        health.errors_in_a_row = health.errors_in_a_row.saturating_add(1);
+        health.failures_in_a_row = match is_failure {
+            true => health.failures_in_a_row.saturating_add(1),
+            false => 0,
+        };
+        health.window.count(!is_failure, self.policy.window, now);
+        let errors = health.errors_in_a_row;
+        let has_many_errors = self.consecutive_5xx.is_some_and(|limit| errors >= limit);
+        let cause = has_many_errors.then_some(Cause::Consecutive(errors));
+        let cause = cause.or_else(|| health.cause(&self.policy)).filter(|_| room)?;
         let until = health.eject(&self.policy, now);
         Some(Change::Ejected {
             key: key.clone(),
@@ -191,6 +227,8 @@ impl<K: Ord + Clone> Outliers<K> {
 #[derive(Debug, Clone, Default)]
 struct Health {
     failures_in_a_row: u32,
+    /// Failures and server errors.
+    errors_in_a_row: u32,
     window: Window,
     ejected_until: Option<Instant>,
     readmitted_at: Option<Instant>,
@@ -230,6 +268,7 @@ impl Health {
 
     fn readmit(&mut self, now: Instant) {
         self.failures_in_a_row = 0;
+        self.errors_in_a_row = 0;
         self.window = Window::default();
         self.ejected_until = None;
         self.readmitted_at = Some(now);

@@ -33,6 +33,14 @@ pub(crate) struct Place {
 }
 
 impl Place {
+    /// Counts the caller as one that has to identify itself.
+    pub(crate) fn handshake(&mut self, client: &Client, destination: &Destination) -> Result<(), OverLimit> {
+        if let (None, Destination::Application(application)) = (&self.unidentified, destination) {
+            self.unidentified = Some(application.unidentified.admit(source_of(client.source()))?);
+        }
+        Ok(())
+    }
+
     /// The caller has identified itself.
     pub(crate) fn identified(&mut self) {
         self.unidentified = None;
@@ -42,22 +50,22 @@ impl Place {
 /// Takes a place for a flow.
 pub(crate) fn place(proxy: &Proxy, client: &Client, destination: &Destination) -> Result<Place, OverLimit> {
     let limits = &proxy.limits;
-    let (limit, unidentified) = match (destination, client.protocol()) {
-        (Destination::Import { .. } | Destination::Address(_), Protocol::Udp) => (&limits.datagrams, None),
-        (Destination::Import { .. } | Destination::Address(_), _) => (&limits.connections, None),
-        (Destination::Export(_) | Destination::Relayed(..), _) => (&limits.inbound, None),
-        (Destination::Application(application), _) => {
-            (&application.connections, Some(&application.unidentified))
-        }
+    let limit = match (destination, client.protocol()) {
+        (Destination::Import { .. } | Destination::Address(_), Protocol::Udp) => &limits.datagrams,
+        (Destination::Import { .. } | Destination::Address(_), _) => &limits.connections,
+        (Destination::Export(_) | Destination::Relayed(..), _) => &limits.inbound,
+        (Destination::Application(application), _) => &application.connections,
     };
-    let source = client.source();
-    Ok(Place {
-        _of_flow: limit.admit(source)?,
-        unidentified: unidentified
-            .map(|limit| limit.admit(source_of(source)))
-            .transpose()?,
+    let mut place = Place {
+        _of_flow: limit.admit(client.source())?,
+        unidentified: None,
         _guard: proxy.shutdown.guard("flow"),
-    })
+    };
+    // Where plain connections are allowed, only those count that begin a handshake.
+    if matches!(destination, Destination::Application(application) if !application.accepts_plain_text()) {
+        place.handshake(client, destination)?;
+    }
+    Ok(place)
 }
 
 /// Where a connection goes.

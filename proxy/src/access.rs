@@ -2,6 +2,7 @@
 
 mod connection;
 mod endpoints;
+mod revocation;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -13,6 +14,8 @@ use tombolo_traffic::token::{Checked, Claims, Tokens};
 
 pub(crate) use self::connection::{Admission, admit};
 pub(crate) use self::endpoints::{EndpointRules, keep_allowed};
+pub use self::revocation::follow;
+pub(crate) use self::revocation::revoked;
 use crate::http::inbound::Terms;
 use crate::http::message::RequestHead;
 use crate::identify::Caller;
@@ -65,7 +68,24 @@ pub(crate) struct Incoming<'a> {
     pub(crate) token: Option<Arc<Claims>>,
 }
 
-impl Incoming<'_> {
+impl<'a> Incoming<'a> {
+    /// A call without a request.
+    pub(crate) fn connection(
+        proxy: &'a Arc<Proxy>,
+        application: &'a Application,
+        caller: &'a Caller,
+        client: SocketAddr,
+    ) -> Self {
+        Self {
+            proxy,
+            application,
+            caller,
+            client,
+            request: None,
+            token: None,
+        }
+    }
+
     /// The call with the head of its request.
     pub(crate) fn about<'h>(&'h self, head: &'h RequestHead) -> Incoming<'h> {
         Incoming {

@@ -2,6 +2,7 @@
 //!
 //! Attempts run in their order. A silent attempt gets company from the next one ([`Dispatch`]), and the first success wins.
 
+mod application;
 mod endpoint;
 mod error;
 mod own;
@@ -19,7 +20,10 @@ use tombolo_clusterset::{Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Flow;
 
+pub use self::application::can_keep_caller_address;
+pub(crate) use self::application::dial as application;
 pub use self::endpoint::CONNECT_TIMEOUT;
+pub(crate) use self::endpoint::HANDSHAKES_AT_ONCE;
 pub use self::error::{ConnectError, NotConnected};
 pub use self::own::{OwnConnection, OwnConnections};
 pub use self::tunnel::{NoTunnel, Tunnels};
@@ -176,6 +180,9 @@ fn is_worse(before: LinkState, after: LinkState) -> bool {
 }
 
 async fn backend(proxy: &Arc<Proxy>, flow: &FlowInfo, attempt: &Attempt) -> Result<Backend, ConnectError> {
+    if let Destination::Application(application) = &flow.destination {
+        return application::dial(proxy, application, flow.client.ip()).await;
+    }
     match (attempt, flow.protocol) {
         (Attempt::Cluster { cluster, endpoint }, _) => tunnel::open(proxy, flow, cluster, *endpoint).await,
         (Attempt::Endpoint { mtls: true, .. }, Protocol::Udp) => Err(ConnectError::NoMtlsOverUdp),

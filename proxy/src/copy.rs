@@ -63,10 +63,9 @@ pub(crate) fn both_ways<'a>(
             datagrams::relay(proxy, (datagrams, address), backend, attempt, record),
         ),
         // A gateway forwards a sidecar's flow to another cluster.
-        (Client::Flow(client), Backend::Flow(backend)) => {
-            let client = Stream::Other(Box::new(FromTunnel(client)));
-            Box::pin(forward(client, backend, |out, back| record.count(out, back)).map(Copied::Ended))
-        }
+        (Client::Flow(client), Backend::Flow(backend)) => Box::pin(
+            forward(as_stream(client), backend, |out, back| record.count(out, back)).map(Copied::Ended),
+        ),
         // No route changes the protocol.
         (client, backend) => {
             let reason = format!("{client:?} cannot be joined with {backend:?}");
@@ -76,6 +75,10 @@ pub(crate) fn both_ways<'a>(
 }
 
 /// A flow of a tunnel in the place of a connection.
+pub(crate) fn as_stream(flow: Box<Flow>) -> Stream {
+    Stream::Other(Box::new(FromTunnel(flow)))
+}
+
 #[derive(Debug)]
 struct FromTunnel(Box<Flow>);
 

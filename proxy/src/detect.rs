@@ -19,6 +19,7 @@ use self::first_bytes::{FirstBytes, Replayed};
 pub use self::guess::{Guess, guess};
 use crate::client::Client;
 use crate::connect::Backend;
+use crate::copy::as_stream;
 use crate::flow::FlowError;
 use crate::http::Version;
 use crate::http::external::hosts::Hosts;
@@ -53,6 +54,8 @@ pub(crate) struct Wanted {
     pub(crate) http: bool,
     /// The client certainly speaks first, so its first bytes are awaited.
     pub(crate) waits: bool,
+    /// Everything counts as a request that a server could read as one.
+    pub(crate) expects_http: bool,
     /// Only HTTP requests to these hosts count.
     pub(crate) hosts: Option<Hosts>,
 }
@@ -61,9 +64,10 @@ impl Wanted {
     /// What matters for a flow of this process to `destination`.
     fn of(proxy: &Proxy, destination: &Destination) -> Option<Self> {
         match destination {
-            Destination::Application(_) => Some(Self {
+            Destination::Application(application) => Some(Self {
                 mtls: true,
                 http: proxy.services.is_some(),
+                expects_http: (application.requests.terms(proxy)).is_some_and(|terms| terms.expects_http),
                 ..Self::default()
             }),
             Destination::Address(Address { to, sidecar: None }) => Some(Self {
@@ -80,6 +84,7 @@ impl Wanted {
                 (declared != Declared::Other).then_some(Self {
                     http: true,
                     waits: declared == Declared::Http,
+                    expects_http: declared == Declared::Http,
                     ..Self::default()
                 })
             }
@@ -125,13 +130,17 @@ pub(crate) async fn protocol(
 }
 
 /// Detects what a caller speaks within its mTLS connection.
-pub(crate) async fn within_mtls(proxy: &Proxy, client: Client) -> Result<(Client, Detected), FlowError> {
+pub(crate) async fn within_mtls(
+    proxy: &Proxy,
+    client: Client,
+    destination: &Destination,
+) -> Result<(Client, Detected), FlowError> {
     let Client::Connection { mut stream, address } = client else {
         return Ok((client, Detected::Other));
     };
     let mut first = FirstBytes::new(Wanted {
-        http: proxy.services.is_some(),
-        ..Wanted::default()
+        mtls: false,
+        ..Wanted::of(proxy, destination).unwrap_or_default()
     });
     let silence = at(Some(proxy.seams.clock.now() + SILENCE));
     let detected = first.read(&mut stream, silence).await;
@@ -169,34 +178,46 @@ pub(crate) async fn first_words(
 pub(crate) async fn first_speaker(
     proxy: &Proxy,
     client: Client,
-    backend: Backend,
+    mut backend: Backend,
     destination: &Destination,
 ) -> Result<(Client, Backend, Detected), FlowError> {
-    let (client, backend) = match (client, backend) {
-        (Client::Connection { stream, address }, Backend::Connection { stream: backend, own }) => {
-            ((stream, address), (backend, own))
-        }
-        (client, backend) => return Ok((client, backend, Detected::Other)),
+    let Client::Connection { mut stream, address } = client else {
+        return Ok((client, backend, Detected::Other));
     };
-    let ((mut stream, address), (mut backend, own)) = (client, backend);
     let mut first = FirstBytes::new(Wanted::of(proxy, destination).unwrap_or_default());
     let mut greeting = bytes::BytesMut::with_capacity(GREETING_MAX);
+    let greets = async {
+        match &mut backend {
+            Backend::Connection { stream, .. } => stream.read_buf(&mut greeting).await,
+            Backend::Flow(flow) => flow.read_buf(&mut greeting).await,
+            Backend::Datagrams(_) => Ok(0),
+        }
+    };
     let detected = tokio::select! {
         detected = first.read(&mut stream, std::future::pending()) => detected,
-        spoken = backend.read_buf(&mut greeting) => spoken.map(|_| Detected::Other),
+        spoken = greets => spoken.map(|_| Detected::Other),
     };
     let detected = match detected.map_err(|_| FlowError::Abandoned)? {
         Detected::Nothing => Detected::Other,
         detected => detected,
     };
-    if !greeting.is_empty() {
-        backend = Stream::Other(Box::new(Replayed::new(greeting, backend)));
-    }
+    let replayed = |stream| Stream::Other(Box::new(Replayed::new(greeting.clone(), stream)));
+    let backend = match backend {
+        Backend::Connection { stream, own } if !greeting.is_empty() => Backend::Connection {
+            stream: replayed(stream),
+            own,
+        },
+        Backend::Flow(flow) if !greeting.is_empty() => Backend::Connection {
+            stream: replayed(as_stream(flow)),
+            own: None,
+        },
+        backend => backend,
+    };
     let client = Client::Connection {
         stream: first.put_back(stream),
         address,
     };
-    Ok((client, Backend::Connection { stream: backend, own }, detected))
+    Ok((client, backend, detected))
 }
 
 /// Size of the read for the first words of a server.
@@ -204,14 +225,14 @@ const GREETING_MAX: usize = 4096;
 
 /// What the Service says about a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Declared {
+pub(crate) enum Declared {
     Http,
     Other,
     Unknown,
 }
 
 /// Reads `appProtocol`, or else the beginning of the port's name, as Istio and Gateway API do.
-fn declared(port: &ServicePort) -> Declared {
+pub(crate) fn declared(port: &ServicePort) -> Declared {
     let word = match port.app_protocol.as_str() {
         "" => port.name.split('-').next().unwrap_or_default(),
         declared => declared,

@@ -40,6 +40,11 @@ async fn steps(proxy: &Arc<Proxy>, client: Client, record: &mut Record) -> Resul
         Box::pin(detect::protocol(proxy, client, &record.flow().destination)).await?;
     let mut caller = Caller::default();
     loop {
+        if protocol == Detected::Mtls
+            && let Err(full) = place.handshake(&client, &record.flow().destination)
+        {
+            return Err(Box::pin(client.refuse(full.into())).await);
+        }
         // Connections from tunnels are identified as well, whatever they carry.
         if protocol == Detected::Mtls || !caller.is_authenticated() {
             (client, caller) = Box::pin(identify::caller(proxy, client, protocol)).await?;
@@ -47,7 +52,8 @@ async fn steps(proxy: &Arc<Proxy>, client: Client, record: &mut Record) -> Resul
         place.identified();
         record.identified(&caller);
         if protocol == Detected::Mtls {
-            (client, protocol) = Box::pin(detect::within_mtls(proxy, client)).await?;
+            (client, protocol) =
+                Box::pin(detect::within_mtls(proxy, client, &record.flow().destination)).await?;
         }
         if let Detected::Http(version) = protocol {
             return Ok(Box::pin(requests(proxy, client, &caller, version, record)).await);
@@ -67,6 +73,8 @@ async fn bytes(
     protocol: Detected,
     record: &mut Record,
 ) -> Result<ControlFlow<End, (Client, Detected)>, FlowError> {
+    // Subscribed before the rules are asked, so that no change is missed.
+    let mut policies = proxy.policy_changes.subscribe();
     let admitting = access::admit(proxy, client, caller, protocol, record.flow());
     let (mut client, mut rule) = match Box::pin(admitting).await? {
         Admission::Admitted(client, rule) => (client, rule),
@@ -99,6 +107,9 @@ async fn bytes(
         let copied = tokio::select! {
             copied = copy::both_ways(proxy, client, backend, &attempt, record) => copied,
             reason = caller.revoked(&proxy.identity) => Copied::Ended(End::Revoked(reason)),
+            denied = access::revoked(proxy, caller, record.flow(), &attempt, &mut policies) => {
+                Copied::Ended(End::ResetByLocal(denied.to_string()))
+            }
         };
         client = match copied {
             Copied::Ended(end) => return Ok(Break(end)),

@@ -12,10 +12,11 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::health::{Change, OutlierPolicy, Outliers};
+use tombolo_clusterset::health::{Change, Observation, OutlierPolicy, Outliers};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::clock::at;
+use tombolo_traffic::model::Ejection;
 
 use crate::backends::Via;
 use crate::balance::Attempt;
@@ -76,19 +77,27 @@ impl Health {
         now: Instant,
     ) -> bool {
         let member = (snapshot.cluster.clone(), endpoint.ip(), endpoint.port());
-        self.report_member(snapshot, port, &member, OutlierPolicy::default(), success, now)
+        let observation = if success {
+            Observation::Success
+        } else {
+            Observation::Failure
+        };
+        self.report_member(snapshot, port, &member, None, observation, now)
     }
 
-    /// Like [`Health::report`], for an endpoint of any cluster. `policy` counts from the first failure on.
+    /// Like [`Health::report`], for an endpoint of any cluster. `ejection` is what the policies say; None keeps the last one.
     pub fn report_member(
         &self,
         snapshot: &Snapshot,
         port: &PortId,
         member: &Member,
-        policy: OutlierPolicy,
-        success: bool,
+        ejection: Option<&Ejection>,
+        observation: Observation,
         now: Instant,
     ) -> bool {
+        let counts_5xx = ejection.is_some_and(|ejection| ejection.consecutive_5xx.is_some());
+        let success =
+            observation == Observation::Success || (observation == Observation::ServerError && !counts_5xx);
         if success && !self.has_failures.load(Ordering::Relaxed) {
             return false;
         }
@@ -101,11 +110,18 @@ impl Health {
         }
         self.has_failures.store(true, Ordering::Relaxed);
         let known = ports.entry(port.clone()).or_insert_with(|| {
-            let mut new = Outliers::new(policy);
+            let mut new = Outliers::new(OutlierPolicy::default());
             new.set_members(self.members(snapshot, port));
             new
         });
-        let Some(Change::Ejected { cause, until, .. }) = known.on_failure(member, now) else {
+        if let Some(ejection) = ejection {
+            known.set_policy(ejection.policy, ejection.consecutive_5xx);
+        }
+        let change = match observation {
+            Observation::ServerError => known.on_server_error(member, now),
+            Observation::Success | Observation::Failure => known.on_failure(member, now),
+        };
+        let Some(Change::Ejected { cause, until, .. }) = change else {
             return false;
         };
         let (cluster, address, number) = member;

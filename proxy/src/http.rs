@@ -8,11 +8,13 @@
 //! - Pure: [`h1::head`], [`h1::body`], [`load`], the choice in [`endpoints`].
 //! - Computed when something changes, only read by requests: [`services`], [`fault`].
 //! - Hosts outside the clusterset: [`external`].
+//! - Backend connections: [`pool`] has those of an endpoint, [`downstream`] those that belong to one client.
 //! - The versions of HTTP meet in [`message`], [`body`] and [`reply`].
 
 mod answer;
 pub(crate) mod authorizer;
 mod body;
+mod downstream;
 mod endpoints;
 mod exchange;
 pub(crate) mod external;
@@ -48,14 +50,8 @@ use crate::proxy::Proxy;
 use crate::record::{End, Record};
 use crate::route::Destination;
 
-/// Flow control window of one HTTP/2 request: enough for 100 MB/s at 10 ms.
-const WINDOW_OF_STREAM: u32 = 1 << 20;
-
-/// Flow control window of an HTTP/2 connection. `h2` closes connections that buffer more small frames than this window allows.
-const WINDOW_OF_CONNECTION: u32 = 4 << 20;
-
 /// How often waiting connections are checked for their age.
-const SWEEP_EVERY: Duration = Duration::from_secs(10);
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Serves the requests of a client until its connection ends.
 pub(crate) async fn requests(
@@ -84,6 +80,8 @@ pub(crate) async fn requests(
     };
     let context = Context {
         follows_routes: true,
+        downstream: Arc::default(),
+        client_cert: caller.client_cert(&proxy.identity),
         proxy: Arc::clone(proxy),
         client: address,
         affinity: caller.affinity(&proxy.identity, address.ip()),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tombolo_clusterset::{ClusterId, affinity};
 use tombolo_traffic::access::{Identity, Peer};
@@ -46,6 +47,12 @@ impl Caller {
     /// The identity that the caller has proven, as a SPIFFE id.
     pub(crate) fn name(&self) -> Option<&str> {
         self.name.as_deref()
+    }
+
+    /// The header `X-Forwarded-Client-Cert` in Envoy's form. None unless the caller has proven the identity of a workload.
+    pub(crate) fn client_cert(&self, own: &LocalIdentity) -> Option<Bytes> {
+        let name = self.name().filter(|_| matches!(self.peer, Peer::Workload(_)))?;
+        Some(format!("By={};URI={name}", own.id()).into())
     }
 
     /// Whether the caller authenticated itself to this process over mTLS.

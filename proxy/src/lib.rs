@@ -36,6 +36,7 @@ pub mod flow;
 pub mod health;
 pub mod http;
 pub mod identify;
+mod keyed_semaphore;
 pub mod mtls;
 pub mod observe;
 pub mod plans;

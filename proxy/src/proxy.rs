@@ -1,7 +1,7 @@
 //! What all flows of one gateway or sidecar share.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,14 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
-use tombolo_clusterset::health::OutlierPolicy;
+use tombolo_clusterset::health::Observation;
 use tombolo_clusterset::{ClusterId, Link, Locality, Namespace, Snapshot};
 use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_observability::Observer;
+use tombolo_traffic::model::Ejection;
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::local::{RunningDrill, SnapshotFeed};
 
@@ -24,10 +25,11 @@ use crate::access::EndpointRules;
 use crate::authorize::Authorize;
 use crate::backends::Via;
 use crate::balance::Attempt;
-use crate::connect::{OwnConnections, Tunnels};
+use crate::connect::{HANDSHAKES_AT_ONCE, OwnConnections, Tunnels};
 use crate::health::{Health, Member};
 use crate::http::fault::Faults;
 use crate::http::services::Services;
+use crate::keyed_semaphore::KeyedSemaphore;
 use crate::plans::{Plans, PortId};
 use crate::record::{FlowInfo, Telemetry};
 use crate::route::Destination;
@@ -128,6 +130,10 @@ pub struct Proxy {
     pub(crate) faults: Faults,
     pub(crate) health: Health,
     pub(crate) plans: Plans,
+    /// The handshakes with each sidecar.
+    pub(crate) handshakes: KeyedSemaphore<SocketAddr>,
+    /// Signals that open connections must be checked against the access rules again.
+    pub(crate) policy_changes: watch::Sender<()>,
     warnings: LogLimit,
     /// For denied and audited calls.
     pub(crate) access_log: LogLimit,
@@ -180,6 +186,8 @@ impl Proxy {
             faults: Faults::default(),
             health: Health::new(via),
             plans: Plans::default(),
+            handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
+            policy_changes: watch::Sender::default(),
             warnings: LogLimit::default(),
             access_log: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
             rng,
@@ -236,10 +244,16 @@ impl Proxy {
     }
 
     /// Records how a request to an endpoint of any cluster has ended.
-    pub(crate) fn report_request(&self, port: &PortId, member: Member, policy: OutlierPolicy, success: bool) {
+    pub(crate) fn report_request(
+        &self,
+        port: &PortId,
+        member: &Member,
+        ejection: &Ejection,
+        observation: Observation,
+    ) {
         if let Some(snapshot) = self.snapshots.current() {
             self.health
-                .report_member(&snapshot, port, &member, policy, success, self.now());
+                .report_member(&snapshot, port, member, Some(ejection), observation, self.now());
         }
     }
 

@@ -56,6 +56,8 @@ pub struct Address {
 pub struct Application {
     /// Where the application listens.
     pub address: SocketAddr,
+    /// Whether the rules of the pod can give a connection to the application the address of its caller.
+    pub keeps_caller_address: bool,
     /// Whether callers without mTLS are accepted. It can change while the application runs.
     pub plain_text: AtomicBool,
     /// Paths of the kubelet's probes, which are accepted without mTLS in any case.

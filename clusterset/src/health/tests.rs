@@ -54,21 +54,31 @@ fn failures_in_a_row_eject_and_a_success_between_does_not() {
 }
 
 #[test]
+fn server_errors_have_their_own_limit_and_end_a_row_of_failures() {
+    let mut script = Script::new(4);
+    script.outliers.set_policy(OutlierPolicy::default(), Some(6));
+    assert!(!script.fail(0, 0, 2));
+    assert_eq!(script.outliers.on_server_error(&0, script.at(1)), None);
+    assert!(!script.fail(2, 0, 2));
+    assert!(script.outliers.on_server_error(&0, script.at(3)).is_some());
+}
+
+#[test]
 fn ejection_doubles_on_probation_and_is_forgiven_in_time() {
     let mut script = Script::new(4);
     let mut now = 0;
     script.fail(now, 0, 3);
-    for expected in [5_000, 10_000, 20_000, 40_000, 80_000, 80_000] {
+    for expected in [5_000, 10_000, 20_000, 20_000] {
         let until = script.outliers.deadline();
         assert_eq!(until, Some(script.at(now + expected)), "after {now} ms");
         now += expected;
         assert_eq!(script.poll(now), 1);
         assert!(script.fail(now, 0, 1), "one failure on probation ejects");
     }
-    now += 80_000;
+    now += 20_000;
     script.poll(now);
     script.succeed(now, 0);
-    now += 80_000;
+    now += 20_000;
     assert!(!script.fail(now, 0, 2), "a success ends probation");
     assert!(script.fail(now, 0, 1));
     assert_eq!(

@@ -315,6 +315,10 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     let local = local_server::serve(links_socket, view, Arc::clone(&published), shutdown);
     supervisor.companion("local server", local);
     supervisor.companion("health", infallible(health::keep(Arc::clone(&proxy))));
+    supervisor.companion(
+        "access",
+        infallible(tombolo_proxy::access::follow(Arc::clone(&proxy))),
+    );
     supervisor.companion("observer", infallible(observe::keep(Arc::clone(&proxy))));
     let listener_task = ListenerTask {
         context: Arc::clone(&context),

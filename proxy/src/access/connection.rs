@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::detect::{self, Detected};
 use crate::flow::FlowError;
 use crate::http::authorizer;
+use crate::http::inbound::Terms;
 use crate::identify::Caller;
 use crate::proxy::Proxy;
 use crate::record::FlowInfo;
@@ -35,14 +36,7 @@ pub(crate) async fn admit(
     let Destination::Application(application) = &flow.destination else {
         return Ok(Admission::Admitted(client, None));
     };
-    let call = Incoming {
-        proxy,
-        application,
-        caller,
-        client: flow.client,
-        request: None,
-        token: None,
-    };
+    let call = Incoming::connection(proxy, application, caller, flow.client);
     // The kubelet checks ports by connecting. That is no call.
     let is_call = protocol != Detected::Nothing;
     let denied = match judge(&call, is_call).await {
@@ -64,7 +58,13 @@ pub(crate) async fn admit(
     Err(client.refuse(denied.into()).await)
 }
 
-async fn judge(call: &Incoming<'_>, is_call: bool) -> Result<Box<str>, Denied> {
+/// Asks the rules about a connection that is open.
+pub(super) fn judge_again(call: &Incoming<'_>) -> Result<(), Denied> {
+    call.check(&terms_of(call)?.access).map(drop)
+}
+
+/// What the policies say, unless they require mTLS and the caller has none.
+fn terms_of(call: &Incoming<'_>) -> Result<Arc<Terms>, Denied> {
     let terms = call.terms()?;
     if terms.is_strict && !call.caller.is_authenticated() {
         return Err(Denied {
@@ -73,6 +73,11 @@ async fn judge(call: &Incoming<'_>, is_call: bool) -> Result<Box<str>, Denied> {
             rule: Box::default(),
         });
     }
+    Ok(terms)
+}
+
+async fn judge(call: &Incoming<'_>, is_call: bool) -> Result<Box<str>, Denied> {
+    let terms = terms_of(call)?;
     let rules = &terms.access;
     // A client that has only closed its side can still read, so authorizers are asked about it too.
     let asked = authorizer::ask_all(call, rules, false)

@@ -100,18 +100,7 @@ pub(crate) fn keep_allowed(
         let rules = proxy
             .endpoint_rules
             .of(&snapshot, &callee.service.namespace, address);
-        let judge = |rules: &Rules| {
-            let peer = flow
-                .source
-                .as_deref()
-                .map_or(Peer::Nobody, |source| peer(source, true));
-            let call = Call {
-                from: flow.client.ip(),
-                to: address,
-                request: None,
-            };
-            allowing_rule(decide(rules, &Caller { peer, token: None }, call))
-        };
+        let judge = |rules: &Rules| judge(rules, flow, address);
         let verdict = rules.as_deref().map_or(Ok(Box::default()), judge);
         let is_allowed = verdict.is_ok();
         verdicts.push((
@@ -153,4 +142,37 @@ pub(crate) fn keep_allowed(
         _ => {}
     }
     verdict.map(drop)
+}
+
+/// In a gateway, asks the rules about a flow that is connected by `attempt`.
+pub(super) fn judge_again(proxy: &Proxy, flow: &FlowInfo, attempt: &Attempt) -> Result<(), Denied> {
+    let (None, Some(callee), Some(snapshot), &Attempt::Endpoint { address, mtls: false }) =
+        (&proxy.services, flow.port(), proxy.snapshots.current(), attempt)
+    else {
+        return Ok(());
+    };
+    let rules = proxy
+        .endpoint_rules
+        .of(&snapshot, &callee.service.namespace, address);
+    let verdict = rules.map_or(Ok(()), |rules| judge(&rules, flow, address).map(drop));
+    verdict.inspect_err(|denied| {
+        let caller = flow.source.as_ref().map(ToString::to_string);
+        let parties = Parties {
+            caller: caller.as_deref(),
+            client: flow.client,
+            callee,
+        };
+        parties.report(proxy, denied, true);
+    })
+}
+
+fn judge(rules: &Rules, flow: &FlowInfo, endpoint: SocketAddr) -> Result<Box<str>, Denied> {
+    let source = flow.source.as_deref();
+    let peer = source.map_or(Peer::Nobody, |source| peer(source, true));
+    let call = Call {
+        from: flow.client.ip(),
+        to: endpoint,
+        request: None,
+    };
+    allowing_rule(decide(rules, &Caller { peer, token: None }, call))
 }

@@ -27,6 +27,9 @@ const PASSING_TIMEOUT: Duration = Duration::from_secs(120);
 /// application, which may send a greeting. A caller on a busy machine can be silent for so long.
 const HANDSHAKES_MAX: u32 = 3;
 
+/// Most handshakes with one sidecar at once. It allows a host eight times as many, and further connections wait for their turn.
+pub(crate) const HANDSHAKES_AT_ONCE: usize = 32;
+
 /// Connects to an endpoint and reports the result to its health. The connection continues in its own task when another attempt
 /// wins, because a silent endpoint must be recognised as silent.
 pub(super) async fn tcp(
@@ -35,8 +38,13 @@ pub(super) async fn tcp(
     address: SocketAddr,
     mtls: bool,
 ) -> Result<Backend, ConnectError> {
+    let turn = match mtls {
+        true => Some(proxy.handshakes.acquire(address).await),
+        false => None,
+    };
     let (proxy, flow) = (Arc::clone(proxy), flow.clone());
     let connecting = tokio::spawn(async move {
+        let _turn = turn;
         let limit = match flow.destination {
             Destination::Address(_) => PASSING_TIMEOUT,
             _ => CONNECT_TIMEOUT,

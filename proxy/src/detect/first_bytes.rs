@@ -11,11 +11,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 
+use super::guess::{HANDSHAKE, is_promising};
 use super::{Detected, Guess, Wanted, guess};
 use crate::http::Version;
 
 /// How long to wait for the rest of what has begun like a known protocol.
 const REST: Duration = Duration::from_secs(10);
+
+/// How long to wait for the rest of what can also be a whole message of another protocol. Clients send a first line in one piece.
+const DOUBT: Duration = Duration::from_millis(200);
 
 /// The first bytes of a client.
 #[derive(Debug)]
@@ -48,7 +52,9 @@ impl FirstBytes {
             if let Some(detected) = self.detected(is_over) {
                 return Ok(detected);
             }
-            is_over = match timeout(REST, stream.read_buf(&mut self.head)).await {
+            let is_patient = self.wanted.expects_http || is_promising(&self.head);
+            let limit = if is_patient { REST } else { DOUBT };
+            is_over = match timeout(limit, stream.read_buf(&mut self.head)).await {
                 Ok(read) => read? == 0,
                 Err(_) => true,
             };
@@ -57,8 +63,10 @@ impl FirstBytes {
 
     /// `is_over`: no further bytes will come in time.
     fn detected(&mut self, is_over: bool) -> Option<Detected> {
-        let guess = match guess(&self.head) {
+        let guess = match guess(&self.head, self.wanted.expects_http) {
             None if is_over && self.head.is_empty() => return Some(Detected::Nothing),
+            // A pause in the first line must not hide a request.
+            None if is_over && self.wanted.expects_http && self.head[0] != HANDSHAKE => Guess::Http1,
             None if is_over => Guess::Other,
             guess => guess?,
         };

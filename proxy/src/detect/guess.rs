@@ -9,6 +9,9 @@ use crate::mtls::ALPN;
 /// HTTP/2 begins with these bytes (RFC 9113 §3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// TLS begins with a record of this type (RFC 8446 §5.1).
+pub(super) const HANDSHAKE: u8 = 22;
+
 /// Longest first line of a request that is recognised.
 const LINE_MAX: usize = 64 * 1024;
 
@@ -31,15 +34,27 @@ pub enum Guess {
     Other,
 }
 
-/// Guesses from the first bytes. None: more bytes are needed.
+/// Guesses from the first bytes. None: more bytes are needed. With `expects_http`, everything counts as a request that a lenient server
+/// could read as one.
 #[must_use]
-pub fn guess(head: &[u8]) -> Option<Guess> {
-    match head.first()? {
-        22 => client_hello(head),
+pub fn guess(head: &[u8], expects_http: bool) -> Option<Guess> {
+    match *head.first()? {
+        HANDSHAKE => client_hello(head),
         _ if head.starts_with(PREFACE) => Some(Guess::Http2),
         _ if PREFACE.starts_with(head) => None,
-        _ => request_line(head),
+        _ => request_line(head, expects_http),
     }
+}
+
+/// Whether undecided bytes are very likely the beginning of TLS or HTTP. Others can be a whole message of another protocol, such as `PING`.
+pub(super) fn is_promising(head: &[u8]) -> bool {
+    let head = head.trim_ascii_start();
+    let method = head.iter().take_while(|byte| is_token(**byte)).count();
+    let has_target = matches!(
+        head[method..].trim_ascii_start(),
+        [b'/' | b'*', ..] | [b'h', b't', b't', b'p', ..]
+    );
+    head.starts_with(&[HANDSHAKE, 3]) || (method > 0 && has_target)
 }
 
 /// Only a ClientHello with the protocol of sidecars is for this process. Applications may speak TLS themselves.
@@ -74,27 +89,56 @@ fn client_hello(head: &[u8]) -> Option<Guess> {
 }
 
 /// A first line such as `GET /path HTTP/1.1`. Commands of other protocols look similar, so the whole line counts.
-fn request_line(head: &[u8]) -> Option<Guess> {
-    // Clients may send an empty line first (RFC 9112 §2.2).
-    let head = head.strip_prefix(b"\r\n").unwrap_or(head);
-    let is_method = |byte: &u8| byte.is_ascii_uppercase() || matches!(byte, b'-' | b'_');
-    let method = head.iter().take_while(|byte| is_method(byte)).count();
-    let rest = head.get(method..).unwrap_or_default();
-    if method > METHOD_MAX {
+fn request_line(all: &[u8], expects_http: bool) -> Option<Guess> {
+    let is_too_long = all.len() > LINE_MAX;
+    let undecided = || match expects_http || is_promising(all) {
+        true => is_too_long.then_some(Guess::Http1),
+        false => is_too_long.then_some(Guess::Other),
+    };
+    // Clients may send empty lines first (RFC 9112 §2.2).
+    let head = all.trim_ascii_start();
+    let method = head.iter().take_while(|byte| is_token(**byte)).count();
+    match head.get(method) {
+        _ if method > METHOD_MAX && !expects_http => return Some(Guess::Other),
+        None => return undecided(),
+        Some(b' ' | b'\t') => {}
+        Some(_) => return Some(Guess::Other),
+    }
+    let end = memchr::memchr(b'\n', head);
+    let line = &head[..end.unwrap_or(head.len())];
+    if !expects_http
+        && line
+            .iter()
+            .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+    {
         return Some(Guess::Other);
     }
-    match rest {
-        [] | [b' '] => return None,
-        [b' ', b'/' | b'*' | b'h', ..] if method > 0 => {}
-        [b' ', ..] if head.starts_with(b"CONNECT ") => {}
-        _ => return Some(Guess::Other),
+    if end.is_none() {
+        return undecided();
     }
-    let Some(end) = memchr::memchr(b'\n', head) else {
-        return (head.len() > LINE_MAX).then_some(Guess::Other);
+    let mut words = line
+        .split(u8::is_ascii_whitespace)
+        .filter(|word| !word.is_empty());
+    let (target, version) = (
+        words.nth(1).unwrap_or_default(),
+        words.next_back().unwrap_or_default(),
+    );
+    let is_http = match expects_http {
+        false => matches!(version, b"HTTP/1.1" | b"HTTP/1.0"),
+        // A request of HTTP/0.9 has no version.
+        true => [version, target].iter().any(|word| {
+            word.starts_with(b"/")
+                || word
+                    .get(..4)
+                    .is_some_and(|start| start.eq_ignore_ascii_case(b"http"))
+        }),
     };
-    let line = head.get(..end).unwrap_or_default().trim_ascii_end();
-    let is_http = line.ends_with(b" HTTP/1.1") || line.ends_with(b" HTTP/1.0");
     Some(if is_http { Guess::Http1 } else { Guess::Other })
+}
+
+/// Whether a method can contain the byte (RFC 9110 §5.6.2).
+fn is_token(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 #[cfg(test)]
@@ -124,16 +168,46 @@ mod tests {
             (b"\x16\x03\x01\x02\x00\x02", Some(Guess::Other)),
         ];
         for (head, expected) in table {
-            assert_eq!(guess(head), expected, "{:?}", String::from_utf8_lossy(head));
+            assert_eq!(
+                guess(head, false),
+                expected,
+                "{:?}",
+                String::from_utf8_lossy(head)
+            );
         }
+    }
+
+    #[test]
+    fn no_form_of_a_request_passes_unread_where_http_is_expected() {
+        let long = [&b"GET /"[..], &[b'a'; LINE_MAX]].concat();
+        let (http, other) = (Some(Guess::Http1), Some(Guess::Other));
+        let table: [(&[u8], _, _); 12] = [
+            (b"\r\n\r\nGET / HTTP/1.1\r\n", http, http),
+            (b"GET  /  HTTP/1.1\r\n", http, http),
+            (b"post / HTTP/1.1\r\n", http, http),
+            (&long, http, http),
+            (b"GET /\r\n", other, http),
+            (b"GET\ta\thttp/1.2\r\n", other, http),
+            (b"GET /\x01 HTTP/1.1\r\n", other, http),
+            (b"AVERYLONGMETHODTHATGOACCEPTS / HTTP/1.1\r\n", other, http),
+            (b"get key\r\n", other, other),
+            (b"*1\r\n$4\r\nPING\r\n", other, other),
+            (b"\x00\x00\x00\x08", other, other),
+            (b"PING", None, None),
+        ];
+        for (head, usual, expected) in table {
+            let found = (guess(head, false), guess(head, true));
+            assert_eq!(found, (usual, expected), "{:.50}", String::from_utf8_lossy(head));
+        }
+        assert!(is_promising(b"GET /a") && !is_promising(b"PING") && !is_promising(b"LOGIN me"));
     }
 
     #[test]
     fn only_the_hello_of_a_sidecar_is_for_this_process() {
         for (alpn, expected) in [(ALPN, Guess::Mtls), (b"h2", Guess::Other), (b"", Guess::Other)] {
             let hello = hello(alpn);
-            assert_eq!(guess(&hello), Some(expected));
-            assert_eq!(guess(&hello[..hello.len() - 1]), None);
+            assert_eq!(guess(&hello, false), Some(expected));
+            assert_eq!(guess(&hello[..hello.len() - 1], false), None);
         }
     }
 
@@ -160,7 +234,7 @@ mod tests {
         #[test]
         fn more_bytes_never_change_a_decision(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
             for len in 0..bytes.len() {
-                let (before, after) = (guess(&bytes[..len]), guess(&bytes));
+                let (before, after) = (guess(&bytes[..len], false), guess(&bytes, false));
                 prop_assert!(before.is_none() || before == after);
             }
         }

@@ -1,7 +1,8 @@
 //! Bodies on their way from one connection to another, in any version of HTTP.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 
@@ -10,8 +11,9 @@ use futures_util::poll;
 
 use super::h1::body::{Encoding, Remaining};
 use super::h1::connection::{Reader, Writer};
-use super::h2::{from_map, to_map};
-use super::message::Frame;
+use super::h2::body::Receiver;
+use super::h2::{of_h2, reset_code, to_map};
+use super::message::{Frame, Headers};
 
 /// Longest response to a request of this process, bytes.
 const KEPT_MAX: usize = 256 << 10;
@@ -23,7 +25,7 @@ pub(crate) enum Body<'a> {
         reader: &'a mut Reader,
         remaining: &'a mut Remaining,
     },
-    Http2(h2::RecvStream),
+    Http2(Receiver),
     /// A copy in memory.
     Kept(VecDeque<Bytes>),
 }
@@ -33,7 +35,7 @@ impl Body<'_> {
     pub(crate) fn is_over(&self) -> bool {
         match self {
             Self::Http1 { remaining, .. } => **remaining == Remaining::Nothing,
-            Self::Http2(stream) => stream.is_end_stream(),
+            Self::Http2(stream) => stream.is_over(),
             Self::Kept(data) => data.is_empty(),
         }
     }
@@ -42,19 +44,24 @@ impl Body<'_> {
     pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         match self {
             Self::Http1 { reader, remaining } => reader.frame(remaining).await,
-            Self::Http2(stream) => {
-                if let Some(data) = stream.data().await {
-                    let data = data.map_err(of_h2)?;
-                    stream
-                        .flow_control()
-                        .release_capacity(data.len())
-                        .map_err(of_h2)?;
-                    return Ok(Some(Frame::Data(data)));
-                }
-                let trailers = stream.trailers().await.map_err(of_h2)?;
-                Ok(trailers.map(|trailers| Frame::Trailers(from_map(&trailers))))
-            }
+            Self::Http2(stream) => stream.next().await,
             Self::Kept(data) => Ok(data.pop_front().map(Frame::Data)),
+        }
+    }
+
+    /// Resolves when the peer ends its HTTP/1 connection after this body. An error is a reset.
+    pub(crate) async fn peer_ended(&mut self) -> io::Result<()> {
+        match self {
+            Self::Http1 { reader, remaining } if **remaining == Remaining::Nothing => reader.ended().await,
+            _ => pending().await,
+        }
+    }
+
+    /// Takes care of what arrives while the other side is not ready.
+    async fn hold(&mut self) -> Infallible {
+        match self {
+            Self::Http2(stream) => stream.gather().await,
+            Self::Http1 { .. } | Self::Kept(_) => pending().await,
         }
     }
 }
@@ -116,6 +123,68 @@ impl Sink<'_> {
             Self::Kept(_) | Self::Closed => Ok(()),
         }
     }
+
+    /// Ends this direction of an HTTP/1 connection.
+    pub(crate) async fn end_connection(&mut self) -> io::Result<()> {
+        match self {
+            Self::Http1 { writer, .. } => writer.end().await,
+            Self::Http2(_) | Self::Kept(_) | Self::Closed => Ok(()),
+        }
+    }
+
+    /// Tells the client that `error` has cut the response off, as the server's connection would have. `shows_truncation`: the client
+    /// notices if the connection ends before the body.
+    ///
+    /// # Errors
+    /// The client's connection must be reset.
+    pub(crate) async fn abort(
+        &mut self,
+        error: io::Error,
+        is_grpc: bool,
+        shows_truncation: bool,
+    ) -> io::Result<()> {
+        match (self, reset_code(&error)) {
+            (Self::Http2(stream), None) if is_grpc => {
+                let trailers = grpc_trailers(&error);
+                stream.send_trailers(to_map(&trailers)).map_err(of_h2)
+            }
+            (Self::Http2(stream), code) => {
+                // REFUSED_STREAM would let the client repeat a request that was processed.
+                let code = code.filter(|code| *code != h2::Reason::REFUSED_STREAM);
+                stream.send_reset(code.unwrap_or(h2::Reason::INTERNAL_ERROR));
+                Ok(())
+            }
+            (Self::Http1 { .. }, _) if shows_truncation && error.kind() == io::ErrorKind::UnexpectedEof => {
+                Ok(())
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// Resolves when the peer has reset its HTTP/2 stream.
+    async fn cancelled(&mut self) -> io::Error {
+        match self {
+            Self::Http2(stream) => cancellation(poll_fn(|cx| stream.poll_reset(cx)).await),
+            Self::Http1 { .. } | Self::Kept(_) | Self::Closed => pending().await,
+        }
+    }
+}
+
+/// The end of a gRPC call that `error` has cut off: DEADLINE_EXCEEDED after a timeout, else UNAVAILABLE.
+fn grpc_trailers(error: &io::Error) -> Headers {
+    let (status, message) = match error.kind() {
+        io::ErrorKind::TimedOut => ("4", "the response did not end in time"),
+        _ => ("14", "the connection to the server was lost"),
+    };
+    let mut trailers = Headers::default();
+    trailers.set("grpc-status", status);
+    trailers.set("grpc-message", message);
+    trailers
+}
+
+/// The reset of a stream, or the end of its connection, as an error.
+pub(crate) fn cancellation(reset: Result<h2::Reason, h2::Error>) -> io::Error {
+    of_h2(reset.map_or_else(|error| error, h2::Error::from))
 }
 
 /// Sends data as fast as the peer accepts it.
@@ -133,15 +202,6 @@ async fn send(stream: &mut h2::SendStream<Bytes>, mut data: Bytes) -> io::Result
         stream.send_data(part, false).map_err(of_h2)?;
     }
     Ok(())
-}
-
-pub(crate) fn of_h2(error: h2::Error) -> io::Error {
-    match error.is_io() {
-        true => error
-            .into_io()
-            .unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()),
-        false => io::Error::other(error),
-    }
 }
 
 /// Which side of a copy has failed.
@@ -166,7 +226,11 @@ pub(crate) async fn copy(
                 std::task::Poll::Ready(frame) => frame,
                 std::task::Poll::Pending => {
                     sink.flush().await.map_err(CopyError::To)?;
-                    next.await
+                    tokio::select! {
+                        biased;
+                        frame = next => frame,
+                        error = sink.cancelled() => return Err(CopyError::To(error)),
+                    }
                 }
             }
         };
@@ -174,7 +238,11 @@ pub(crate) async fn copy(
             Some(frame) => {
                 seen(&frame);
                 let is_last = matches!(frame, Frame::Trailers(_));
-                sink.put(frame).await.map_err(CopyError::To)?;
+                tokio::select! {
+                    biased;
+                    put = sink.put(frame) => put.map_err(CopyError::To)?,
+                    never = body.hold() => match never {},
+                }
                 if is_last {
                     return Ok(());
                 }

@@ -95,7 +95,7 @@ pub(crate) type Known = BTreeMap<Attempt, Arc<Endpoint>>;
 
 impl Endpoints {
     /// The endpoints of `backends` that belong to `subset`. `known` keeps them across changes.
-    pub(crate) fn new(backends: &Backends, subset: Option<&Subset>, known: &mut Known, now: Instant) -> Self {
+    pub(crate) fn new(backends: &Backends, subset: Option<&Subset>, known: &mut Known) -> Self {
         let mut tiers: Vec<Tier> = Vec::new();
         for tier in &backends.plan.tiers {
             let candidates = tier.candidates.iter();
@@ -112,7 +112,7 @@ impl Endpoints {
                     known.remove(&attempt);
                 }
                 let endpoint = known.entry(attempt).or_insert_with_key(|attempt| {
-                    let new = Endpoint::new(attempt.clone(), member(attempt, candidate), now);
+                    let new = Endpoint::new(attempt.clone(), member(attempt, candidate));
                     Arc::new(Endpoint { about, ..new })
                 });
                 if !endpoints.iter().any(|other| Arc::ptr_eq(other, endpoint)) {
@@ -135,7 +135,7 @@ impl Endpoints {
             let attempt = Attempt::OwnGateway(gateway);
             let endpoint = known
                 .entry(attempt.clone())
-                .or_insert_with(|| Arc::new(Endpoint::new(attempt, None, now)));
+                .or_insert_with(|| Arc::new(Endpoint::new(attempt, None)));
             tiers.push(Tier {
                 share: 0,
                 is_unhealthy: true,
@@ -145,7 +145,7 @@ impl Endpoints {
         if let (Some(attempt), None) = (&backends.platform, subset) {
             let endpoint = known
                 .entry(attempt.clone())
-                .or_insert_with_key(|attempt| Arc::new(Endpoint::new(attempt.clone(), None, now)));
+                .or_insert_with_key(|attempt| Arc::new(Endpoint::new(attempt.clone(), None)));
             tiers.push(Tier {
                 share: 0,
                 is_unhealthy: true,
@@ -258,7 +258,7 @@ impl Endpoints {
                 let (first, second) = (endpoints.get(first)?, endpoints.get(second)?);
                 let is_better = match how {
                     Balancing::LeastRequests => second.load.pending() < first.load.pending(),
-                    _ => second.load.cost(now) < first.load.cost(now),
+                    _ => rng.random::<f32>() < second.load.share_against(&first.load, now),
                 };
                 Some(if is_better { second } else { first })
             }
@@ -267,12 +267,12 @@ impl Endpoints {
 }
 
 impl Endpoint {
-    fn new(attempt: Attempt, member: Option<health::Member>, now: Instant) -> Self {
+    pub(crate) fn new(attempt: Attempt, member: Option<health::Member>) -> Self {
         Self {
             about: About::of_way(&attempt),
             attempt,
             member,
-            load: Load::new(now),
+            load: Load::default(),
             pool: Pool::default(),
         }
     }

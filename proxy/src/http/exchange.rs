@@ -3,31 +3,35 @@
 mod admission;
 mod attempt;
 mod connection;
+mod failure;
+mod fault;
+mod feedback;
 mod mirror;
 mod target;
+mod upload;
 
-use std::future::poll_fn;
+use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::Poll;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::poll;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::model::{Retry, ServicePolicy};
 use tombolo_traffic::retry::{self, Again, Facts, Outcome};
 
-use self::attempt::Failed;
+use self::attempt::Try;
+use self::failure::{Event, Failed, Failure, UNPROCESSED_HEADER};
 use self::target::Target;
 use super::answer::{self, LocalAnswer};
 use super::body::Body;
 use super::boxed;
+use super::downstream::Downstream;
 use super::endpoints::Endpoint;
-use super::h1::body::Remaining;
 use super::message::RequestHead;
 use super::record::RequestRecord;
 use super::replay::{Read, Replay};
@@ -47,6 +51,9 @@ pub(crate) struct Context {
     /// The address by which session affinity knows the client.
     pub(crate) affinity: IpAddr,
     pub(crate) caller: Caller,
+    /// The caller's identity as the application gets it.
+    pub(crate) client_cert: Option<Bytes>,
+    pub(crate) downstream: Arc<Downstream>,
     pub(crate) called: Called,
     /// Whether the client speaks HTTP/2. Backends then do so as well.
     pub(crate) http2: bool,
@@ -132,8 +139,17 @@ impl<'e> Exchange<'e> {
         };
         record.routed(&target.port.id.service);
         record.labels.subset.clone_from(&target.subset);
-        let policy = Arc::clone(target.policy());
-        let Some(_running) = Running::begin(&target.port.counts.requests, policy.limits.requests) else {
+        if let Some(fault) = target.rule.as_ref().and_then(|rule| rule.fault.as_ref()) {
+            let injected = tokio::select! {
+                injected = Box::pin(fault::of_rule(context, fault, &self.head)) => injected,
+                error = gone(&mut self.body, &mut self.reply) => return Err(error),
+            };
+            if let Some(answer) = injected {
+                return self.answer(answer, record).await;
+            }
+        }
+        let policy = target.policy();
+        let Some(running) = Running::begin(&target.port.counts.requests, policy.limits.requests) else {
             let answer = answer::error(
                 &self.head,
                 503,
@@ -142,22 +158,43 @@ impl<'e> Exchange<'e> {
             return self.answer(answer.because(Cause::Overloaded), record).await;
         };
         let read = Read::default();
-        let tried = self.tries(context, &target, &policy, &read, record).await;
+        let tried = self.tries(context, &target, &running, &read, record).await;
         record.measured.request_bytes = read.bytes();
         match tried {
             Ok(after) => Ok(after),
             Err(Failed::Client(error)) => Err(error),
-            Err(Failed::Backend {
-                status,
-                reason,
-                cause,
-                ..
-            }) => {
-                record.faulted.has_failed = true;
-                let answer = answer::error(&self.head, status, &reason);
-                self.answer(LocalAnswer { cause, ..answer }, record).await
+            Err(Failed::Backend(failure)) => self.fail(context, failure, record).await,
+        }
+    }
+
+    /// Tells the client that there is no response. A caller without a sidecar sees what it would see with a direct connection, so that
+    /// it can repeat the request by its own rules.
+    async fn fail(
+        &mut self,
+        context: &Context,
+        failure: Failure,
+        record: &mut RequestRecord<'_>,
+    ) -> io::Result<After> {
+        record.faulted.has_failed = true;
+        let mut answer = answer::error(&self.head, failure.status, &failure.reason);
+        answer.cause = failure.cause;
+        let is_direct = matches!(context.called, Called::Application(_)) && !record.is_from_sidecar();
+        match (failure.event, &mut self.reply) {
+            (Some(Event::Reset(code)), Reply::Http2(respond)) => respond.send_reset(code),
+            (Some(Event::Refusal), Reply::Http2(respond)) if is_direct => {
+                context.downstream.going_away.notify_one();
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+            }
+            (Some(Event::Refusal | Event::Close), Reply::Http1 { .. }) if is_direct => {}
+            (event, _) => {
+                if event == Some(Event::Refusal) {
+                    answer.head.headers.set(UNPROCESSED_HEADER, "1");
+                }
+                return self.answer(answer, record).await;
             }
         }
+        record.answered_here(&mut answer);
+        Ok(After::Close)
     }
 
     /// Like [`Self::serve`], for a request that serving another one causes.
@@ -174,7 +211,7 @@ impl<'e> Exchange<'e> {
         &mut self,
         context: &Context,
         target: &Target,
-        policy: &ServicePolicy,
+        running: &Running<'_>,
         read: &Read,
         record: &mut RequestRecord<'_>,
     ) -> Result<After, Failed> {
@@ -185,7 +222,8 @@ impl<'e> Exchange<'e> {
             context,
             port: &target.port,
             policy: target.retry(),
-            budget: policy,
+            budget: target.policy(),
+            running,
             is_idempotent: self.head.is_idempotent(),
             read,
             tries: 0,
@@ -195,8 +233,8 @@ impl<'e> Exchange<'e> {
         loop {
             retries.tries += 1;
             record.tried();
-            let tried =
-                boxed(|| attempt::once(context, target, self, &mut replay, &mut retries, deadline, record));
+            let attempt = Try::begin(context, target, deadline);
+            let tried = boxed(|| attempt.run(self, &mut replay, &mut retries, record));
             let failed = match tried.await {
                 Ok(after) => {
                     mirror::send(context, target, &self.head, replay.whole());
@@ -204,11 +242,11 @@ impl<'e> Exchange<'e> {
                 }
                 Err(failed) => failed,
             };
-            let Failed::Backend {
+            let Failed::Backend(Failure {
                 again: Some(again),
                 reason,
                 ..
-            } = &failed
+            }) = &failed
             else {
                 return Err(failed);
             };
@@ -227,14 +265,8 @@ impl<'e> Exchange<'e> {
 
     /// Whether the client has stopped waiting, as far as its connection tells. An HTTP/1 client that has only ended its sending
     /// direction counts as well.
-    async fn is_abandoned(&mut self) -> bool {
-        match (&mut self.body, &mut self.reply) {
-            (Body::Http1 { reader, remaining }, _) if **remaining == Remaining::Nothing => {
-                matches!(poll!(pin!(reader.begins())), Poll::Ready(Ok(false) | Err(_)))
-            }
-            (_, Reply::Http2(respond)) => poll_fn(|cx| Poll::Ready(respond.poll_reset(cx).is_ready())).await,
-            _ => false,
-        }
+    fn is_abandoned(&mut self) -> bool {
+        self.body.peer_ended().now_or_never().is_some() || self.reply.cancelled().now_or_never().is_some()
     }
 
     /// Answers without a backend.
@@ -260,6 +292,7 @@ pub(super) struct Retries<'r> {
     port: &'r Port,
     policy: Option<&'r Retry>,
     budget: &'r ServicePolicy,
+    running: &'r Running<'r>,
     is_idempotent: bool,
     read: &'r Read,
     tries: u32,
@@ -277,27 +310,58 @@ impl Retries<'_> {
         };
         let again = retry::again(self.policy, facts, outcome)?;
         let now = self.context.proxy.now();
-        let is_allowed = again == Again::Harmless || self.port.counts.retries.retry(&self.budget.budget, now);
+        let is_allowed = again == Again::Harmless
+            || (!self.running.has_ended() && self.port.counts.retries.retry(&self.budget.budget, now));
         is_allowed.then_some(again)
+    }
+}
+
+/// Resolves when the client has reset its connection or cancelled its request.
+async fn gone(body: &mut Body<'_>, reply: &mut Reply<'_>) -> io::Error {
+    let reset = async {
+        match body.peer_ended().await {
+            Ok(()) => pending().await,
+            Err(error) => error,
+        }
+    };
+    tokio::select! {
+        biased;
+        error = reset => error,
+        error = reply.cancelled() => error,
     }
 }
 
 /// Counts a request while it runs.
 #[derive(Debug)]
-pub(super) struct Running<'c>(&'c AtomicU32);
+pub(super) struct Running<'c> {
+    count: &'c AtomicU32,
+    has_ended: AtomicBool,
+}
 
 impl<'c> Running<'c> {
     /// None if `limit` is reached.
     pub(super) fn begin(count: &'c AtomicU32, limit: Option<u32>) -> Option<Self> {
         let before = count.fetch_add(1, Ordering::Relaxed);
-        let running = Self(count);
+        let has_ended = AtomicBool::new(false);
+        let running = Self { count, has_ended };
         limit.is_none_or(|limit| before < limit).then_some(running)
+    }
+
+    /// Stops counting, because the client has its response or has probably gone.
+    fn end(&self) {
+        if !self.has_ended.swap(true, Ordering::Relaxed) {
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.end();
     }
 }
 

@@ -1,11 +1,38 @@
 //! HTTP/2 (RFC 9113): conversions between its heads and ours.
 
+pub(crate) mod body;
+pub(crate) mod settings;
+
+use std::io;
+
 use bytes::Bytes;
+use h2::ext::Protocol;
 use http::header::HeaderName;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 
+use super::h1::head::FIELDS_MAX;
 use super::message::{Headers, Length, RequestHead, ResponseHead};
+
+pub(crate) fn of_h2(error: h2::Error) -> io::Error {
+    match error.is_io() {
+        true => error
+            .into_io()
+            .unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()),
+        false => io::Error::other(error),
+    }
+}
+
+/// The code with which the peer has reset a stream, if that is the cause of `error`.
+pub(crate) fn reset_code(error: &io::Error) -> Option<h2::Reason> {
+    let error: &h2::Error = error.get_ref()?.downcast_ref()?;
+    error.reason().filter(|_| error.is_reset() && error.is_remote())
+}
+
+/// Whether a head has more fields than HTTP/1 allows. HTTP/2 sends each cookie as a field of its own (RFC 9113 §8.2.3).
+pub(crate) fn has_too_many_fields(map: &HeaderMap) -> bool {
+    map.len() > FIELDS_MAX && map.len() - map.get_all(http::header::COOKIE).iter().count() > FIELDS_MAX
+}
 
 pub(crate) fn from_map(map: &HeaderMap) -> Headers {
     Headers::copied(|| map.iter().map(|(name, value)| (name.as_ref(), value.as_bytes())))
@@ -40,6 +67,8 @@ pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
     RequestHead {
         method: copy(request.method().as_str()),
         prefix: Bytes::new(),
+        is_https: uri.scheme() == Some(&Scheme::HTTPS),
+        raw_path: None,
         path: copy(uri.path_and_query().map_or("/", PathAndQuery::as_str)),
         authority: match uri.authority() {
             Some(authority) => copy(authority.as_str()),
@@ -51,7 +80,7 @@ pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
             (false, Some(length)) => Length::Known(length),
             (false, None) => Length::Unknown,
         },
-        upgrade: None,
+        upgrade: (request.extensions().get::<Protocol>()).map(|protocol| copy(protocol.as_str())),
         accepts_trailers,
         expects_continue: map
             .get("expect")
@@ -62,7 +91,11 @@ pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
 /// The request for an HTTP/2 server. None if the head has no form in HTTP/2.
 pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
     let mut parts = http::uri::Parts::default();
-    parts.scheme = Some(Scheme::HTTP);
+    parts.scheme = Some(if head.is_https {
+        Scheme::HTTPS
+    } else {
+        Scheme::HTTP
+    });
     parts.path_and_query = PathAndQuery::from_maybe_shared(head.path.clone()).ok();
     let authority = match head.authority.is_empty() {
         true => Bytes::from_static(b"localhost"),
@@ -73,6 +106,10 @@ pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
     *request.version_mut() = Version::HTTP_2;
     *request.method_mut() = http::Method::from_bytes(&head.method).ok()?;
     *request.uri_mut() = Uri::from_parts(parts).ok()?;
+    if let Some(protocol) = &head.upgrade {
+        let protocol = Protocol::from(std::str::from_utf8(protocol).ok()?);
+        request.extensions_mut().insert(protocol);
+    }
     let map = request.headers_mut();
     *map = to_map(&head.headers);
     map.remove(http::header::HOST);

@@ -17,6 +17,7 @@ use super::message::RequestHead;
 use super::rate::Limiter;
 use super::services::{Port, unknown};
 use crate::backends::unlisted;
+use crate::detect::{Declared, declared};
 use crate::health::Members;
 use crate::identify::Caller;
 use crate::plans::PortId;
@@ -42,6 +43,8 @@ pub(crate) struct Terms {
     /// The service port that the application serves.
     service: Option<PortId>,
     limiters: Vec<Arc<Limiter>>,
+    /// Whether the port is declared as HTTP, or has a rate limit that a request must not avoid by an unusual form.
+    pub(crate) expects_http: bool,
     /// Whether a policy requires mTLS.
     pub(crate) is_strict: bool,
     /// Who may call.
@@ -99,7 +102,7 @@ impl Inbound {
             let backends = unlisted(proxy.cluster(), [(self.target, BTreeMap::new())], &Members::new());
             Arc::new(Port::without_policies(
                 Arc::new(backends),
-                self.id(proxy),
+                unknown(self.listen.port()),
                 proxy.now(),
             ))
         };
@@ -135,7 +138,7 @@ impl Inbound {
             return Some(Arc::clone(old));
         }
         let found = service_at(&snapshot, self.listen);
-        let limiters = found.iter().flat_map(|(id, endpoints)| {
+        let limiters = found.iter().flat_map(|(id, _, endpoints)| {
             let policy = compiled.policies.settings(&id.service, id.port).policy;
             let limits = policy.rate_limits.clone().into_iter();
             limits
@@ -150,12 +153,18 @@ impl Inbound {
                 .unwrap_or_else(|| Arc::new(new))
         };
         let workload = Workload::at(&snapshot, services.caller(), self.listen);
+        let limiters: Vec<_> = limiters.map(keep).collect();
         let terms = Arc::new(Terms {
+            expects_http: found.as_ref().is_some_and(|(_, declared, _)| match declared {
+                Declared::Http => true,
+                Declared::Unknown => !limiters.is_empty(),
+                Declared::Other => false,
+            }),
             is_strict: compiled.policies.mtls(&workload).0 == MtlsMode::Strict,
             access: compiled.policies.access(&workload),
             tokens: compiled.policies.tokens(&workload),
-            limiters: limiters.map(keep).collect(),
-            service: found.map(|(id, _)| id),
+            limiters,
+            service: found.map(|(id, ..)| id),
             exports: snapshot.exports.clone(),
             services: snapshot.services.clone(),
             compiled,
@@ -169,9 +178,9 @@ impl Inbound {
     }
 }
 
-/// The service port with an endpoint at `address`, and how many ready endpoints it has. Exported services come first, because callers
-/// from all clusters know them.
-fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, usize)> {
+/// The service port with an endpoint at `address`, its protocol, and how many ready endpoints it has. The endpoint need not be ready.
+/// Exported services come first, because callers from all clusters know them.
+fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, Declared, usize)> {
     let exports = snapshot.exports.values();
     let exports = exports.map(|export| (Scope::Clusterset, &export.key, &export.spec.ports, &export.slices));
     let services = snapshot.services.values().filter_map(|service| {
@@ -187,17 +196,40 @@ fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, usize
                     .filter_map(|slice| Some((slice, slice.port(&port.name, port.protocol)?)));
                 let endpoints = serving.flat_map(|(slice, number)| {
                     let endpoints = slice.endpoints.iter();
-                    let ready = endpoints.filter(|endpoint| endpoint.readiness == Readiness::Ready);
-                    ready.map(move |endpoint| SocketAddr::new(endpoint.address, number))
+                    endpoints
+                        .map(move |endpoint| (SocketAddr::new(endpoint.address, number), endpoint.readiness))
                 });
-                let endpoints: Vec<SocketAddr> = endpoints.collect();
+                let ready = endpoints
+                    .clone()
+                    .filter(|(_, readiness)| *readiness == Readiness::Ready);
                 let id = PortId {
                     scope,
                     service: service.clone(),
                     protocol: port.protocol,
                     port: port.port,
                 };
-                endpoints.contains(&address).then_some((id, endpoints.len()))
+                let serves = endpoints.clone().any(|(endpoint, _)| endpoint == address);
+                serves.then(|| (id, declared(port), ready.count()))
             })
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use tombolo_test_support::fixtures::{key, snapshot};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_belongs_to_its_service_before_it_is_ready() {
+        let (mut snapshot, name) = (snapshot(), key("shop/checkout"));
+        let mut export = LocalExport::clone(&snapshot.exports[&name]);
+        let slice = &mut export.slices[0];
+        slice.endpoints[0].readiness = Readiness::NotReady;
+        let address = SocketAddr::new(slice.endpoints[0].address, slice.ports[0].port);
+        let others = slice.endpoints.len() - 1;
+        snapshot.exports.insert(name.clone(), export.into());
+        let (id, _, ready) = service_at(&snapshot, address).unwrap();
+        assert_eq!((id.service, ready), (name, others));
+    }
 }

@@ -1,131 +1,210 @@
-//! How busy and how fast an endpoint is, as the requests of this process see it.
+//! How busy and how fast an endpoint is, as the requests of this process see it, and the choice between two endpoints.
+//!
+//! Only a request can show that an endpoint has recovered. So the choice is random, with odds by cost, and a difference in latency fades
+//! when nothing confirms it.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// A slow response loses two thirds of its weight in this time.
-const DECAY: Duration = Duration::from_secs(10);
+use parking_lot::Mutex;
 
-/// Assumed latency of an endpoint before its first response. Without it, a new endpoint would get all requests at once.
-const INITIAL: Duration = Duration::from_millis(1);
+/// An estimate loses two thirds of its weight in this time. The largest difference is gone after three times as long.
+const DECAY: Duration = Duration::from_secs(5);
+
+/// Least weight of a new sample. One slow response changes little, and several in a row change much.
+const SAMPLE_WEIGHT_MIN: f32 = 0.125;
+
+/// Added to each latency. Differences below it come from the scheduler.
+const NOISE: Duration = Duration::from_millis(1);
+
+/// Latencies that differ by less than this factor count as equal.
+const TOLERANCE: f32 = 1.5;
 
 /// A failed request counts at least like such a slow one. Otherwise an endpoint that fails quickly would get most requests.
-const FAILURE: Duration = Duration::from_secs(1);
+const FAILURE: Duration = Duration::from_secs(10);
 
-/// The load of one endpoint. Reading and writing never waits.
-#[derive(Debug)]
+/// The odds are the ratio of the costs to this power: at twice the cost, an endpoint gets one of nine requests.
+const SHARPNESS: i32 = 3;
+
+/// What a request has shown about its endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sample {
+    /// The response began after this time.
+    Success(Duration),
+    /// The endpoint failed after this time.
+    Failure(Duration),
+    /// The client gave up after this time. The response would have taken longer.
+    Cancellation(Duration),
+}
+
+/// The load of one endpoint.
+#[derive(Debug, Default)]
 pub(crate) struct Load {
     pending: AtomicU32,
-    /// Average latency in microseconds (upper half), and when it was updated, in milliseconds after `began` (lower half).
-    latency: AtomicU64,
-    began: Instant,
+    /// None before the first response.
+    latency: Mutex<Option<Estimate>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Estimate {
+    /// The moving average of the logarithm of the seconds. Unlike a plain average, it does not follow a few long polls.
+    log: f32,
+    updated: Instant,
+}
+
+impl Estimate {
+    /// From 1 for a new estimate down to 0.
+    fn weight(self, now: Instant) -> f32 {
+        let age = now.saturating_duration_since(self.updated);
+        (-age.div_duration_f32(DECAY)).exp()
+    }
 }
 
 impl Load {
-    pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            pending: AtomicU32::new(0),
-            latency: AtomicU64::new(u64::from(micros(INITIAL)) << 32),
-            began: now,
-        }
-    }
-
     pub(crate) fn pending(&self) -> u32 {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// Pending requests times latency: roughly how long another request would take.
-    pub(crate) fn cost(&self, now: Instant) -> u64 {
-        let (latency, _) = self.latency_at(now);
-        u64::from(latency) * (u64::from(self.pending()) + 1)
+    /// The share of the requests that this endpoint should get if the choice is between it and `other`.
+    pub(crate) fn share_against(&self, other: &Self, now: Instant) -> f32 {
+        let own = *self.latency.lock();
+        let slower = match (own, *other.latency.lock()) {
+            (Some(own), Some(other)) => {
+                let difference = (own.log - other.log) * own.weight(now).min(other.weight(now));
+                (difference.abs() - TOLERANCE.ln()).max(0.0).copysign(difference)
+            }
+            _ => 0.0,
+        };
+        let busier = (self.pending() as f32 + 1.0) / (other.pending() as f32 + 1.0);
+        1.0 / (1.0 + (slower.exp() * busier).powi(SHARPNESS))
     }
 
     pub(crate) fn begin(&self) {
         self.pending.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request has ended. `latency` is the time until its response began. None: it was given up.
-    pub(crate) fn end(&self, latency: Option<(Duration, bool)>, now: Instant) {
+    pub(crate) fn end(&self) {
         self.pending.fetch_sub(1, Ordering::Relaxed);
-        let Some((latency, succeeded)) = latency else {
-            return;
+    }
+
+    pub(crate) fn observe(&self, sample: Sample, now: Instant) {
+        let latency = match sample {
+            Sample::Success(latency) | Sample::Cancellation(latency) => latency,
+            Sample::Failure(latency) => latency.max(FAILURE),
         };
-        let seen = micros(if succeeded { latency } else { latency.max(FAILURE) });
-        let (old, weight) = self.latency_at(now);
-        // A slow response counts at once, a fast one little by little (peak EWMA).
-        let new = match seen >= old {
-            true => seen,
-            false => {
-                let mean = f64::from(old) * weight + f64::from(seen) * (1.0 - weight);
-                // The mean lies between two numbers of this type.
-                #[expect(
-                    clippy::cast_possible_truncation,
-                    clippy::cast_sign_loss,
-                    reason = "see above"
-                )]
-                let mean = mean as u32;
-                mean
-            }
+        let seen = (latency + NOISE).as_secs_f32().ln();
+        let mut estimate = self.latency.lock();
+        let log = match *estimate {
+            Some(old) if seen < old.log && matches!(sample, Sample::Cancellation(_)) => return,
+            Some(old) => old.log + (seen - old.log) * (1.0 - old.weight(now)).max(SAMPLE_WEIGHT_MIN),
+            None => seen,
         };
-        let at = u64::from(self.millis(now));
-        // Of two updates at the same time, one may be lost.
-        self.latency
-            .store(u64::from(new.max(1)) << 32 | at, Ordering::Relaxed);
+        *estimate = Some(Estimate { log, updated: now });
     }
-
-    /// The average latency, and the weight that it still has.
-    fn latency_at(&self, now: Instant) -> (u32, f64) {
-        let packed = self.latency.load(Ordering::Relaxed);
-        let (latency, at) = (u32::try_from(packed >> 32).unwrap_or(u32::MAX), packed as u32);
-        let age = Duration::from_millis(u64::from(self.millis(now).saturating_sub(at)));
-        (latency, (-age.as_secs_f64() / DECAY.as_secs_f64()).exp())
-    }
-
-    fn millis(&self, now: Instant) -> u32 {
-        let age = now.saturating_duration_since(self.began);
-        u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
-    }
-}
-
-fn micros(duration: Duration) -> u32 {
-    u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Two endpoints that get one request after the other. The second one always answers after `usual`.
+    struct Pair {
+        loads: [Load; 2],
+        usual: Duration,
+        every: Duration,
+        now: Instant,
+        rng: StdRng,
+    }
+
+    impl Pair {
+        fn new(usual: Duration, every: Duration) -> Self {
+            Self {
+                loads: Default::default(),
+                usual,
+                every,
+                now: Instant::now(),
+                rng: StdRng::seed_from_u64(1),
+            }
+        }
+
+        /// Sends requests for `time`. Returns the share of the first endpoint, whose requests end as `first` says.
+        fn run(&mut self, time: Duration, mut first: impl FnMut() -> Sample) -> f32 {
+            let (end, mut counts) = (self.now + time, [0.0; 2]);
+            while self.now < end {
+                let share = self.loads[0].share_against(&self.loads[1], self.now);
+                let (chosen, sample) = match self.rng.random::<f32>() < share {
+                    true => (0, first()),
+                    false => (1, Sample::Success(self.usual)),
+                };
+                self.loads[chosen].observe(sample, self.now);
+                counts[chosen] += 1.0;
+                self.now += self.every;
+            }
+            counts[0] / (counts[0] + counts[1])
+        }
+    }
 
     #[test]
-    fn slow_responses_count_at_once_and_are_forgotten_slowly() {
-        let mut now = Instant::now();
-        let load = Load::new(now);
-        let request = |latency: Duration, succeeded: bool, now: Instant| {
-            load.begin();
-            load.end(Some((latency, succeeded)), now);
-            load.cost(now)
-        };
-        assert_eq!(request(100 * MS, true, now), 100_000);
-        assert_eq!(request(MS, true, now), 100_000, "no time has passed");
-        now += DECAY;
-        let later = request(MS, true, now);
-        assert!((30_000..45_000).contains(&later), "{later}");
-        assert!(
-            request(MS, false, now) >= 1_000_000,
-            "a quick failure is expensive"
-        );
+    fn an_equal_endpoint_has_half_of_its_share_again_within_30_seconds() {
+        let troubles = [
+            Sample::Success(SECOND),
+            Sample::Success(600 * SECOND),
+            Sample::Failure(MS),
+            Sample::Cancellation(30 * SECOND),
+        ];
+        for usual in [MS / 10, 20 * MS, SECOND] {
+            for every in [MS, 100 * MS] {
+                for (trouble, lasts) in troubles.into_iter().flat_map(|one| [(one, 1), (one, 120)]) {
+                    let mut pair = Pair::new(usual, every);
+                    pair.run(10 * SECOND, || Sample::Success(usual));
+                    pair.loads[0].observe(trouble, pair.now);
+                    pair.run(lasts * SECOND, || trouble);
+                    pair.run(20 * SECOND, || Sample::Success(usual));
+                    let share = pair.run(10 * SECOND, || Sample::Success(usual));
+                    assert!(share > 0.25, "{share}: {usual:?} {every:?} {trouble:?} {lasts}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_slow_failing_or_silent_endpoint_gets_few_requests() {
+        for trouble in [
+            Sample::Success(500 * MS),
+            Sample::Failure(MS),
+            Sample::Cancellation(SECOND),
+        ] {
+            let share = Pair::new(20 * MS, 10 * MS).run(60 * SECOND, || trouble);
+            assert!(share < 0.02, "{share}: {trouble:?}");
+        }
+    }
+
+    #[test]
+    fn rare_errors_do_not_take_an_endpoint_out_of_use() {
+        let mut count = 0;
+        let share = Pair::new(MS, MS).run(60 * SECOND, || {
+            count += 1;
+            match count % 100 {
+                0 => Sample::Failure(MS),
+                _ => Sample::Success(MS),
+            }
+        });
+        assert!(share > 0.35, "{share}");
     }
 
     #[test]
     fn pending_requests_raise_the_cost() {
-        let now = Instant::now();
-        let load = Load::new(now);
-        let idle = load.cost(now);
-        load.begin();
-        load.begin();
-        assert_eq!(load.cost(now), 3 * idle);
-        load.end(None, now);
-        assert_eq!((load.pending(), load.cost(now)), (1, 2 * idle));
+        let (now, busy, idle) = (Instant::now(), Load::default(), Load::default());
+        assert_eq!(busy.share_against(&idle, now), 0.5);
+        busy.begin();
+        assert_eq!(busy.share_against(&idle, now), 1.0 / 9.0);
+        busy.end();
+        assert_eq!(busy.share_against(&idle, now), 0.5);
     }
 }

@@ -208,8 +208,12 @@ pub(crate) struct RequestHead {
     pub(crate) method: Bytes,
     /// Scheme and authority of an absolute target, such as `http://host`. Empty otherwise.
     pub(crate) prefix: Bytes,
-    /// Path and query as the client sent them.
+    /// Whether an HTTP/2 client has named the scheme `https`, as proxies do that have ended TLS.
+    pub(crate) is_https: bool,
+    /// Path and query as the client sent them. If they are not UTF-8, their bytes above 127 are percent-encoded.
     pub(crate) path: Bytes,
+    /// Path and query before that encoding. None if they are UTF-8.
+    pub(crate) raw_path: Option<Bytes>,
     /// Host and port. Empty if the client named none.
     pub(crate) authority: Bytes,
     pub(crate) headers: Headers,
@@ -231,6 +235,40 @@ impl RequestHead {
     pub(crate) fn is_idempotent(&self) -> bool {
         let methods = ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"];
         methods.iter().any(|method| self.is(method))
+    }
+
+    /// Whether the request logs in with a scheme that authenticates the connection instead of the request (RFC 4559 §6).
+    pub(crate) fn authenticates_connection(&self) -> bool {
+        let credentials = ["authorization", "proxy-authorization"].map(|name| self.headers.values(name));
+        let mut schemes = (credentials.into_iter().flatten())
+            .filter_map(|value| value.split(u8::is_ascii_whitespace).next());
+        schemes.any(|scheme| {
+            let known: [&[u8]; 4] = [b"NTLM", b"Negotiate", b"Nego2", b"Kerberos"];
+            known.iter().any(|known| scheme.eq_ignore_ascii_case(known))
+        })
+    }
+
+    /// Whether the request names no host. Only HTTP/1.0 allows that.
+    pub(crate) fn lacks_host(&self) -> bool {
+        self.authority.is_empty() && self.headers.get("host").is_none()
+    }
+
+    /// Whether the authority is a host with an optional port (RFC 3986 §3.2.2). Servers read other texts in different ways.
+    pub(crate) fn has_valid_host(&self) -> bool {
+        let authority = &self.authority[..];
+        let (host, port) = match authority.iter().rposition(|byte| matches!(byte, b':' | b']')) {
+            Some(at) if authority[at] == b':' => (&authority[..at], &authority[at + 1..]),
+            _ => (authority, &[][..]),
+        };
+        let is_host = match host {
+            [b'[', address @ .., b']'] => address
+                .iter()
+                .all(|byte| byte.is_ascii_hexdigit() || b":.".contains(byte)),
+            name => name
+                .iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(byte)),
+        };
+        is_host && port.iter().all(u8::is_ascii_digit)
     }
 
     pub(crate) fn is_grpc(&self) -> bool {
@@ -257,7 +295,7 @@ impl RequestHead {
     }
 }
 
-/// Heads contain visible ASCII characters in these places; both parsers check that.
+/// Method and path are UTF-8; both parsers make sure of that.
 fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }

@@ -18,6 +18,7 @@ use super::h1::head::{Search, take_request};
 use super::message::{Headers, Length, RequestHead};
 use super::record::RequestRecord;
 use super::reply::Reply;
+use super::services::Services;
 use crate::drill::DRILL_CLIENT;
 use crate::drill::plan::http_request;
 use crate::identify::Caller;
@@ -134,6 +135,8 @@ fn grpc_head(server: &Server, method: &'static str) -> RequestHead {
     RequestHead {
         method: "POST".into(),
         prefix: Bytes::new(),
+        is_https: false,
+        raw_path: None,
         path: method.into(),
         authority: server.to_string().into(),
         headers,
@@ -154,5 +157,11 @@ fn context(proxy: &Arc<Proxy>, called: Called, http2: bool) -> Context {
         called,
         http2,
         follows_routes: true,
+        downstream: proxy
+            .services
+            .as_ref()
+            .map(Services::downstream)
+            .unwrap_or_default(),
+        client_cert: None,
     }
 }

@@ -1,11 +1,14 @@
 //! Connections to one endpoint that are used again.
+//!
+//! An HTTP/1 connection serves one request at a time, of any client. An HTTP/2 connection serves one client at a time, because its
+//! streams share windows and limits.
 
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures_util::task::noop_waker;
 use parking_lot::Mutex;
 
-use super::upstream::{Http1, Shared, Upstream};
+use super::upstream::{Http1, Http2, Upstream};
 
 /// How long a connection may wait for its next request, without a policy. Most servers close it later.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
@@ -14,15 +17,23 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
 /// after two seconds or more.
 const FRESH: Duration = Duration::from_secs(1);
 
+/// How long a connection waits for another client after its last one has gone. Some servers serve only one connection at a time.
+const ORPHAN_MAX: Duration = Duration::from_millis(500);
+
 /// Most waiting connections of one endpoint: enough for a thousand requests at once.
 const WAITING_MAX: usize = 1024;
 
-/// Most shared connections to one endpoint.
-const SHARED_MAX: usize = 16;
+/// Most HTTP/2 connections of one client to one endpoint.
+const HTTP2_MAX: usize = 16;
+
+/// Stands for a client while its connection is open.
+#[derive(Debug, Default)]
+pub(crate) struct Owner(Arc<()>);
 
 /// The connection that a request needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct Wanted<'o> {
+    pub(crate) owner: &'o Owner,
     pub(crate) http2: bool,
     /// Whether the request may be sent again if the connection fails.
     pub(crate) is_idempotent: bool,
@@ -33,110 +44,139 @@ pub(crate) struct Wanted {
 /// The connections to one endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    waiting: Mutex<Vec<(Box<Http1>, Instant)>>,
-    /// Many requests share an HTTP/2 connection.
-    shared: Mutex<Vec<Shared>>,
+    /// The last one was used most recently.
+    waiting: Mutex<Vec<Entry<Box<Http1>>>>,
+    http2: Mutex<Vec<Entry<Http2>>>,
+}
+
+#[derive(Debug)]
+struct Entry<C> {
+    connection: C,
+    /// The client that used the connection last.
+    owner: Weak<()>,
+    /// When the connection last carried a request, as far as was noticed.
+    used: Instant,
+}
+
+impl<C> Entry<C> {
+    fn new(connection: C, owner: &Owner, now: Instant) -> Self {
+        Self {
+            connection,
+            owner: Arc::downgrade(&owner.0),
+            used: now,
+        }
+    }
+
+    fn belongs_to(&self, owner: &Owner) -> bool {
+        self.owner.as_ptr() == Arc::as_ptr(&owner.0)
+    }
+
+    fn is_orphan(&self) -> bool {
+        self.owner.strong_count() == 0
+    }
+
+    fn is_older(&self, limit: Duration, now: Instant) -> bool {
+        now.saturating_duration_since(self.used) > limit
+    }
+
+    fn has_expired(&self, idle: Duration, now: Instant) -> bool {
+        self.is_older(idle, now) || (self.is_orphan() && self.is_older(ORPHAN_MAX, now))
+    }
 }
 
 impl Pool {
     /// A connection that was used before.
-    pub(crate) fn take(&self, wanted: Wanted, now: Instant) -> Option<Upstream> {
-        if wanted.http2 {
-            let shared = self.shared.lock();
-            let free = shared.iter().find(|connection| connection.has_room());
-            // A server with few streams gets more connections, but not any number.
-            let free = free.or(shared.first().filter(|_| shared.len() >= SHARED_MAX));
-            return free.cloned().map(Upstream::Http2);
+    pub(crate) fn take(&self, wanted: Wanted<'_>, now: Instant) -> Option<Upstream> {
+        match wanted.http2 {
+            true => self.take_http2(wanted.owner, now).map(Upstream::Http2),
+            false => self.take_http1(wanted, now).map(Upstream::Http1),
         }
-        let waker = noop_waker();
-        let mut cx = std::task::Context::from_waker(&waker);
-        let is_idempotent = wanted.is_idempotent;
-        let oldest = match is_idempotent {
+    }
+
+    fn take_http1(&self, wanted: Wanted<'_>, now: Instant) -> Option<Box<Http1>> {
+        let oldest = match wanted.is_idempotent {
             true => wanted.idle,
             false => wanted.idle.min(FRESH),
         };
         loop {
-            // The last one was used most recently.
-            let (mut connection, since) = self.waiting.lock().pop()?;
-            if now.saturating_duration_since(since) > oldest {
-                let mut waiting = self.waiting.lock();
-                if is_idempotent {
-                    waiting.clear();
-                } else {
-                    waiting.push((connection, since));
-                }
+            let mut entry = self.waiting.lock().pop()?;
+            if entry.is_older(oldest, now) {
+                // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
-            if connection.reader.is_quiet(&mut cx) {
-                return Some(Upstream::Http1(connection));
+            if entry.connection.is_quiet() {
+                return Some(entry.connection);
             }
         }
     }
 
-    /// A shared connection, even if the request then waits for its turn.
-    pub(crate) fn crowded(&self, wanted: Wanted) -> Option<Upstream> {
-        let shared = self.shared.lock();
-        let first = shared.first().filter(|_| wanted.http2)?;
-        Some(Upstream::Http2(first.clone()))
+    fn take_http2(&self, owner: &Owner, now: Instant) -> Option<Http2> {
+        let mut all = self.http2.lock();
+        all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
+        let own = || {
+            all.iter()
+                .enumerate()
+                .filter(|(_, entry)| entry.belongs_to(owner))
+        };
+        let free = own().find(|(_, entry)| entry.connection.has_room());
+        // A server with few streams gets more connections, but not any number.
+        let found = free.or_else(|| own().nth(HTTP2_MAX - 1)).map(|(at, _)| at);
+        let at = found.or_else(|| {
+            all.iter_mut().position(|entry| {
+                entry.is_orphan() && !entry.connection.is_busy() && entry.connection.is_open()
+            })
+        })?;
+        let entry = all.get_mut(at)?;
+        (entry.owner, entry.used) = (Arc::downgrade(&owner.0), now);
+        Some(entry.connection.clone())
+    }
+
+    /// The HTTP/2 connection of any client, even if the request then waits for its turn. Only a limit of connections makes clients share.
+    pub(crate) fn crowded(&self, wanted: Wanted<'_>) -> Option<Upstream> {
+        let mut all = self.http2.lock();
+        all.retain_mut(|entry| entry.connection.is_open());
+        let first = all.first().filter(|_| wanted.http2)?;
+        Some(Upstream::Http2(first.connection.clone()))
     }
 
     /// Closes a connection that waits and that the request cannot use. False if there is none.
-    pub(crate) fn close_useless(&self, wanted: Wanted, now: Instant) -> bool {
-        if !wanted.http2 {
-            let mut shared = self.shared.lock();
-            let unused = shared.iter().position(|connection| !connection.is_busy());
-            if let Some(unused) = unused.map(|at| shared.remove(at)) {
-                drop(shared);
-                drop(unused);
-                return true;
-            }
+    pub(crate) fn close_useless(&self, wanted: Wanted<'_>) -> bool {
+        if wanted.http2 {
+            return self.waiting.lock().pop().is_some();
         }
+        let mut all = self.http2.lock();
+        let unused = all.iter().position(|entry| !entry.connection.is_busy());
+        unused.map(|at| all.remove(at)).is_some()
+    }
+
+    /// Keeps a connection for the next request.
+    pub(crate) fn put(&self, connection: Box<Http1>, owner: &Owner, now: Instant) {
         let mut waiting = self.waiting.lock();
-        let is_old = |since: Instant| now.saturating_duration_since(since) > FRESH;
-        let is_useless = waiting
-            .first()
-            .is_some_and(|(_, since)| wanted.http2 || is_old(*since));
-        let closed = is_useless.then(|| waiting.remove(0));
-        drop(waiting);
-        closed.is_some()
-    }
-
-    /// Keeps a connection for the next request, if it can serve one.
-    pub(crate) fn put(&self, upstream: Upstream, now: Instant) {
-        match upstream {
-            Upstream::Http1(connection) => {
-                let mut waiting = self.waiting.lock();
-                if connection.can_serve_another() && waiting.len() < WAITING_MAX {
-                    waiting.push((connection, now));
-                }
-            }
-            Upstream::Http2(_) => {}
+        if waiting.len() < WAITING_MAX {
+            waiting.push(Entry::new(connection, owner, now));
         }
     }
 
-    /// Lets other requests use a new connection at once, if it can carry several.
-    pub(crate) fn share(&self, upstream: &Upstream) {
+    /// Lets the other requests of `owner` use a new connection at once, if it can carry several.
+    pub(crate) fn share(&self, upstream: &Upstream, owner: &Owner, now: Instant) {
         if let Upstream::Http2(connection) = upstream {
-            self.shared.lock().push(connection.clone());
+            self.http2.lock().push(Entry::new(connection.clone(), owner, now));
         }
     }
 
-    /// A shared connection has failed, or takes no more requests. Those that still work are opened again.
-    pub(crate) fn forget_shared(&self) {
-        self.shared.lock().clear();
-    }
-
-    /// Closes connections that have waited longer than `idle`.
+    /// Closes connections that the server has ended, that have waited longer than `idle`, or whose client has gone.
     pub(crate) fn sweep(&self, idle: Duration, now: Instant) {
-        let mut shared = self.shared.lock();
-        let unused = shared.extract_if(.., |connection| connection.is_unused(idle, now));
-        let unused: Vec<_> = unused.collect();
-        drop(shared);
-        drop(unused);
-        let is_old = |since: &Instant| now.saturating_duration_since(*since) > idle;
+        self.http2.lock().retain_mut(|entry| {
+            if entry.connection.is_busy() {
+                entry.used = now;
+            }
+            !entry.has_expired(idle, now) && entry.connection.is_open()
+        });
         let mut waiting = self.waiting.lock();
-        let old = waiting.iter().take_while(|(_, since)| is_old(since)).count();
-        let closed: Vec<_> = waiting.drain(..old).collect();
+        let closed = waiting.extract_if(.., |entry| {
+            entry.has_expired(idle, now) || !entry.connection.is_quiet()
+        });
+        let closed: Vec<_> = closed.collect();
         drop(waiting);
         drop(closed);
     }

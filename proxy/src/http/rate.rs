@@ -13,6 +13,9 @@ use super::message::RequestHead;
 /// Most different keys of one limit. At more, requests of new keys share one limit, so that random headers cannot fill the memory.
 const KEYS_MAX: usize = 20_000;
 
+/// Shortest time between two searches for unused keys. Each search visits all keys.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
 /// One limit and how far it is used (GCRA, the algorithm of ATM's policing).
 #[derive(Debug)]
 pub(crate) struct Limiter {
@@ -21,8 +24,14 @@ pub(crate) struct Limiter {
     interval: Duration,
     /// So much time may be used up in advance.
     tolerance: Duration,
+    keys: Mutex<Keys>,
+}
+
+#[derive(Debug, Default)]
+struct Keys {
     /// For each key, the time until which it has used its share.
-    used: Mutex<HashMap<u64, Instant>>,
+    used: HashMap<u64, Instant>,
+    swept: Option<Instant>,
 }
 
 impl Limiter {
@@ -38,7 +47,7 @@ impl Limiter {
             interval,
             tolerance: interval * (burst - 1),
             limit,
-            used: Mutex::default(),
+            keys: Mutex::default(),
         }
     }
 
@@ -64,8 +73,9 @@ impl Limiter {
                 RateKey::Header(name) => request.header(name).hash(&mut hasher),
             }
         }
-        let mut used = self.used.lock();
-        if used.len() >= KEYS_MAX {
+        let Keys { used, swept } = &mut *self.keys.lock();
+        if used.len() >= KEYS_MAX && swept.is_none_or(|swept| now >= swept + SWEEP_EVERY) {
+            *swept = Some(now);
             used.retain(|_, until| *until > now);
         }
         let key = match used.len() >= KEYS_MAX && !used.contains_key(&hasher.finish()) {
@@ -135,7 +145,17 @@ mod tests {
         for user in 0..KEYS_MAX {
             let _ = limiter.admit(&request(&user.to_string()), "", "", now);
         }
-        assert!(limiter.used.lock().len() <= KEYS_MAX + 1);
+        assert!(limiter.keys.lock().used.len() <= KEYS_MAX + 1);
         assert!(limiter.admit(&request("new"), "", "", now).is_err());
+
+        let keys_after = |time| {
+            assert!(limiter.admit(&request("new"), "", "", now + time).is_ok());
+            limiter.keys.lock().used.len()
+        };
+        assert!(
+            keys_after(SWEEP_EVERY / 2) >= KEYS_MAX,
+            "not each request searches"
+        );
+        assert_eq!(keys_after(SWEEP_EVERY), 1);
     }
 }

@@ -27,6 +27,8 @@ use crate::record::inbound;
 pub(crate) struct RequestRecord<'r> {
     context: &'r Context,
     began: Instant,
+    /// When the response ended, if the request went on after it.
+    finished: Option<Instant>,
     pub(crate) labels: Labels,
     pub(crate) measured: Measured,
     tries: u32,
@@ -59,6 +61,7 @@ impl<'r> RequestRecord<'r> {
         Self {
             context,
             began: context.proxy.now(),
+            finished: None,
             labels: Labels {
                 status: CLIENT_GONE,
                 ..labels
@@ -136,7 +139,20 @@ impl<'r> RequestRecord<'r> {
     }
 
     pub(crate) fn routed(&mut self, service: &ServiceKey) {
-        self.labels.service = Some(service.clone());
+        // The service of the application is looked up at the end, because it can change.
+        if !self.is_inbound() {
+            self.labels.service = Some(service.clone());
+        }
+    }
+
+    /// Whether the request to the application comes from a sidecar that reads the response.
+    pub(crate) fn is_from_sidecar(&self) -> bool {
+        self.is_inbound() && !self.labels.peer.is_empty()
+    }
+
+    /// Notes that the response is complete, although the request is not.
+    pub(crate) fn finish(&mut self) {
+        self.finished = Some(self.context.proxy.now());
     }
 
     pub(crate) fn tried(&mut self) {
@@ -194,7 +210,7 @@ impl<'r> RequestRecord<'r> {
     fn responds(&mut self, head: &mut ResponseHead) {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
-        if self.is_inbound() && !self.labels.peer.is_empty() {
+        if self.is_from_sidecar() {
             head.headers
                 .push(PEER_HEADER.into(), self.context.proxy.observer.header());
         }
@@ -212,6 +228,7 @@ impl<'r> RequestRecord<'r> {
     pub(crate) fn cut_off(&mut self, error: &CopyError) {
         self.reason = error.to_string();
         self.labels.cause = Some(match error {
+            CopyError::From(error) if error.kind() == std::io::ErrorKind::TimedOut => Cause::TimedOut,
             CopyError::From(_) => Cause::Lost,
             CopyError::To(_) => Cause::ClientGone,
         });
@@ -267,7 +284,7 @@ impl Drop for RequestRecord<'_> {
             };
             proxy.faults.count(fault, request, proxy.seams.clock.now());
         }
-        let took = proxy.now().saturating_duration_since(self.began);
+        let took = (self.finished.unwrap_or_else(|| proxy.now())).saturating_duration_since(self.began);
         self.measured.took = took;
         if let (Called::Application(application), Some(decided)) = (&context.called, &self.decided) {
             decided.report(

@@ -1,14 +1,15 @@
 //! The response on its way to the client.
 
+use std::future::{pending, poll_fn};
 use std::io;
 
 use bytes::Bytes;
 
 use super::answer::LocalAnswer;
-use super::body::{Sink, of_h2};
+use super::body::{Sink, cancellation};
 use super::h1::connection::Writer;
 use super::h1::head::Connection;
-use super::h2 as convert;
+use super::h2::{self as convert, of_h2};
 use super::message::{Frame, Length, ResponseHead};
 
 /// Where the response to one request goes.
@@ -80,6 +81,23 @@ impl Reply<'_> {
             sink.put(Frame::Data(body)).await?;
         }
         sink.finish().await
+    }
+
+    /// Resolves when an HTTP/2 client cancels the request. Call it only before the final head.
+    pub(crate) async fn cancelled(&mut self) -> io::Error {
+        match self {
+            Self::Http2(respond) => cancellation(poll_fn(|cx| respond.poll_reset(cx)).await),
+            Self::Http1 { .. } | Self::Kept(_) | Self::Nobody => pending().await,
+        }
+    }
+
+    /// Whether the client can tell the end of the response from the end of the connection.
+    pub(crate) fn shows_truncation(&self, head: &ResponseHead) -> bool {
+        !matches!(self, Self::Http1 { connection, .. } if connection.is_old && head.length == Length::Unknown)
+    }
+
+    pub(crate) fn is_http1(&self) -> bool {
+        matches!(self, Self::Http1 { .. })
     }
 
     /// Ends the client's connection after the response.

@@ -7,19 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::relay::relay;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
-use super::body::{Body, of_h2};
+use super::body::Body;
 use super::exchange::{After, Context, Exchange};
 use super::h1::body::Remaining;
 use super::h1::connection::{HeadError, Reader, Writer, join, split};
-use super::h1::head::Malformed;
+use super::h1::head::{Malformed, TOO_LARGE};
+use super::h2::body::Receiver;
+use super::h2::{self as convert, of_h2, settings};
 use super::reply::Reply;
 use super::upstream::Http1;
-use super::{WINDOW_OF_CONNECTION, WINDOW_OF_STREAM, boxed, h2 as convert};
+use super::{answer, boxed};
 
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -28,10 +30,10 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to read what a client still sends after the last response. Otherwise it could lose the response to a reset.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_MAX: Duration = Duration::from_secs(30);
 
-/// Most requests at once on one HTTP/2 connection.
-const STREAMS_MAX: u32 = 1024;
+/// A client that pauses for so long sends no more.
+const LINGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// The version that a client speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +63,7 @@ async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
         let begins = tokio::select! {
             biased;
             begins = reader.begins() => begins?,
+            () = context.downstream.ended() => false,
             () = &mut drain => false,
             () = &mut idle => {
                 let until = (used + IDLE_MAX).into();
@@ -120,16 +123,22 @@ async fn refuse(reader: Reader, mut writer: Writer, malformed: Malformed) -> io:
 async fn end(mut reader: Reader, mut writer: Writer) -> io::Result<()> {
     writer.end().await?;
     // The client has the time to read the response. What it sends meanwhile is dropped.
-    let rest = timeout(LINGER, reader.discard()).await;
-    let (stream, _) = join(reader, writer);
-    stream.reset_on_drop(rest.is_err())
+    let linger = async { while let Ok(Ok(true)) = timeout(LINGER_PAUSE, reader.discard()).await {} };
+    if timeout(LINGER_MAX, linger).await.is_err() {
+        tracing::debug!("a client still sends long after its last response");
+    }
+    // A reset would drop the part of the response that a slow client has not read yet.
+    join(reader, writer).0.reset_on_drop(false)
 }
 
 /// Copies between client and backend after both have changed to another protocol.
 async fn tunnel((mut client, from_client): (Stream, bytes::BytesMut), backend: Http1) -> io::Result<()> {
     let (mut backend, from_backend) = join(backend.reader, backend.writer);
+    backend.reset_on_drop(true)?;
     backend.write_all(&from_client).await?;
+    backend.flush().await?;
     client.write_all(&from_backend).await?;
+    client.flush().await?;
     relay(&mut client, &mut backend, |_, _| {}).await?;
     client.reset_on_drop(false)?;
     backend.reset_on_drop(false)
@@ -140,41 +149,67 @@ async fn http2(context: Context, stream: Stream) -> io::Result<()> {
     stream.reset_on_drop(false)?;
     let context = Arc::new(context);
     let gathered = Gathered::new(stream);
-    let handshake = ::h2::server::Builder::new()
-        .initial_window_size(WINDOW_OF_STREAM)
-        .initial_connection_window_size(WINDOW_OF_CONNECTION)
-        .max_concurrent_streams(STREAMS_MAX)
-        .handshake::<_, Bytes>(gathered.clone());
-    let mut connection = gathered.drive(handshake).await.map_err(of_h2)?;
+    let handshake = gathered.drive(settings::server().handshake::<_, Bytes>(gathered.clone()));
+    let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
     let accept = async {
-        let mut drains = false;
+        let mut drain = pin!(context.proxy.shutdown.drain());
+        let mut going_away = pin!(context.downstream.going_away.notified());
+        let mut check = pin!(sleep(HEAD_TIMEOUT));
+        let (mut drains, mut used) = (false, context.proxy.now());
         loop {
-            let accepted = tokio::select! {
-                accepted = connection.accept() => accepted,
-                () = context.proxy.shutdown.drain(), if !drains => {
-                    connection.graceful_shutdown();
-                    drains = true;
+            tokio::select! {
+                accepted = connection.accept() => {
+                    let Some(accepted) = accepted else { return Ok(()) };
+                    let (request, respond) = accepted.map_err(of_h2)?;
+                    let context = Arc::clone(&context);
+                    used = context.proxy.now();
+                    // The runtime moves the future of a task several times.
+                    tokio::spawn(boxed(|| stream_of(context, request, respond)));
                     continue;
                 }
-            };
-            let Some(accepted) = accepted else {
-                return Ok(());
-            };
-            let (request, respond) = accepted.map_err(of_h2)?;
-            let context = Arc::clone(&context);
-            // The runtime moves the future of a task several times.
-            tokio::spawn(boxed(|| async move {
-                let head = convert::request_head(&request);
-                let exchange = Exchange {
-                    head,
-                    body: Body::Http2(request.into_body()),
-                    reply: Reply::Http2(respond),
-                };
-                if let Err(error) = exchange.run(&context).await {
-                    tracing::debug!(%error, "an HTTP/2 request ended early");
+                () = &mut drain, if !drains => {}
+                () = &mut going_away, if !drains => {}
+                () = &mut check => {
+                    let now = context.proxy.now();
+                    check.as_mut().reset(Instant::from(now + HEAD_TIMEOUT));
+                    if connection.has_streams() {
+                        used = now;
+                        continue;
+                    }
+                    if drains {
+                        // The client has not confirmed the end.
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    if now.saturating_duration_since(used) < IDLE_MAX {
+                        continue;
+                    }
                 }
-            }));
+            }
+            connection.graceful_shutdown();
+            check
+                .as_mut()
+                .reset(Instant::from(context.proxy.now() + HEAD_TIMEOUT));
+            drains = true;
         }
     };
     gathered.drive(accept).await
+}
+
+/// Serves one HTTP/2 request.
+async fn stream_of(
+    context: Arc<Context>,
+    request: http::Request<h2::RecvStream>,
+    respond: h2::server::SendResponse<Bytes>,
+) {
+    let (head, mut reply) = (convert::request_head(&request), Reply::Http2(respond));
+    let served = if convert::has_too_many_fields(request.headers()) {
+        let answer = answer::error(&head, TOO_LARGE.status, TOO_LARGE.reason);
+        reply.answer(answer, head.is("HEAD")).await
+    } else {
+        let body = Body::Http2(Receiver::new(request.into_body()));
+        Exchange { head, body, reply }.run(&context).await.map(drop)
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "an HTTP/2 request ended early");
+    }
 }

@@ -20,6 +20,7 @@ use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Backend, ServicePolicy};
 use tombolo_traffic::policies::{RouteTable, ServiceSettings};
 
+use super::downstream::Downstream;
 use super::endpoints::{Endpoints, Known};
 use super::external::{External, Unresolved};
 use super::pool::IDLE_MAX;
@@ -37,6 +38,7 @@ pub(crate) struct Services {
     /// Held while a port is computed.
     computing: Mutex<()>,
     pub(super) external: External,
+    downstream: Arc<Downstream>,
 }
 
 /// A service port.
@@ -68,6 +70,8 @@ pub(crate) struct Counts {
     pub(crate) requests: AtomicU32,
     /// Requests that wait for a connection.
     pub(crate) pending: AtomicU32,
+    /// Copies of requests that run.
+    pub(crate) copies: AtomicU32,
     /// Open connections.
     connections: AtomicU32,
     /// A connection was closed or is free for another request.
@@ -91,6 +95,7 @@ impl Counts {
             retries: Spent::new(now),
             requests: AtomicU32::new(0),
             pending: AtomicU32::new(0),
+            copies: AtomicU32::new(0),
             connections: AtomicU32::new(0),
             freed: Notify::new(),
         }
@@ -114,7 +119,13 @@ impl Services {
             ports: ArcSwap::default(),
             computing: Mutex::new(()),
             external: External::default(),
+            downstream: Arc::default(),
         }
+    }
+
+    /// This process as a client. Its own requests and the copies for mirrors share connections.
+    pub(super) fn downstream(&self) -> Arc<Downstream> {
+        Arc::clone(&self.downstream)
     }
 
     /// The namespace of the workload behind this process.
@@ -223,9 +234,9 @@ impl Port {
         let routes = compiled.policies.routes(&id.service, id.port);
         let settings = compiled.policies.settings(&id.service, id.port);
         let mut known = old.map(|old| old.known.clone()).unwrap_or_default();
-        let all = Endpoints::new(&backends, None, &mut known, now);
+        let all = Endpoints::new(&backends, None, &mut known);
         let subsets = settings.subsets.iter().map(|(name, subset)| {
-            let endpoints = Endpoints::new(&backends, Some(&subset.subset), &mut known, now);
+            let endpoints = Endpoints::new(&backends, Some(&subset.subset), &mut known);
             (Arc::clone(name), endpoints)
         });
         let subsets = subsets.collect();
@@ -258,7 +269,7 @@ impl Port {
             id,
             routes: RouteTable::default(),
             settings: ServiceSettings::default(),
-            all: Endpoints::new(&backends, None, &mut known, now),
+            all: Endpoints::new(&backends, None, &mut known),
             subsets: BTreeMap::new(),
             known,
             counts: Arc::new(Counts::new(now)),

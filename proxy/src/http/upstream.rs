@@ -2,26 +2,28 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use h2::Reason;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tombolo_daemon::seam::net::{Duplex, Stream};
-use tombolo_tunnel::{Flow, Gathered};
+use h2::client::SendRequest;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tombolo_traffic::retry::Outcome;
+use tombolo_tunnel::Gathered;
 
-use super::body::{Body, Sink, of_h2};
+use super::body::{Body, Sink};
 use super::h1::body::{Encoding, Remaining};
-use super::h1::connection::{HeadError, Reader, Writer, split};
+use super::h1::connection::{HeadError, Reader, Writer, join, split};
+use super::h2::body::Receiver;
+use super::h2::settings::{self, STREAMS_MAX};
+use super::h2::{self as convert, of_h2};
 use super::message::{Length, RequestHead, ResponseHead};
 use super::services::Open;
-use super::{WINDOW_OF_CONNECTION, WINDOW_OF_STREAM, h2 as convert};
 use crate::connect::{Backend, OwnConnection};
+use crate::copy::as_stream;
 
 /// An HTTP/1 connection to a backend.
 #[derive(Debug)]
@@ -34,65 +36,72 @@ pub(crate) struct Http1 {
     pub(crate) keeps_alive: bool,
     /// Marks the connection as one of this process while it lives.
     _own: Option<OwnConnection>,
-    _open: Open,
+    _open: Option<Open>,
 }
 
 /// A connection to a backend.
 #[derive(Debug)]
 pub(crate) enum Upstream {
     Http1(Box<Http1>),
-    Http2(Shared),
+    Http2(Http2),
 }
 
-/// A place in an HTTP/2 connection, which many requests share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    sender: h2::client::SendRequest<Bytes>,
-    /// How many requests the connection carries, and one for its place in the pool.
-    running: Arc<AtomicU32>,
-    /// In the pool: since when it carries no request, as far as was noticed.
-    unused_since: Option<Instant>,
+/// A handle of an HTTP/2 connection. The pool has one, and so has each request. The connection ends with the last one.
+#[derive(Debug, Clone)]
+pub(crate) struct Http2 {
+    sender: SendRequest<Bytes>,
+    /// Counts the handles, and lets the connection's task see a GOAWAY.
+    shared: Arc<Mutex<SendRequest<Bytes>>>,
 }
 
-impl Shared {
-    fn new(sender: h2::client::SendRequest<Bytes>, running: Arc<AtomicU32>) -> Self {
-        running.fetch_add(1, Ordering::Relaxed);
-        Self {
-            sender,
-            running,
-            unused_since: None,
-        }
-    }
-
-    /// Whether the server accepts another request now.
+impl Http2 {
+    /// In the pool: whether the server accepts another request now.
     pub(crate) fn has_room(&self) -> bool {
-        let running = usize::try_from(self.running.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
-        running <= self.sender.current_max_send_streams()
+        let most = match self.sender.current_max_send_streams() {
+            // The server has not sent its settings yet.
+            0 => STREAMS_MAX as usize,
+            most => most,
+        };
+        Arc::strong_count(&self.shared) <= most
     }
 
     /// In the pool: whether the connection carries a request.
     pub(crate) fn is_busy(&self) -> bool {
-        self.running.load(Ordering::Relaxed) > 1
+        Arc::strong_count(&self.shared) > 1
     }
 
-    /// Whether the connection has carried no request for `idle`. It must be asked again and again.
-    pub(crate) fn is_unused(&mut self, idle: Duration, now: Instant) -> bool {
-        let is_busy = self.is_busy();
-        let since = self.unused_since.filter(|_| !is_busy);
-        self.unused_since = (!is_busy).then(|| since.unwrap_or(now));
-        since.is_some_and(|since| now.saturating_duration_since(since) > idle)
+    /// In the pool: whether the connection takes further requests.
+    pub(crate) fn is_open(&mut self) -> bool {
+        takes_requests(&mut self.sender)
     }
 }
 
-impl Clone for Shared {
-    fn clone(&self) -> Self {
-        Self::new(self.sender.clone(), Arc::clone(&self.running))
-    }
+fn takes_requests(sender: &mut SendRequest<Bytes>) -> bool {
+    let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+    !matches!(ready, Poll::Ready(Err(_)))
 }
 
-impl Drop for Shared {
-    fn drop(&mut self) {
-        self.running.fetch_sub(1, Ordering::Relaxed);
+/// Runs an HTTP/2 connection. `going_away` is notified as soon as the server takes no further requests.
+async fn drive(
+    connection: impl Future<Output = Result<(), h2::Error>>,
+    sender: Weak<Mutex<SendRequest<Bytes>>>,
+    mut going_away: Option<Arc<Notify>>,
+) {
+    let mut connection = pin!(connection);
+    let ended = poll_fn(|cx| {
+        let ended = connection.as_mut().poll(cx);
+        let refuses = || {
+            sender
+                .upgrade()
+                .is_some_and(|sender| !takes_requests(&mut sender.lock()))
+        };
+        if let Some(going_away) = going_away.take_if(|_| ended.is_ready() || refuses()) {
+            going_away.notify_one();
+        }
+        ended
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
     }
 }
 
@@ -122,14 +131,44 @@ pub(crate) enum Unanswered {
     /// The connection failed, or the response is not valid HTTP.
     #[error("the response is not valid: {0}")]
     Invalid(#[source] io::Error),
+    /// The backend has reset the HTTP/2 stream.
+    #[error("the backend reset the request: {0}")]
+    Reset(Reason),
+}
+
+impl Unanswered {
+    /// `is_reused`: the connection was used before.
+    pub(crate) fn outcome(&self, is_reused: bool) -> Outcome {
+        match self {
+            Self::NotProcessed(_) => Outcome::NotProcessed,
+            Self::Lost(_) if is_reused => Outcome::LostReused,
+            Self::Lost(_) | Self::Invalid(_) | Self::Reset(_) => Outcome::Lost,
+        }
+    }
+
+    /// Only two errors prove that the server has not processed the request (RFC 9113 §8.7).
+    fn of_h2(error: h2::Error) -> Self {
+        match error.reason().filter(|_| error.is_remote()) {
+            Some(Reason::REFUSED_STREAM) if error.is_reset() => Self::NotProcessed(of_h2(error)),
+            Some(Reason::NO_ERROR) if error.is_go_away() => Self::NotProcessed(of_h2(error)),
+            Some(code) if error.is_reset() => Self::Reset(code),
+            _ => Self::Lost(of_h2(error)),
+        }
+    }
 }
 
 impl Upstream {
-    /// A connection over which requests can be sent. `http2`: whether the backend speaks HTTP/2.
-    pub(crate) async fn new(backend: Backend, http2: bool, open: Open) -> io::Result<Self> {
+    /// A connection over which requests can be sent. `http2`: whether the backend speaks HTTP/2. `going_away` is notified when such a
+    /// backend takes no further requests.
+    pub(crate) async fn new(
+        backend: Backend,
+        http2: bool,
+        open: Option<Open>,
+        going_away: Option<Arc<Notify>>,
+    ) -> io::Result<Self> {
         let (stream, own) = match backend {
             Backend::Connection { stream, own } => (stream, own),
-            Backend::Flow(flow) => (Stream::Other(Box::new(TunnelStream(*flow))), None),
+            Backend::Flow(flow) => (as_stream(flow), None),
             Backend::Datagrams(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
         if !http2 {
@@ -144,19 +183,22 @@ impl Upstream {
             })));
         }
         let gathered = Gathered::new(stream);
-        let handshake = h2::client::Builder::new()
-            .initial_window_size(WINDOW_OF_STREAM)
-            .initial_connection_window_size(WINDOW_OF_CONNECTION)
-            .enable_push(false)
-            .handshake(gathered.clone());
+        let handshake = settings::client().handshake(gathered.clone());
         let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
+        let shared = Arc::new(Mutex::new(sender.clone()));
+        let watched = Arc::downgrade(&shared);
         tokio::spawn(async move {
             let _while_open = (own, open);
-            if let Err(error) = gathered.drive(connection).await {
-                tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
-            }
+            drive(gathered.drive(connection), watched, going_away).await;
         });
-        Ok(Self::Http2(Shared::new(sender, Arc::default())))
+        Ok(Self::Http2(Http2 { sender, shared }))
+    }
+
+    /// Cancels the request. An HTTP/2 stream is reset when it is dropped.
+    pub(crate) fn reset(self) {
+        if let Self::Http1(connection) = self {
+            join(connection.reader, connection.writer).0.abort();
+        }
     }
 
     /// Sends the head of a request. Returns where its body goes and where the response comes from.
@@ -185,7 +227,7 @@ impl Upstream {
                 };
                 Ok((Sink::Http1 { writer, encoding }, answer))
             }
-            Self::Http2(Shared { sender, .. }) => {
+            Self::Http2(Http2 { sender, .. }) => {
                 let request = convert::request(head);
                 let request = request.ok_or_else(|| {
                     Unanswered::Invalid(io::Error::other("the request has no form in HTTP/2"))
@@ -213,18 +255,23 @@ impl Http1 {
     pub(crate) fn can_serve_another(&self) -> bool {
         self.keeps_alive && self.remaining == Remaining::Nothing && !self.reader.has_begun()
     }
+
+    /// Whether the server has neither ended the waiting connection nor sent anything.
+    pub(crate) fn is_quiet(&mut self) -> bool {
+        self.reader.is_quiet(&mut Context::from_waker(Waker::noop()))
+    }
 }
 
 impl<'u> Answer<'u> {
-    /// The next head of the response to `method`. Informational heads come first.
-    pub(crate) async fn head(&mut self, method: &[u8]) -> Result<ResponseHead, Unanswered> {
+    /// The next head of the response to `request`. Informational heads come first.
+    pub(crate) async fn head(&mut self, request: &RequestHead) -> Result<ResponseHead, Unanswered> {
         match self {
             Self::Http1 {
                 reader,
                 remaining,
                 keeps_alive,
             } => {
-                let read = reader.response(method).await;
+                let read = reader.response(&request.method).await;
                 let (head, connection) = read.map_err(|error| match error {
                     HeadError::Connection(error) if !reader.has_begun() => Unanswered::Lost(error),
                     HeadError::Connection(error) => Unanswered::Invalid(error),
@@ -232,7 +279,7 @@ impl<'u> Answer<'u> {
                 })?;
                 **remaining = Remaining::new(head.length, connection.is_chunked);
                 if !head.is_informational() {
-                    **keeps_alive = connection.keeps_alive;
+                    **keeps_alive = connection.keeps_alive && !request.lacks_host();
                 }
                 Ok(head)
             }
@@ -255,74 +302,25 @@ impl<'u> Answer<'u> {
                         Ok(convert::response_head(&head, is_over))
                     }
                     Ok(None) => Err(Unanswered::Lost(io::ErrorKind::UnexpectedEof.into())),
-                    Err(error) if is_unprocessed(&error) => Err(Unanswered::NotProcessed(of_h2(error))),
-                    Err(error) => Err(Unanswered::Lost(of_h2(error))),
+                    Err(error) => Err(Unanswered::of_h2(error)),
                 }
             }
         }
     }
 
-    /// The body of the response. None before its head.
-    pub(crate) fn body(self) -> Option<Body<'u>> {
+    /// Whether the server's connection lives on after the response.
+    pub(crate) fn keeps_alive(&self) -> bool {
+        !matches!(self, Self::Http1 { keeps_alive, .. } if !**keeps_alive)
+    }
+
+    /// The body of the response. It is empty before the head.
+    pub(crate) fn body(self) -> Body<'u> {
         match self {
             Self::Http1 {
                 reader, remaining, ..
-            } => Some(Body::Http1 { reader, remaining }),
-            Self::Http2 { body, .. } => body.map(Body::Http2),
+            } => Body::Http1 { reader, remaining },
+            Self::Http2 { body: Some(body), .. } => Body::Http2(Receiver::new(body)),
+            Self::Http2 { body: None, .. } => Body::Kept(Default::default()),
         }
-    }
-}
-
-/// Whether the server says that it has not processed the request (RFC 9113 §8.7).
-fn is_unprocessed(error: &h2::Error) -> bool {
-    let reason = error.reason();
-    (error.is_reset() && error.is_remote() && reason == Some(Reason::REFUSED_STREAM))
-        || (error.is_go_away() && error.is_remote() && reason == Some(Reason::NO_ERROR))
-}
-
-/// A flow through a tunnel as a connection.
-#[derive(Debug)]
-struct TunnelStream(Flow);
-
-impl Duplex for TunnelStream {
-    fn peer_addr(&self) -> io::Result<SocketAddr> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn set_nodelay(&self, _: bool) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn reset_on_drop(&self, _: bool) -> io::Result<()> {
-        // A flow that is dropped before its end is always reset.
-        Ok(())
-    }
-}
-
-impl AsyncRead for TunnelStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for TunnelStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

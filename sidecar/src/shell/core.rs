@@ -186,6 +186,10 @@ impl Core {
         };
         supervisor.companion("links", infallible(link_task.run()));
         supervisor.companion("health", infallible(health::keep(Arc::clone(&proxy))));
+        supervisor.companion(
+            "access",
+            infallible(tombolo_proxy::access::follow(Arc::clone(&proxy))),
+        );
         supervisor.companion("requests", infallible(http::keep(Arc::clone(&proxy))));
         supervisor.companion("observer", infallible(observe::keep(Arc::clone(&proxy))));
         let apply = drills::apply(

@@ -118,7 +118,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         &seams,
     )
     .await?;
-    let applications = Applications::new(&config, Arc::clone(&core.proxy), snapshots.clone());
+    let applications = Applications::new(&config, Arc::clone(&core.proxy), snapshots.clone(), &seams).await;
     let applications = Arc::new(applications);
     let followed = Arc::clone(&applications);
     core.supervisor

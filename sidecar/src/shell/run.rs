@@ -27,11 +27,11 @@ use crate::pools::Way;
 const INBOUND_MAX: usize = 8_192;
 
 /// Inbound connections that are not authenticated yet.
-const UNIDENTIFIED_MAX: usize = INBOUND_MAX / 8;
+const UNIDENTIFIED_MAX: usize = INBOUND_MAX / 2;
 
 /// Unauthenticated connections from one host, so that one host cannot block others. A gateway with many clients is one
 /// host.
-pub(super) const UNIDENTIFIED_PER_SOURCE: usize = UNIDENTIFIED_MAX / 4;
+pub(super) const UNIDENTIFIED_PER_SOURCE: usize = UNIDENTIFIED_MAX / 16;
 
 /// Where the leaf certificate is cached, below the data directory.
 const CACHE: &str = "leaf";
@@ -137,6 +137,7 @@ pub(super) async fn serve(
             inbound.listen,
             inbound.target,
             inbound.mode == Mode::Permissive,
+            false,
             Vec::new(),
         ));
         let (proxy, drain, snapshots) = (Arc::clone(&core.proxy), shutdown.clone(), snapshots.clone());
@@ -185,12 +186,14 @@ pub(super) fn application(
     listen: SocketAddr,
     target: SocketAddr,
     plain_text: bool,
+    keeps_caller_address: bool,
     open_paths: Vec<Arc<str>>,
 ) -> Arc<Application> {
     Arc::new(Application {
         address: target,
         requests: Inbound::new(listen, target),
         plain_text: plain_text.into(),
+        keeps_caller_address,
         open_paths,
         connections: Crowd::new(INBOUND_MAX, INBOUND_MAX),
         unidentified: Crowd::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),

@@ -12,6 +12,7 @@ mod requests;
 mod restarts;
 mod shop;
 mod stored;
+mod transparency;
 mod trust;
 
 /// The members of `clusters/local`.

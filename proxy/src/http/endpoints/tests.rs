@@ -8,6 +8,7 @@ use tombolo_test_support::fixtures::cluster;
 
 use super::*;
 use crate::backends::Reach;
+use crate::http::load::Sample;
 
 fn candidate(id: &str, address: &str, version: &str) -> Candidate {
     Candidate {
@@ -81,12 +82,12 @@ fn chosen(
 #[test]
 fn requests_go_to_the_faster_endpoint_and_to_others_only_when_it_was_tried() {
     let now = Instant::now();
-    let endpoints = Endpoints::new(&backends(), None, &mut Known::new(), now);
+    let endpoints = Endpoints::new(&backends(), None, &mut Known::new());
     let all: Vec<_> = endpoints.iter().cloned().collect();
-    all[0].load.begin();
-    all[0]
-        .load
-        .end(Some((std::time::Duration::from_millis(50), true)), now);
+    for (endpoint, ms) in all.iter().zip([500, 1]) {
+        let latency = std::time::Duration::from_millis(ms);
+        endpoint.load.observe(Sample::Success(latency), now);
+    }
     let least = Balancing::LeastLatency;
     assert_eq!(chosen(&endpoints, &least, None, &[]), ["10.0.0.2"]);
     assert_eq!(chosen(&endpoints, &least, None, &all[1..2]), ["10.0.0.1"]);
@@ -99,7 +100,7 @@ fn requests_go_to_the_faster_endpoint_and_to_others_only_when_it_was_tried() {
 
 #[test]
 fn a_client_keeps_its_endpoint() {
-    let endpoints = Endpoints::new(&backends(), None, &mut Known::new(), Instant::now());
+    let endpoints = Endpoints::new(&backends(), None, &mut Known::new());
     for last in 0..20 {
         let client = Some(IpAddr::from([192, 0, 2, last]));
         assert_eq!(chosen(&endpoints, &Balancing::default(), client, &[]).len(), 1);
@@ -113,7 +114,7 @@ fn a_subset_has_the_endpoints_with_its_labels_in_its_clusters() {
         clusters: clusters.iter().map(|id| cluster(id)).collect(),
     };
     let of = |subset: &Subset| {
-        let endpoints = Endpoints::new(&backends(), Some(subset), &mut Known::new(), Instant::now());
+        let endpoints = Endpoints::new(&backends(), Some(subset), &mut Known::new());
         endpoints.iter().map(|one| address(one)).collect::<Vec<_>>()
     };
     assert_eq!(of(&subset(&[])), ["10.0.0.2", "10.1.0.1"]);
@@ -122,11 +123,11 @@ fn a_subset_has_the_endpoints_with_its_labels_in_its_clusters() {
 
 #[test]
 fn endpoints_keep_their_connections_when_others_change() {
-    let (mut known, now) = (Known::new(), Instant::now());
-    let before = Endpoints::new(&backends(), None, &mut known, now);
+    let mut known = Known::new();
+    let before = Endpoints::new(&backends(), None, &mut known);
     let mut changed = backends();
     changed.plan.tiers[0].candidates.remove(0);
-    let after = Endpoints::new(&changed, None, &mut known, now);
+    let after = Endpoints::new(&changed, None, &mut known);
     let kept = before
         .iter()
         .filter(|old| after.iter().any(|new| Arc::ptr_eq(old, new)));

@@ -18,6 +18,12 @@ use crate::route::Application;
 
 const AUTHORIZATION: &str = "authorization";
 
+/// Applications trust this header to name the caller, so only the sidecar may write it.
+const CLIENT_CERT: &str = "x-forwarded-client-cert";
+
+/// CGI and its relatives read this name as the same one.
+const CLIENT_CERT_OF_CGI: &str = "x_forwarded_client_cert";
+
 /// The caller may belong to others, so an answer names no rule.
 const DENIED: &str =
     "the access rules of the service deny this request; the log of its sidecar names the rule";
@@ -33,7 +39,13 @@ pub(super) async fn admit(
     let terms = application.requests.terms(&context.proxy);
     let terms = terms.as_deref();
     let mut changes = Vec::new();
-    if is_authenticated || !is_probe(head, &application.open_paths) {
+    head.headers.remove(CLIENT_CERT);
+    head.headers.remove(CLIENT_CERT_OF_CGI);
+    if let Some(caller) = &context.client_cert {
+        head.headers.push(CLIENT_CERT.into(), caller.clone());
+    }
+    let is_probe = !is_authenticated && is_probe(head, &application.open_paths);
+    if !is_probe {
         let service = terms.and_then(Terms::service);
         let decided = record.decided.insert(Decided::request(service, &head.method));
         let is_strict = terms.is_some_and(|terms| terms.is_strict);
@@ -41,9 +53,16 @@ pub(super) async fn admit(
             let reason = "this workload accepts only mTLS; give the caller a sidecar";
             return Err(answer::error(head, 403, reason).into());
         }
+        if terms.is_some_and(|terms| !terms.access.is_empty()) && !head.has_valid_host() {
+            let reason = "the host of the request is not valid, so the access rules cannot be checked";
+            return Err(answer::error(head, 400, reason).into());
+        }
         changes = permit(context, (application, terms), head, &mut decided.rule).await?;
     }
-    if let Some(terms) = terms {
+    // Others call the path of a probe too, often `/`. Their requests count.
+    let is_kubelet =
+        is_probe && (head.header("user-agent")).is_some_and(|name| name.starts_with(b"kube-probe/"));
+    if let Some(terms) = terms.filter(|_| !is_kubelet) {
         terms.admit(&context.proxy, head, &context.caller, context.client.ip())?;
     }
     if let Some(decided) = &mut record.decided {
@@ -59,14 +78,7 @@ async fn permit(
     head: &mut RequestHead,
     rule: &mut Box<str>,
 ) -> Result<Vec<Changes>, Box<LocalAnswer>> {
-    let mut call = Incoming {
-        proxy: &context.proxy,
-        application,
-        caller: &context.caller,
-        client: context.client,
-        request: None,
-        token: None,
-    };
+    let mut call = Incoming::connection(&context.proxy, application, &context.caller, context.client);
     let mut refuse = |call: &Incoming<'_>, denied: &Denied, answer: LocalAnswer| {
         call.report(denied, true);
         rule.clone_from(&denied.rule);

@@ -1,285 +1,248 @@
-//! One try of a request: choose an endpoint, connect, send, and pass the response on.
+//! One try of a request: get a connection, send the request, pass the response on, and keep the connection if it can serve another.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
+use tombolo_clusterset::edges::Security;
 use tombolo_daemon::seam::clock::at;
-use tombolo_observability::call::Cause;
-use tombolo_traffic::model::Abort;
-use tombolo_traffic::retry::{Again, Outcome};
+use tombolo_traffic::retry::Outcome;
 
+use super::connection::{self, Connection};
+use super::failure::{Failed, Failure, UNPROCESSED_HEADER};
+use super::feedback::Feedback;
 use super::target::Target;
-use super::{After, Context, Exchange, Retries, connection, earlier};
+use super::upload::Upload;
+use super::{After, Context, Exchange, Retries, earlier, fault, gone};
 use crate::http::answer;
 use crate::http::body::{CopyError, copy};
+use crate::http::downstream::Pinned;
 use crate::http::endpoints::Endpoint;
 use crate::http::message::{Length, RequestHead, ResponseHead};
 use crate::http::record::RequestRecord;
 use crate::http::replay::Replay;
 use crate::http::upstream::{Unanswered, Upstream};
 
-/// Why a try has passed no response on.
-#[derive(Debug)]
-pub(super) enum Failed {
-    /// The client's connection has failed.
-    Client(io::Error),
-    /// There is no response, or none that may be passed on.
-    Backend {
-        /// Whether to try again.
-        again: Option<Again>,
-        /// The status that the client gets otherwise.
-        status: u16,
-        /// The reason that the client gets.
-        reason: String,
-        /// The same for metrics.
-        cause: Option<Cause>,
-    },
+/// One try.
+pub(super) struct Try<'t> {
+    context: &'t Context,
+    target: &'t Target,
+    /// When the time of this try is over.
+    until: Option<Instant>,
+    /// When the time of the whole request is over.
+    deadline: Option<Instant>,
 }
 
-/// Sends the request once. `deadline` is that of the whole request.
-pub(super) async fn once(
-    context: &Context,
-    target: &Target,
-    exchange: &mut Exchange<'_>,
-    replay: &mut Replay<'_>,
-    retries: &mut Retries<'_>,
-    deadline: Option<Instant>,
-    record: &mut RequestRecord<'_>,
-) -> Result<After, Failed> {
-    let proxy = &context.proxy;
-    let failed = |retries: &Retries<'_>, outcome: Outcome, reason: String| Failed::Backend {
-        again: retries.again(outcome),
-        status: match outcome {
-            Outcome::TimedOut => 504,
-            Outcome::Answered { status, .. } => status,
-            _ => 502,
-        },
-        reason,
-        cause: Some(match outcome {
-            Outcome::TimedOut => Cause::TimedOut,
-            Outcome::Answered { .. } => Cause::Injected,
-            _ => Cause::Lost,
-        }),
-    };
-    if let Some(outcome) = fault(context, target).await {
-        return Err(failed(retries, outcome, "a rule injects this error".to_owned()));
-    }
-    let timeouts = target.timeouts();
-    let each_try = timeouts.each_try.filter(|limit| !limit.is_zero());
-    let until = earlier(deadline, each_try.map(|limit| proxy.now() + limit));
-    if record.fault().is_some() {
-        match Box::pin(drilled_fault(context, exchange, record, until)).await {
-            Some(Outcome::TimedOut) => return Err(timed_out(retries, deadline, proxy.now())),
-            Some(outcome) => return Err(failed(retries, outcome, "a drill injects this error".to_owned())),
-            None => {}
+/// The state of both connections after a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Transfer {
+    /// Request and response are complete.
+    Complete,
+    /// One of them is not, or the client has ended its side. Neither connection can carry another HTTP/1 request.
+    Partial,
+    /// Both connections carry another protocol from now on.
+    Upgrade,
+}
+
+impl<'t> Try<'t> {
+    pub(super) fn begin(context: &'t Context, target: &'t Target, deadline: Option<Instant>) -> Self {
+        let each_try = target.timeouts().each_try.filter(|limit| !limit.is_zero());
+        Self {
+            context,
+            target,
+            until: earlier(deadline, each_try.map(|limit| context.proxy.now() + limit)),
+            deadline,
         }
     }
-    let connecting = connection::find(context, target, &exchange.head, retries);
-    let (endpoint, mut upstream, is_reused) = tokio::select! {
-        connected = connecting => connected?,
-        () = at(until.map(Into::into)) => return Err(timed_out(retries, deadline, proxy.now())),
-    };
-    record.sends(&endpoint, &mut exchange.head);
-    let mut load = Pending::begin(&endpoint, context);
-    let method = exchange.head.method.clone();
-    let lost = |retries: &Retries<'_>, error: Unanswered| {
-        let outcome = match &error {
-            Unanswered::NotProcessed(_) => Outcome::NotProcessed,
-            Unanswered::Lost(_) if is_reused => Outcome::LostReused,
-            Unanswered::Lost(_) | Unanswered::Invalid(_) => Outcome::Lost,
+
+    /// Sends the request once.
+    pub(super) async fn run(
+        &self,
+        exchange: &mut Exchange<'_>,
+        replay: &mut Replay<'_>,
+        retries: &mut Retries<'_>,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<After, Failed> {
+        if record.fault().is_some() {
+            match Box::pin(fault::of_drill(self.context, exchange, record, self.until)).await {
+                Some(Outcome::TimedOut) => return Err(self.timed_out(retries)),
+                Some(outcome) => return Err(Failure::of_drill(outcome).retried(retries.again(outcome))),
+                None => {}
+            }
+        }
+        let mut connection = tokio::select! {
+            biased;
+            error = gone(&mut exchange.body, &mut exchange.reply) => return Err(Failed::Client(error)),
+            found = connection::find(self.context, self.target, &exchange.head, &mut retries.visited) => found?,
+            () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };
-        if context.http2 {
-            endpoint.pool.forget_shared();
+        record.sends(&connection.endpoint, &mut exchange.head);
+        // A caller's sidecar keeps its connection. Its next request can then be answered with a refusal, which is safe to repeat.
+        let ends_client = connection.is_pinned && !record.is_from_sidecar();
+        let transfer = self.transfer(exchange, &mut connection, ends_client, replay, retries, record);
+        let transfer = match transfer.await {
+            Ok(transfer) => transfer,
+            Err(failed) => {
+                if matches!(&failed, Failed::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof) {
+                    connection.upstream.reset();
+                }
+                return Err(failed);
+            }
+        };
+        let (endpoint, is_pinned) = (connection.endpoint, connection.is_pinned);
+        match (transfer, connection.upstream) {
+            (Transfer::Upgrade, Upstream::Http1(connection)) => return Ok(After::Tunnel(connection)),
+            (Transfer::Complete, Upstream::Http1(connection)) if connection.can_serve_another() => {
+                let downstream = &self.context.downstream;
+                if !is_pinned {
+                    let now = self.context.proxy.now();
+                    endpoint.pool.put(connection, &downstream.owner, now);
+                    self.target.port.counts.freed.notify_one();
+                } else if exchange.reply.is_http1() {
+                    downstream.pin(Pinned {
+                        endpoint,
+                        connection,
+                        ends_client,
+                    });
+                }
+            }
+            _ => {}
         }
-        report(context, target, &endpoint, outcome);
-        failed(retries, outcome, error.to_string())
-    };
-    // While the response is awaited and passed on, the rest of the request is sent.
-    let (is_whole, is_tunnel) = {
-        let sent = upstream.send(&exchange.head).await;
-        let (mut sink, mut answer) = sent.map_err(|error| lost(retries, error))?;
-        let mut upload = Upload::new(exchange.head.length == Length::Empty);
-        let mut uploading = pin!(replay.send(&mut exchange.body, &mut sink));
+        Ok(
+            match transfer == Transfer::Complete && exchange.reply.keeps_alive() {
+                true => After::Continue,
+                false => After::Close,
+            },
+        )
+    }
+
+    /// Sends the request and passes the response on. Both directions run at once, and each side learns at once if the other one leaves.
+    async fn transfer(
+        &self,
+        exchange: &mut Exchange<'_>,
+        connection: &mut Connection,
+        ends_client: bool,
+        replay: &mut Replay<'_>,
+        retries: &Retries<'_>,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<Transfer, Failed> {
+        let Exchange { head, body, reply } = exchange;
+        let (endpoint, is_reused) = (&connection.endpoint, connection.is_reused);
+        let mut feedback = Feedback::begin(self.context, self.target, endpoint);
+        let upload = Upload::new(head.length == Length::Empty);
+        let lost = |feedback: &mut Feedback<'_>, error: Unanswered| {
+            if upload.has_client_ended() {
+                return Failed::Client(io::ErrorKind::UnexpectedEof.into());
+            }
+            let outcome = error.outcome(is_reused);
+            feedback.report(outcome);
+            Failure::unanswered(&error).retried(retries.again(outcome))
+        };
+        let sent = connection.upstream.send(head).await;
+        let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
+        let mut uploading = pin!(upload.run(replay, body, sink, retries.running));
         let mut response = loop {
             tokio::select! {
-                sent = &mut uploading, if upload.runs() => upload.ended(sent)?,
-                answered = answer.head(&method) => match answered {
-                    Ok(head) if head.is_informational() => {
-                        exchange.reply.inform(&head).await.map_err(Failed::Client)?;
-                    }
-                    Ok(head) => break head,
-                    Err(error) => return Err(lost(retries, error)),
+                error = &mut uploading => return Err(Failed::of_request_body(error)),
+                error = reply.cancelled() => return Err(Failed::Client(error)),
+                answered = answer.head(head) => match answered {
+                    Ok(early) if early.is_informational() => reply.inform(&early).await.map_err(Failed::Client)?,
+                    Ok(response) => break response,
+                    Err(error) => return Err(lost(&mut feedback, error)),
                 },
-                () = at(until.map(Into::into)) => {
-                    report(context, target, &endpoint, Outcome::TimedOut);
-                    return Err(timed_out(retries, deadline, proxy.now()));
+                () = at(self.until.map(Into::into)) => {
+                    feedback.report(Outcome::TimedOut);
+                    return Err(self.timed_out(retries));
                 }
             }
         };
         let outcome = outcome(&response);
-        load.answered(!outcome.is_failure());
-        report(context, target, &endpoint, outcome);
-        if let Some(again) = retries.again(outcome) {
-            return Err(Failed::Backend {
-                again: Some(again),
-                status: response.status,
-                reason: format!("the backend answered {}", response.status),
-                cause: None,
-            });
+        feedback.report(outcome);
+        let is_unprocessed = is_unprocessed(endpoint, &mut response);
+        if let Some(again) = retries.again(if is_unprocessed {
+            Outcome::NotProcessed
+        } else {
+            outcome
+        }) {
+            return Err(Failure::answered(response.status).retried(Some(again)));
         }
         record.answered(&mut response);
-        prepare(target, &exchange.head, &mut response);
-        let mut client = exchange.reply.head(&response).map_err(Failed::Client)?;
-        let mut answer = answer.body().filter(|_| response.length != Length::Empty);
-        let download = async {
-            match &mut answer {
-                Some(body) => {
-                    let copied = copy(body, &mut client, |frame| record.passes(frame)).await;
-                    copied.inspect_err(|error| record.cut_off(error))
-                }
-                None => client.flush().await.map_err(CopyError::To),
+        prepare(self.target, head, &mut response);
+        if !ends_client {
+            response.headers.remove("keep-alive");
+        }
+        if upload.is_refused() || (!answer.keeps_alive() && (ends_client || upload.runs())) {
+            reply.close();
+        }
+        let shows_truncation = reply.shows_truncation(&response);
+        let mut client = reply.head(&response).map_err(Failed::Client)?;
+        let mut download = answer.body();
+        let downloading = async {
+            match response.length {
+                Length::Empty => client.flush().await.map_err(CopyError::To),
+                _ => copy(&mut download, &mut client, |frame| record.passes(frame)).await,
             }
         };
-        let mut download = pin!(download);
-        loop {
+        let body_until = match self.target.timeouts().each_try_covers_body {
+            true => self.until,
+            false => self.deadline,
+        };
+        let copied = tokio::select! {
+            copied = downloading => copied,
+            error = &mut uploading => Err(CopyError::To(error)),
+            () = at(body_until.map(Into::into)) => Err(CopyError::From(io::ErrorKind::TimedOut.into())),
+        };
+        if let Err(error) = copied {
+            record.cut_off(&error);
+            return match error {
+                CopyError::To(error) => Err(Failed::Client(error)),
+                CopyError::From(error) => {
+                    let told = client.abort(error, head.is_grpc(), shows_truncation).await;
+                    told.map(|()| Transfer::Partial).map_err(Failed::Client)
+                }
+            };
+        }
+        let is_tunnel = head.is("CONNECT") && (200..300).contains(&response.status);
+        if !self.context.http2 && (is_tunnel || response.status == 101) {
+            return Ok(Transfer::Upgrade);
+        }
+        if upload.runs() && shows_truncation {
+            // The server has answered early. It may still want the rest, and the client may send the next request after it.
+            record.finish();
+            retries.running.end();
+            drop(feedback);
             tokio::select! {
-                sent = &mut uploading, if upload.runs() => upload.ended(sent)?,
-                copied = &mut download => {
-                    copied.map_err(|error| Failed::Client(io::Error::other(error)))?;
-                    break;
-                }
-                // The client has a part of the response. Only a reset tells it that the rest is missing.
-                () = at(deadline.map(Into::into)) => {
-                    return Err(Failed::Client(io::ErrorKind::TimedOut.into()));
-                }
+                sent = upload.finished(uploading) => sent.map_err(Failed::Client)?,
+                _ = download.peer_ended() => {}
+                () = at(self.deadline.map(Into::into)) => {}
             }
         }
-        let is_connect = method == "CONNECT" && (200..300).contains(&response.status);
-        (upload.is_whole(), response.status == 101 || is_connect)
-    };
-    if is_tunnel && let Upstream::Http1(connection) = upstream {
-        return Ok(After::Tunnel(connection));
-    }
-    if is_whole {
-        endpoint.pool.put(upstream, proxy.now());
-        target.port.counts.freed.notify_one();
-    }
-    Ok(match is_whole && exchange.reply.keeps_alive() {
-        true => After::Continue,
-        false => After::Close,
-    })
-}
-
-/// The request on its way to the backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Upload {
-    Runs,
-    Whole,
-    /// The backend reads no further. It may answer all the same.
-    Refused,
-}
-
-impl Upload {
-    fn new(is_empty: bool) -> Self {
-        if is_empty { Self::Whole } else { Self::Runs }
+        Ok(match upload.is_whole() {
+            true => Transfer::Complete,
+            false => Transfer::Partial,
+        })
     }
 
-    fn runs(self) -> bool {
-        self == Self::Runs
+    /// The time of the whole request, or only of this try, is over.
+    fn timed_out(&self, retries: &Retries<'_>) -> Failed {
+        let now = self.context.proxy.now();
+        let is_last = self.deadline.is_some_and(|deadline| now >= deadline);
+        Failure::timed_out().retried(retries.again(Outcome::TimedOut).filter(|_| !is_last))
     }
-
-    fn is_whole(self) -> bool {
-        self == Self::Whole
-    }
-
-    fn ended(&mut self, sent: Result<(), CopyError>) -> Result<(), Failed> {
-        *self = match sent {
-            Ok(()) => Self::Whole,
-            Err(CopyError::To(_)) => Self::Refused,
-            Err(CopyError::From(error)) => return Err(Failed::Client(error)),
-        };
-        Ok(())
-    }
-}
-
-/// The time of the whole request, or only of this try, is over.
-fn timed_out(retries: &Retries<'_>, deadline: Option<Instant>, now: Instant) -> Failed {
-    let is_last = deadline.is_some_and(|deadline| now >= deadline);
-    Failed::Backend {
-        again: retries.again(Outcome::TimedOut).filter(|_| !is_last),
-        status: 504,
-        reason: "the backend did not answer in time".to_owned(),
-        cause: Some(Cause::TimedOut),
-    }
-}
-
-/// Delays the try, and returns the error that a rule injects. Timeouts and retries treat it like one of the backend.
-async fn fault(context: &Context, target: &Target) -> Option<Outcome> {
-    let fault = target.rule.as_ref()?.fault.as_ref()?;
-    let (delays, aborts) = context.proxy.with_rng(|rng| {
-        let delays = fault.delay.is_some_and(|(_, share)| share.draw(rng));
-        (delays, fault.abort.is_some_and(|(_, share)| share.draw(rng)))
-    });
-    if let Some((delay, _)) = fault.delay.filter(|_| delays) {
-        tokio::time::sleep(delay).await;
-    }
-    fault.abort.filter(|_| aborts).map(|(abort, _)| match abort {
-        Abort::Http(status) => Outcome::Answered { status, grpc: None },
-        Abort::Grpc(code) => Outcome::Answered {
-            status: 200,
-            grpc: Some(code),
-        },
-    })
-}
-
-/// Delays the try, and returns the error that a drill injects. Timeouts and retries treat it like one of the backend.
-async fn drilled_fault(
-    context: &Context,
-    exchange: &mut Exchange<'_>,
-    record: &mut RequestRecord<'_>,
-    until: Option<Instant>,
-) -> Option<Outcome> {
-    let drilled = Arc::clone(record.fault()?);
-    let faults = &context.proxy.faults;
-    if !faults.is_active(&drilled) || !context.proxy.with_rng(|rng| drilled.draw(rng)) {
-        return None;
-    }
-    let fault = drilled.fault();
-    if !fault.delay.is_zero() {
-        record.faulted.was_delayed = true;
-        tokio::select! {
-            () = tokio::time::sleep(fault.delay) => {}
-            () = at(until.map(Into::into)) => return Some(Outcome::TimedOut),
-        }
-        // A caller that gave up during the delay counts against the error budget.
-        record.faulted.has_failed |= exchange.is_abandoned().await;
-    }
-    let status = fault.status.filter(|_| faults.is_active(&drilled))?;
-    record.faulted.had_error = true;
-    Some(Outcome::Answered { status, grpc: None })
 }
 
 fn outcome(response: &ResponseHead) -> Outcome {
-    let grpc = response.headers.get("grpc-status");
-    let grpc = grpc.and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
     Outcome::Answered {
         status: response.status,
-        grpc,
+        grpc: response.headers.grpc_status().map(u16::from),
     }
 }
 
-/// Reports to the health of an endpoint how a try has ended.
-fn report(context: &Context, target: &Target, endpoint: &Endpoint, outcome: Outcome) {
-    let policy = target.policy();
-    if let Some(member) = endpoint.member.clone().filter(|_| policy.ejection.enabled) {
-        let succeeded = !outcome.is_failure();
-        context
-            .proxy
-            .report_request(&target.port.id, member, policy.ejection.policy, succeeded);
-    }
+/// Whether the sidecar of `endpoint` says that its application has not got the request. The client does not see this header.
+fn is_unprocessed(endpoint: &Arc<Endpoint>, response: &mut ResponseHead) -> bool {
+    response.headers.take(UNPROCESSED_HEADER).is_some() && endpoint.about.security == Security::Mtls
 }
 
 /// Changes the head of a response before the client gets it.
@@ -293,36 +256,5 @@ fn prepare(target: &Target, request: &RequestHead, response: &mut ResponseHead) 
     if let Some(cookie) = &target.new_cookie {
         let cookie = Bytes::copy_from_slice(cookie.line.as_bytes());
         response.headers.push(Bytes::from_static(b"set-cookie"), cookie);
-    }
-}
-
-/// Counts a request to the load of an endpoint.
-struct Pending<'p> {
-    endpoint: &'p Endpoint,
-    context: &'p Context,
-    began: Instant,
-    result: Option<(Duration, bool)>,
-}
-
-impl<'p> Pending<'p> {
-    fn begin(endpoint: &'p Endpoint, context: &'p Context) -> Self {
-        endpoint.load.begin();
-        Self {
-            endpoint,
-            context,
-            began: context.proxy.now(),
-            result: None,
-        }
-    }
-
-    fn answered(&mut self, succeeded: bool) {
-        let latency = self.context.proxy.now().saturating_duration_since(self.began);
-        self.result = Some((latency, succeeded));
-    }
-}
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.endpoint.load.end(self.result, self.context.proxy.now());
     }
 }

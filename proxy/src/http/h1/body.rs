@@ -18,6 +18,15 @@ const TRAILERS_MAX: usize = 64 * 1024;
 #[error("the body is not valid: {0}")]
 pub(crate) struct MalformedBody(&'static str);
 
+const TRAILERS_TOO_LARGE: MalformedBody = MalformedBody("the trailers have more than 64 KiB or 200 fields");
+
+impl MalformedBody {
+    /// The status of the answer to a request with such a body.
+    pub(crate) fn status(self) -> u16 {
+        if self == TRAILERS_TOO_LARGE { 431 } else { 400 }
+    }
+}
+
 /// What remains of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Remaining {
@@ -149,12 +158,13 @@ fn chunk_size(line: &[u8]) -> Result<u64, MalformedBody> {
 fn trailers(input: &[u8]) -> Result<Option<(Headers, usize)>, MalformedBody> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     match httparse::parse_headers(input, &mut fields) {
-        Ok(httparse::Status::Complete((length, fields))) => {
+        Ok(httparse::Status::Complete((length, fields))) if length <= TRAILERS_MAX => {
             let headers = Headers::copied(|| fields.iter().map(|field| (field.name.as_bytes(), field.value)));
             Ok(Some((headers, length)))
         }
         Ok(httparse::Status::Partial) if input.len() <= TRAILERS_MAX => Ok(None),
-        _ => Err(MalformedBody("the trailers are not valid")),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(TRAILERS_TOO_LARGE),
+        Err(_) => Err(MalformedBody("the trailers are not valid")),
     }
 }
 

@@ -96,6 +96,17 @@ impl Reader {
         self.input.is_empty() && self.poll_fill(cx).is_pending()
     }
 
+    /// Resolves when the peer ends the connection without a further message. One that it sends meanwhile is kept.
+    pub(crate) async fn ended(&mut self) -> io::Result<()> {
+        // Some clients send an empty line after a body.
+        while self.input.len() <= USUAL_HEAD && self.input.iter().all(u8::is_ascii_whitespace) {
+            if self.fill().await? == 0 {
+                return Ok(());
+            }
+        }
+        std::future::pending().await
+    }
+
     /// The head of the next request, if all of it has arrived.
     pub(crate) fn arrived_request(&mut self) -> Result<Option<(RequestHead, Connection)>, Malformed> {
         head::take_request(&mut self.input, &mut self.search)
@@ -135,14 +146,10 @@ impl Reader {
         !self.input.is_empty()
     }
 
-    /// Reads until the peer has ended the connection, and drops what it sends.
-    pub(crate) async fn discard(&mut self) -> io::Result<()> {
-        loop {
-            self.input.clear();
-            if self.fill().await? == 0 {
-                return Ok(());
-            }
-        }
+    /// Reads and drops what the peer sends next. False if it has ended the connection.
+    pub(crate) async fn discard(&mut self) -> io::Result<bool> {
+        self.input.clear();
+        Ok(self.fill().await? > 0)
     }
 
     /// The next part of a body. None at its end.

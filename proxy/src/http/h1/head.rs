@@ -2,6 +2,7 @@
 //!
 //! Whatever another server could read in two ways is refused, so that nobody can hide a request in another one (request smuggling).
 
+use std::borrow::Cow;
 use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -32,9 +33,14 @@ const fn malformed(reason: &'static str) -> Malformed {
     Malformed { status: 400, reason }
 }
 
-const TOO_LARGE: Malformed = Malformed {
+pub(crate) const TOO_LARGE: Malformed = Malformed {
     status: 431,
     reason: "the head has more than 128 KiB or 200 fields",
+};
+
+const TOO_LONG: Malformed = Malformed {
+    status: 414,
+    reason: "the address is longer than 64 KiB",
 };
 
 /// What an HTTP/1 head says about its connection.
@@ -72,12 +78,18 @@ pub(crate) fn take_request(
     input: &mut BytesMut,
     search: &mut Search,
 ) -> Result<Option<(RequestHead, Connection)>, Malformed> {
+    if input.len() > HEAD_MAX && !input[..HEAD_MAX].contains(&b'\n') {
+        return Err(TOO_LONG);
+    }
     if !search.has_end(input) {
         return limited(input);
     }
+    let readable = readable(input);
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut []);
-    let length = match request.parse_with_uninit_headers(input, &mut fields) {
+    let mut parser = httparse::ParserConfig::default();
+    parser.allow_multiple_spaces_in_request_line_delimiters(true);
+    let length = match parser.parse_request_with_uninit_headers(&mut request, &readable, &mut fields) {
         Ok(httparse::Status::Complete(length)) => length,
         Ok(httparse::Status::Partial) => return limited(input),
         Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
@@ -85,14 +97,11 @@ pub(crate) fn take_request(
     };
     let is_old = request.version == Some(0);
     let [method, target] =
-        [request.method, request.path].map(|text| place(input, text.unwrap_or_default().as_bytes()));
+        [request.method, request.path].map(|text| place(&readable, text.unwrap_or_default().as_bytes()));
     if target.len() > TARGET_MAX {
-        return Err(Malformed {
-            status: 414,
-            reason: "the address is longer than 64 KiB",
-        });
+        return Err(TOO_LONG);
     }
-    let mut about = About::read(input, request.headers)?;
+    let mut about = About::read(&readable, request.headers, Side::Request)?;
     let block = input.split_to(length).freeze();
     let (method, target) = (block.slice(method), block.slice(target));
     let (host, upgrade) = (block.slice(about.host.clone()), about.upgrade(&block));
@@ -113,10 +122,13 @@ pub(crate) fn take_request(
         // Otherwise the backend could see another host than the policies.
         headers.set("Host", &authority);
     }
+    let raw_path = Some(&path).filter(|path| str::from_utf8(path).is_err()).cloned();
     let head = RequestHead {
         method,
         prefix,
-        path,
+        is_https: false,
+        path: raw_path.as_deref().map_or(path, percent_encoded),
+        raw_path,
         authority,
         headers,
         length,
@@ -131,6 +143,34 @@ pub(crate) fn take_request(
         is_chunked: about.is_chunked,
     };
     Ok(Some((head, connection)))
+}
+
+/// `input` as the parser accepts it, with everything in the same place. The parser wants UTF-8 in the first line, but servers also take
+/// other encodings.
+fn readable(input: &[u8]) -> Cow<'_, [u8]> {
+    let start = input.len() - input.trim_ascii_start().len();
+    let line = start..memchr::memchr(b'\n', &input[start..]).map_or(start, |length| start + length);
+    let target =
+        memchr::memchr(b' ', &input[line.clone()]).map_or(line.end, |method| start + method)..line.end;
+    let mut readable = Cow::Borrowed(input);
+    if str::from_utf8(&input[target.clone()]).is_err() {
+        let others = readable.to_mut()[target]
+            .iter_mut()
+            .filter(|byte| !byte.is_ascii());
+        others.for_each(|byte| *byte = b'_');
+    }
+    readable
+}
+
+fn percent_encoded(raw: &[u8]) -> Bytes {
+    let mut encoded = Vec::with_capacity(raw.len());
+    for byte in raw {
+        match byte.is_ascii() {
+            true => encoded.push(*byte),
+            false => encoded.extend_from_slice(format!("%{byte:02X}").as_bytes()),
+        }
+    }
+    encoded.into()
 }
 
 fn limited<T>(input: &[u8]) -> Result<Option<T>, Malformed> {
@@ -178,7 +218,12 @@ pub(crate) fn take_response(
     }
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut response = httparse::Response::new(&mut []);
-    let parser = httparse::ParserConfig::default();
+    // A proxy must repair these forms (RFC 9112 §5.1, §5.2), and clients accept them.
+    let mut parser = httparse::ParserConfig::default();
+    parser
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_multiple_spaces_in_response_status_delimiters(true);
     let length = match parser.parse_response_with_uninit_headers(&mut response, input, &mut fields) {
         Ok(httparse::Status::Complete(length)) => length,
         Ok(httparse::Status::Partial) => return limited(input),
@@ -188,7 +233,17 @@ pub(crate) fn take_response(
     let is_old = response.version == Some(0);
     let status = response.code.unwrap_or(502);
     let reason = place(input, response.reason.unwrap_or_default().as_bytes());
-    let mut about = About::read(input, response.headers)?;
+    let mut about = About::read(input, response.headers, Side::Response)?;
+    let values = response.headers.iter().map(|field| field.value);
+    let folded: Vec<_> = values
+        .filter(|value| value.contains(&b'\n'))
+        .map(|value| place(input, value))
+        .collect();
+    for at in folded.into_iter().flatten() {
+        if matches!(input[at], b'\r' | b'\n') {
+            input[at] = b' ';
+        }
+    }
     let block = input.split_to(length).freeze();
     let (reason, upgrade) = (block.slice(reason), about.upgrade(&block));
     let mut headers = about.headers(block);
@@ -223,6 +278,13 @@ pub(crate) fn take_response(
     Ok(Some((head, connection)))
 }
 
+/// The kind of a message. A repeated length has one reading, but only a response is repaired: a request could be an attack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Request,
+    Response,
+}
+
 /// What the headers say about the message and its connection. Ranges are places in the head.
 #[derive(Debug, Default)]
 struct About {
@@ -243,13 +305,13 @@ struct About {
 }
 
 impl About {
-    fn read(input: &[u8], fields: &[httparse::Header<'_>]) -> Result<Self, Malformed> {
+    fn read(input: &[u8], fields: &[httparse::Header<'_>], side: Side) -> Result<Self, Malformed> {
         let mut about = Self {
             passed: Parts::with_capacity(fields.len()),
             ..Self::default()
         };
         for httparse::Header { name, value } in fields {
-            if about.note(input, name.as_bytes(), value)? {
+            if about.note(input, name.as_bytes(), value, side)? {
                 about
                     .passed
                     .push(place(input, name.as_bytes()), place(input, value));
@@ -273,7 +335,7 @@ impl About {
     }
 
     /// Notes a field. Returns whether it is passed on.
-    fn note(&mut self, input: &[u8], name: &[u8], value: &[u8]) -> Result<bool, Malformed> {
+    fn note(&mut self, input: &[u8], name: &[u8], value: &[u8], side: Side) -> Result<bool, Malformed> {
         let is = |other: &[u8]| name.eq_ignore_ascii_case(other);
         let passes = match name.len() {
             2 if is(b"te") => {
@@ -293,7 +355,8 @@ impl About {
                 self.protocol = Some(place(input, value));
                 false
             }
-            10 if is(b"keep-alive") => false,
+            // It tells a client when the server ends an unused connection.
+            10 if is(b"keep-alive") => side == Side::Response,
             10 if is(b"connection") => {
                 for token in tokens(value) {
                     match token {
@@ -310,17 +373,18 @@ impl About {
             }
             14 if is(b"content-length") => {
                 let digits = value.len() <= 18 && !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-                if !digits || self.length.is_some() {
-                    return Err(malformed("the length is not valid"));
-                }
                 let digit = |byte: &u8| u64::from(byte - b'0');
-                self.length = Some(value.iter().fold(0, |sum, byte| sum * 10 + digit(byte)));
-                true
+                let length = digits.then(|| value.iter().fold(0, |sum, byte| sum * 10 + digit(byte)));
+                match (std::mem::replace(&mut self.length, length), length) {
+                    (None, Some(_)) => true,
+                    (Some(before), Some(length)) if before == length && side == Side::Response => false,
+                    _ => return Err(malformed("the length is not valid")),
+                }
             }
             14 if is(b"http2-settings") => false,
             16 if is(b"proxy-connection") => false,
             17 if is(b"transfer-encoding") => {
-                if self.is_chunked {
+                if self.is_chunked && side == Side::Request {
                     return Err(malformed("the body is chunked twice"));
                 }
                 if !value.eq_ignore_ascii_case(b"chunked") {
@@ -362,14 +426,25 @@ fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Writes the head of a request for the next server.
 pub(crate) fn write_request(head: &RequestHead, out: &mut BytesMut) {
-    for part in [&head.method[..], b" ", &head.prefix, &head.path, b" HTTP/1.1\r\n"] {
+    // A rule may have changed the path.
+    let raw_path = head
+        .raw_path
+        .as_ref()
+        .filter(|raw| percent_encoded(raw) == head.path);
+    let version = match head.lacks_host() {
+        true => b" HTTP/1.0\r\n",
+        false => b" HTTP/1.1\r\n",
+    };
+    for part in [
+        &head.method[..],
+        b" ",
+        &head.prefix,
+        raw_path.unwrap_or(&head.path),
+        version,
+    ] {
         out.extend_from_slice(part);
     }
-    if !head
-        .headers
-        .iter()
-        .any(|(name, _)| name.eq_ignore_ascii_case(b"host"))
-    {
+    if !head.authority.is_empty() && head.headers.get("host").is_none() {
         write_field(out, b"Host", &head.authority);
     }
     write_fields(&head.headers, out);

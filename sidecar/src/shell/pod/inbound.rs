@@ -9,7 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
 use tombolo_clusterset::{Import, Namespace, ServiceKey, Snapshot};
+use tombolo_daemon::Seams;
 use tombolo_daemon::seam::net::Stream;
+use tombolo_proxy::connect::can_keep_caller_address;
 use tombolo_proxy::{Application, Destination, Proxy};
 use tombolo_traffic::mtls::MtlsMode;
 use tombolo_wire::local::SnapshotFeed;
@@ -29,6 +31,7 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Applications {
     namespace: Namespace,
     probes: Vec<(u16, Arc<str>)>,
+    keeps_caller_address: bool,
     proxy: Arc<Proxy>,
     snapshots: SnapshotFeed,
     known: Mutex<HashMap<SocketAddr, Known>>,
@@ -49,8 +52,14 @@ impl Known {
 }
 
 impl Applications {
-    pub(super) fn new(config: &PodConfig, proxy: Arc<Proxy>, snapshots: SnapshotFeed) -> Self {
+    pub(super) async fn new(
+        config: &PodConfig,
+        proxy: Arc<Proxy>,
+        snapshots: SnapshotFeed,
+        seams: &Seams,
+    ) -> Self {
         Self {
+            keeps_caller_address: keeps_caller_address(config, seams).await,
             namespace: config.namespace.clone(),
             probes: config.probes.clone(),
             proxy,
@@ -106,7 +115,7 @@ impl Applications {
             None => {
                 let probes = self.probes.iter().filter(|(port, _)| *port == called.port());
                 let open_paths = probes.map(|(_, path)| Arc::clone(path)).collect();
-                application(called, called, plain_text, open_paths)
+                application(called, called, plain_text, self.keeps_caller_address, open_paths)
             }
         };
         if known.len() >= APPLICATIONS_MAX && !known.contains_key(&called) {
@@ -120,4 +129,16 @@ impl Applications {
         known.insert(called, current);
         application
     }
+}
+
+/// Whether the rules of the pod swap addresses. They do so for both families or for none.
+async fn keeps_caller_address(config: &PodConfig, seams: &Seams) -> bool {
+    let Some(own) = config.ips.first() else {
+        return false;
+    };
+    let checked = can_keep_caller_address(&*seams.network, *own).await;
+    let warn = |error: &std::io::Error| {
+        tracing::warn!(%error, "the application sees its pod's address instead of the caller's; see the log of the container tombolo-rules");
+    };
+    checked.inspect_err(warn).is_ok()
 }

@@ -85,13 +85,10 @@ fn ambiguous_requests_are_refused() {
             .status,
         431
     );
-    let mut endless = BytesMut::from(&vec![b'a'; HEAD_MAX + 1][..]);
-    assert_eq!(
-        take_request(&mut endless, &mut Search::default())
-            .unwrap_err()
-            .status,
-        431
-    );
+    for (start, status) in [("GET /", 414), ("GET / HTTP/1.1\r\nA: ", 431)] {
+        let endless = start.to_owned() + &"a".repeat(HEAD_MAX);
+        assert_eq!(request(&endless).unwrap_err().status, status);
+    }
 }
 
 #[test]

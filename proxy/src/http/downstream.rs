@@ -1,0 +1,109 @@
+//! What belongs to the connection of one client, and ends with it.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::endpoints::Endpoint;
+use super::pool::Owner;
+use super::upstream::Http1;
+use crate::balance::Attempt;
+use crate::keyed_semaphore::{KeyedSemaphore, Permit};
+
+/// Most backend connections that are pinned to one client. It needs one for each backend at which it has logged in.
+const PINNED_MAX: usize = 8;
+
+/// The state of a client's connection.
+#[derive(Debug)]
+pub(crate) struct Downstream {
+    pub(crate) owner: Owner,
+    dials: KeyedSemaphore<Attempt>,
+    /// Dials that have ended, with or without a connection.
+    dialled: AtomicU32,
+    /// The application takes no further HTTP/2 requests over this connection.
+    pub(crate) going_away: Arc<Notify>,
+    application: OnceLock<Arc<Endpoint>>,
+    pinned: Mutex<Vec<Pinned>>,
+}
+
+/// An HTTP/1 connection that no other client may use: one to the application, or one with a login.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) connection: Box<Http1>,
+    /// Whether the client's connection ends when this one does.
+    pub(crate) ends_client: bool,
+}
+
+impl Default for Downstream {
+    fn default() -> Self {
+        Self {
+            owner: Owner::default(),
+            dials: KeyedSemaphore::new(1),
+            dialled: AtomicU32::new(0),
+            going_away: Arc::default(),
+            application: OnceLock::new(),
+            pinned: Mutex::default(),
+        }
+    }
+}
+
+impl Downstream {
+    /// The application at `address`, with connections for this client alone.
+    pub(crate) fn application(&self, address: SocketAddr) -> &Arc<Endpoint> {
+        let attempt = Attempt::Endpoint { address, mtls: false };
+        self.application
+            .get_or_init(|| Arc::new(Endpoint::new(attempt, None)))
+    }
+
+    /// Waits until no other request dials `endpoint`, because HTTP/2 requests can use its connection. None: such a dial has ended meanwhile.
+    /// If it has failed, the waiting requests all dial at once, so that they do not fail one after the other.
+    pub(crate) async fn turn_to_dial(&self, endpoint: &Endpoint) -> Option<Permit<Attempt>> {
+        let before = self.dialled.load(Ordering::Relaxed);
+        let permit = self.dials.acquire(endpoint.attempt.clone()).await;
+        (!permit.has_waited || self.dialled.load(Ordering::Relaxed) == before).then_some(permit)
+    }
+
+    /// A dial has ended, and was not cancelled.
+    pub(crate) fn has_dialled(&self) {
+        self.dialled.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Keeps a connection for the next request of this client.
+    pub(crate) fn pin(&self, new: Pinned) {
+        let mut pinned = self.pinned.lock();
+        if pinned.len() >= PINNED_MAX {
+            pinned.remove(0);
+        }
+        // Most clients have one.
+        pinned.reserve_exact(1);
+        pinned.push(new);
+    }
+
+    /// Takes the pinned connection to an endpoint that `fits`, if it is still open.
+    pub(crate) fn take(&self, fits: impl Fn(&Endpoint) -> bool) -> Option<Pinned> {
+        let mut pinned = self.pinned.lock();
+        let at = pinned.iter().position(|one| fits(&one.endpoint))?;
+        let mut found = pinned.remove(at);
+        found.connection.is_quiet().then_some(found)
+    }
+
+    /// Resolves when a server has ended a pinned connection, and the client's connection must follow. Call it between requests.
+    pub(crate) async fn ended(&self) {
+        poll_fn(|cx| {
+            let mut follows = false;
+            self.pinned.lock().retain_mut(|one| {
+                let is_open = one.connection.reader.is_quiet(cx);
+                follows |= !is_open && one.ends_client;
+                is_open
+            });
+            if follows { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}

@@ -1,0 +1,111 @@
+//! Why a try has passed no response on.
+
+use std::io;
+
+use tombolo_observability::call::Cause;
+use tombolo_traffic::retry::{Again, Outcome};
+
+use crate::http::h1::body::MalformedBody;
+use crate::http::upstream::Unanswered;
+
+/// With this header, a sidecar tells the caller's sidecar that its application has not got the request.
+pub(super) const UNPROCESSED_HEADER: &str = "x-tombolo-unprocessed";
+
+/// The side that has failed.
+#[derive(Debug)]
+pub(super) enum Failed {
+    /// The client's connection has failed.
+    Client(io::Error),
+    /// There is no response, or none that may be passed on.
+    Backend(Failure),
+}
+
+/// What the client learns unless another try follows.
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// Whether to try again.
+    pub(super) again: Option<Again>,
+    pub(super) status: u16,
+    pub(super) reason: String,
+    /// The reason for metrics.
+    pub(super) cause: Option<Cause>,
+    pub(super) event: Option<Event>,
+}
+
+/// What a client with a direct connection would have seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    /// The application behind this sidecar accepts no connection.
+    Refusal,
+    /// The connection ended before the response.
+    Close,
+    /// The server reset the HTTP/2 stream.
+    Reset(h2::Reason),
+}
+
+impl Failed {
+    /// The body of the request cannot be read.
+    pub(super) fn of_request_body(error: io::Error) -> Self {
+        match error
+            .get_ref()
+            .and_then(|source| source.downcast_ref::<MalformedBody>())
+        {
+            Some(malformed) => Failure::new(malformed.status(), None, malformed.to_string()).into(),
+            None => Self::Client(error),
+        }
+    }
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Self {
+        Self::Backend(failure)
+    }
+}
+
+impl Failure {
+    pub(super) fn new(status: u16, cause: Option<Cause>, reason: impl Into<String>) -> Self {
+        Self {
+            again: None,
+            status,
+            reason: reason.into(),
+            cause,
+            event: None,
+        }
+    }
+
+    pub(super) fn unreachable(reason: String) -> Self {
+        Self::new(503, Some(Cause::NotConnected), reason)
+    }
+
+    pub(super) fn timed_out() -> Self {
+        Self::new(504, Some(Cause::TimedOut), "the backend did not answer in time")
+    }
+
+    pub(super) fn answered(status: u16) -> Self {
+        Self::new(status, None, format!("the backend answered {status}"))
+    }
+
+    pub(super) fn unanswered(error: &Unanswered) -> Self {
+        let event = match error {
+            Unanswered::Lost(_) => Some(Event::Close),
+            Unanswered::Reset(code) => Some(Event::Reset(*code)),
+            Unanswered::NotProcessed(_) | Unanswered::Invalid(_) => None,
+        };
+        Self {
+            event,
+            ..Self::new(502, Some(Cause::Lost), error.to_string())
+        }
+    }
+
+    pub(super) fn of_drill(outcome: Outcome) -> Self {
+        let status = match outcome {
+            Outcome::Answered { status, .. } => status,
+            _ => 502,
+        };
+        Self::new(status, Some(Cause::Injected), "a drill injects this error")
+    }
+
+    pub(super) fn retried(self, again: Option<Again>) -> Failed {
+        Self { again, ..self }.into()
+    }
+}

@@ -1,0 +1,84 @@
+//! Reports a try to the load and the health of its endpoint.
+
+use std::time::{Duration, Instant};
+
+use tombolo_clusterset::health::Observation;
+use tombolo_traffic::retry::Outcome;
+
+use super::Context;
+use super::target::Target;
+use crate::http::endpoints::Endpoint;
+use crate::http::load::Sample;
+
+/// gRPC's codes for trouble of the server: UNKNOWN, UNIMPLEMENTED, INTERNAL and DATA_LOSS. Their HTTP status is 500 or 501.
+const GRPC_SERVER_ERRORS: [u16; 4] = [2, 12, 13, 15];
+
+/// gRPC's RESOURCE_EXHAUSTED. Its HTTP status is 429.
+const GRPC_EXHAUSTED: u16 = 8;
+
+/// Counts a request to the load of an endpoint until it is dropped.
+pub(super) struct Feedback<'f> {
+    context: &'f Context,
+    target: &'f Target,
+    endpoint: &'f Endpoint,
+    /// None after the report.
+    began: Option<Instant>,
+}
+
+impl<'f> Feedback<'f> {
+    pub(super) fn begin(context: &'f Context, target: &'f Target, endpoint: &'f Endpoint) -> Self {
+        endpoint.load.begin();
+        Self {
+            context,
+            target,
+            endpoint,
+            began: Some(context.proxy.now()),
+        }
+    }
+
+    pub(super) fn report(&mut self, outcome: Outcome) {
+        let (Some(began), Some(observation)) = (self.began.take(), observation(outcome)) else {
+            return;
+        };
+        let (proxy, ejection) = (&self.context.proxy, &self.target.policy().ejection);
+        let now = proxy.now();
+        let sample = sample(outcome, now.saturating_duration_since(began));
+        self.endpoint.load.observe(sample, now);
+        if let Some(member) = self.endpoint.member.as_ref().filter(|_| ejection.enabled) {
+            proxy.report_request(&self.target.port.id, member, ejection, observation);
+        }
+    }
+}
+
+impl Drop for Feedback<'_> {
+    fn drop(&mut self) {
+        self.endpoint.load.end();
+        if let Some(began) = self.began {
+            let now = self.context.proxy.now();
+            let waited = now.saturating_duration_since(began);
+            self.endpoint.load.observe(Sample::Cancellation(waited), now);
+        }
+    }
+}
+
+/// None if the outcome says nothing about the endpoint: servers close unused connections.
+fn observation(outcome: Outcome) -> Option<Observation> {
+    match outcome {
+        Outcome::NotProcessed | Outcome::LostReused => None,
+        _ if outcome.is_failure() => Some(Observation::Failure),
+        Outcome::Answered { status: 500.., .. } => Some(Observation::ServerError),
+        Outcome::Answered { grpc: Some(code), .. } if GRPC_SERVER_ERRORS.contains(&code) => {
+            Some(Observation::ServerError)
+        }
+        _ => Some(Observation::Success),
+    }
+}
+
+/// An endpoint that refuses work is quick, but must not attract more.
+fn sample(outcome: Outcome, latency: Duration) -> Sample {
+    let is_overloaded = matches!(outcome, Outcome::Answered { status, grpc } if status == 429 || grpc == Some(GRPC_EXHAUSTED));
+    match observation(outcome) {
+        Some(Observation::Success) if !is_overloaded => Sample::Success(latency),
+        _ => Sample::Failure(latency),
+    }
+}

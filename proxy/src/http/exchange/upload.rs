@@ -1,0 +1,92 @@
+//! The direction from the client to the backend: the body of the request, and then the end of the client's connection.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::pin::Pin;
+use std::task::Poll;
+
+use parking_lot::Mutex;
+
+use super::Running;
+use crate::http::body::{Body, CopyError, Sink};
+use crate::http::replay::Replay;
+
+/// How far the request has come. It can be asked while [`Upload::run`] runs.
+#[derive(Debug)]
+pub(super) struct Upload(Mutex<State>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    Whole,
+    /// The backend reads no further. It may answer all the same.
+    Refused,
+    /// The request is whole, and the client has ended its side of the connection.
+    ClientEnded,
+}
+
+impl Upload {
+    pub(super) fn new(is_empty: bool) -> Self {
+        Self(Mutex::new(if is_empty { State::Whole } else { State::Running }))
+    }
+
+    /// Sends the body, then watches the client. Resolves only if the client fails.
+    ///
+    /// An HTTP/1 client that ends its side may have gone, or may still wait for the response. The server gets the same end, and decides.
+    pub(super) async fn run(
+        &self,
+        replay: &mut Replay<'_>,
+        body: &mut Body<'_>,
+        mut sink: Sink<'_>,
+        running: &Running<'_>,
+    ) -> io::Error {
+        if self.runs() {
+            let state = match replay.send(body, &mut sink).await {
+                Ok(()) => State::Whole,
+                Err(CopyError::To(_)) => State::Refused,
+                Err(CopyError::From(error)) => return error,
+            };
+            *self.0.lock() = state;
+        }
+        if self.is_whole() {
+            if let Err(error) = body.peer_ended().await {
+                return error;
+            }
+            *self.0.lock() = State::ClientEnded;
+            running.end();
+            if let Err(error) = sink.end_connection().await {
+                tracing::trace!(%error, "the backend has closed the connection already");
+            }
+        }
+        pending().await
+    }
+
+    /// Drives `run` until the body is sent or refused.
+    pub(super) async fn finished(
+        &self,
+        mut run: Pin<&mut impl Future<Output = io::Error>>,
+    ) -> io::Result<()> {
+        poll_fn(|cx| match run.as_mut().poll(cx) {
+            Poll::Ready(error) => Poll::Ready(Err(error)),
+            Poll::Pending if self.runs() => Poll::Pending,
+            Poll::Pending => Poll::Ready(Ok(())),
+        })
+        .await
+    }
+
+    pub(super) fn runs(&self) -> bool {
+        *self.0.lock() == State::Running
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        *self.0.lock() == State::Whole
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        *self.0.lock() == State::Refused
+    }
+
+    pub(super) fn has_client_ended(&self) -> bool {
+        *self.0.lock() == State::ClientEnded
+    }
+}

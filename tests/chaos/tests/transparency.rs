@@ -1,0 +1,71 @@
+//! A sidecar must not harm the application. The reference is a direct connection between the same client and server.
+//!
+//! - [`script`] makes a script from a seed, and [`play`] runs it over [`channel`]s.
+//! - [`lab`] has the four ways from client to server.
+//! - [`cases`] has single situations that need a policy, several endpoints or unusual bytes.
+
+mod cases;
+mod channel;
+mod lab;
+mod play;
+mod script;
+
+use std::env;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use self::lab::{Lab, Service, Way};
+use self::play::{Journal, play};
+use self::script::Script;
+
+/// Scripts that run at once, each with its own services.
+const LANES: usize = 4;
+
+/// `TOMBOLO_SEEDS=FIRST..END` chooses others.
+const SEEDS: Range<u64> = 0..100;
+
+#[test]
+fn client_and_server_see_the_same_with_and_without_sidecars() {
+    let seeds = env::var("TOMBOLO_SEEDS").map_or(SEEDS, |text| {
+        let (first, end) = text.split_once("..").expect("TOMBOLO_SEEDS is FIRST..END");
+        first.parse().expect("a number")..end.parse().expect("a number")
+    });
+    let mut lab = Lab::new();
+    let lanes = [(); LANES].map(|()| Way::ALL.map(|way| lab.service(way, "http", 1)));
+    let lab = lab.start();
+    let lane = |(number, services)| run(&lab, services, seeds.clone().skip(number).step_by(LANES));
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
+    let differences = runtime.block_on(join_all(lanes.iter().enumerate().map(lane)));
+    let differences: Vec<String> = differences.into_iter().filter_map(Result::err).collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
+}
+
+/// Plays each script on all ways. Stops at the first difference.
+async fn run(
+    lab: &lab::Running,
+    services: &[Service; 4],
+    seeds: impl Iterator<Item = u64>,
+) -> Result<(), String> {
+    for seed in seeds {
+        let script = Arc::new(Script::new(seed));
+        let play = |service: &Service| play(Arc::clone(&script), lab.address(service), service.servers[0]);
+        let journals = join_all(services.iter().map(play)).await;
+        for (way, journal) in Way::ALL.iter().zip(&journals) {
+            compare(&script, &journals[0], journal)
+                .map_err(|found| format!("seed {seed}, {way:?}: {found}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn compare(script: &Script, direct: &Journal, found: &Journal) -> Result<(), String> {
+    for call in script.calls() {
+        let (direct, found) = (&direct[&call.id], &found[&call.id]);
+        if direct != found || found.is_stuck() {
+            return Err(format!("{call:?}\ndirectly: {direct:#?}\nhere: {found:#?}"));
+        }
+    }
+    Ok(())
+}

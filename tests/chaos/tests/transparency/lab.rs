@@ -1,0 +1,209 @@
+//! Two clusters, and services that a client in the first one reaches in four ways.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tombolo_test_support::{Clusterset, eventually, within};
+
+/// The clusters, with the second byte of their addresses.
+const CLUSTERS: [(&str, u8); 2] = [("near", 11), ("far", 12)];
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What is between client and server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    Direct,
+    /// The client's sidecar.
+    One,
+    /// Two sidecars with mTLS.
+    Pair,
+    /// Two sidecars in two clusters.
+    Far,
+}
+
+impl Way {
+    pub(super) const ALL: [Self; 4] = [Self::Direct, Self::One, Self::Pair, Self::Far];
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Service {
+    pub(super) name: String,
+    pub(super) way: Way,
+    /// Where its servers must listen.
+    pub(super) servers: Vec<SocketAddr>,
+    /// Where callers connect: the servers, or their sidecar.
+    pub(super) endpoints: Vec<SocketAddr>,
+}
+
+/// The configuration before the start.
+#[derive(Debug)]
+pub(super) struct Lab {
+    services: Vec<Service>,
+    /// For each cluster.
+    objects: [Vec<Value>; 2],
+}
+
+#[derive(Debug)]
+pub(super) struct Running {
+    clusterset: Clusterset,
+    addresses: BTreeMap<String, SocketAddr>,
+}
+
+pub(super) fn object(api: &str, kind: &str, name: &str, spec: &Value) -> Value {
+    json!({ "apiVersion": api, "kind": kind, "metadata": { "name": name, "namespace": "shop" }, "spec": spec })
+}
+
+impl Lab {
+    pub(super) fn new() -> Self {
+        // A cluster imports only into namespaces that it has.
+        let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "shop" } });
+        Self {
+            services: Vec::new(),
+            objects: [vec![namespace.clone()], vec![namespace]],
+        }
+    }
+
+    /// Adds a service with `count` endpoints, and a port with the name `port_name`.
+    pub(super) fn service(&mut self, way: Way, port_name: &str, count: u8) -> Service {
+        let port = 9000 + u16::try_from(self.services.len()).expect("there are few services");
+        let at = |cluster, group| {
+            (1..=count)
+                .map(|last| SocketAddr::from(([127, cluster, group, last], port)))
+                .collect()
+        };
+        let service = Service {
+            name: format!("s{port}"),
+            way,
+            servers: at(11, 1),
+            endpoints: match way {
+                Way::Direct | Way::One => at(11, 1),
+                Way::Pair => at(11, 2),
+                Way::Far => at(12, 2),
+            },
+        };
+        let (name, ports) = (&service.name, json!([{ "name": port_name, "port": port }]));
+        let endpoints: Vec<Value> = service
+            .endpoints
+            .iter()
+            .map(|one| json!({ "addresses": [one.ip()] }))
+            .collect();
+        let export = match way {
+            Way::Direct | Way::One => json!({}),
+            Way::Pair | Way::Far => json!({ "exportedAnnotations": { "tombolo.io/mtls": "required" } }),
+        };
+        self.objects[usize::from(way == Way::Far)].extend([
+            object("v1", "Service", name, &json!({ "ports": ports })),
+            object("multicluster.x-k8s.io/v1beta1", "ServiceExport", name, &export),
+            json!({
+                "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+                "metadata": { "name": name, "namespace": "shop", "labels": { "kubernetes.io/service-name": name } },
+                "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
+            }),
+        ]);
+        self.services.push(service.clone());
+        service
+    }
+
+    /// Adds a policy to both clusters.
+    pub(super) fn policy(&mut self, policy: &Value) {
+        self.objects
+            .iter_mut()
+            .for_each(|objects| objects.push(policy.clone()));
+    }
+
+    pub(super) fn start(self) -> Running {
+        let mut clusterset = Clusterset::prepared();
+        fs::remove_dir_all(clusterset.clusters()).expect("the demo is removed");
+        for (name, net) in CLUSTERS {
+            let folder = clusterset.clusters().join(name);
+            fs::create_dir_all(folder.join("manifests")).expect("the folder is created");
+            fs::write(folder.join("cluster.toml"), self.configuration(name, net)).expect("written");
+        }
+        clusterset.up();
+        // Only now, because `up` starts sample backends for the endpoints that it finds.
+        for ((name, _), objects) in CLUSTERS.into_iter().zip(&self.objects) {
+            let list = json!({ "apiVersion": "v1", "kind": "List", "items": objects });
+            write(&clusterset, name, "all", &list);
+        }
+        let (addresses, _) = within(TIMEOUT, "all services are imported", || {
+            let imports = clusterset.json(&["get", "imports"]);
+            let address = |service: &Service| Some((service.name.clone(), address(&imports, service)?));
+            let found: Option<BTreeMap<_, _>> = self.services.iter().map(address).collect();
+            found.ok_or_else(|| imports.to_string())
+        });
+        let running = Running {
+            clusterset,
+            addresses,
+        };
+        for service in self.services.iter().filter(|service| service.way != Way::Direct) {
+            eventually(TIMEOUT, "the sidecar listens", || {
+                TcpStream::connect(running.address(service)).is_ok()
+            });
+        }
+        running
+    }
+
+    /// A cluster with a sidecar for clients, and one for all servers.
+    fn configuration(&self, name: &str, net: u8) -> String {
+        let mut text = format!(
+            r#"cluster = "{name}"
+            agent = {{ manifests = "manifests", vip_range = "127.{net}.64.0/20", admin = "127.{net}.0.1:7412" }}
+            gateway = {{ listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422" }}
+            dns = {{ listen = "127.{net}.0.10:5353", admin = "127.{net}.0.10:7432" }}
+            "#
+        );
+        for (account, range, admin) in [("client", 80, 3), ("server", 96, 4)] {
+            text += &format!(
+                "[[sidecar]]\nnamespace = 'shop'\nservice_account = '{account}'\n\
+                 range = '127.{net}.{range}.0/20'\nadmin = '127.{net}.0.{admin}:7442'\n"
+            );
+        }
+        let way = if name == "far" { Way::Far } else { Way::Pair };
+        for service in self.services.iter().filter(|service| service.way == way) {
+            for (listen, target) in service.endpoints.iter().zip(&service.servers) {
+                text += &format!("[[sidecar.inbound]]\nlisten = '{listen}'\ntarget = '{target}'\n");
+            }
+        }
+        text
+    }
+}
+
+/// Where a client calls `service`. Its sidecar has the place of the clusterset IP in its own range.
+fn address(imports: &Value, service: &Service) -> Option<SocketAddr> {
+    if service.way == Way::Direct {
+        return Some(service.servers[0]);
+    }
+    let is_it =
+        |item: &&Value| item["seen_from"] == "near" && item["service"] == format!("shop/{}", service.name);
+    let import = imports["items"].as_array()?.iter().find(is_it)?;
+    let [a, b, c, d] = import["ips"][0].as_str()?.parse::<Ipv4Addr>().ok()?.octets();
+    Some(SocketAddr::from(([a, b, c + 16, d], service.servers[0].port())))
+}
+
+impl Running {
+    /// Where a client calls `service`.
+    pub(super) fn address(&self, service: &Service) -> SocketAddr {
+        self.addresses[&service.name]
+    }
+
+    /// Adds a policy to both clusters.
+    pub(super) fn apply(&self, policy: &Value) {
+        let name = policy["metadata"]["name"].as_str().expect("a name");
+        for (cluster, _) in CLUSTERS {
+            write(&self.clusterset, cluster, name, policy);
+        }
+    }
+}
+
+/// Adds a manifest in one step, so that the agent never reads a part of it.
+fn write(clusterset: &Clusterset, cluster: &str, name: &str, content: &Value) {
+    let path = clusterset
+        .clusters()
+        .join(format!("{cluster}/manifests/{name}.json"));
+    fs::write(clusterset.path("new"), content.to_string()).expect("written");
+    fs::rename(clusterset.path("new"), path).expect("moved");
+}
