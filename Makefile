@@ -154,7 +154,7 @@ release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance sidecars outage access earlier bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars outage access earlier bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -220,7 +220,11 @@ mesh-conformance: programs release ## Gateway API's own suite for service meshes
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip outage::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip outage::
+
+.PHONY: applications
+applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture applications::
 
 .PHONY: outage
 outage: programs release ## Pods with sidecars work for ten minutes without agents and brokers; needs root

@@ -27,8 +27,8 @@ const PASSING_TIMEOUT: Duration = Duration::from_secs(120);
 /// application, which may send a greeting. A caller on a busy machine can be silent for so long.
 const HANDSHAKES_MAX: u32 = 3;
 
-/// Most handshakes with one sidecar at once. It allows a host eight times as many, and further connections wait for their turn.
-pub(crate) const HANDSHAKES_AT_ONCE: usize = 32;
+/// Most handshakes with one sidecar at once. Further connections wait for their turn. The sidecar allows a host many more.
+pub(crate) const HANDSHAKES_AT_ONCE: usize = 16;
 
 /// Connects to an endpoint and reports the result to its health. The connection continues in its own task when another attempt
 /// wins, because a silent endpoint must be recognised as silent.

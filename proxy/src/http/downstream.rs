@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
@@ -27,6 +27,7 @@ pub(crate) struct Downstream {
     dialled: AtomicU32,
     /// The application takes no further HTTP/2 requests over this connection.
     pub(crate) going_away: Arc<Notify>,
+    is_reused: AtomicBool,
     application: OnceLock<Arc<Endpoint>>,
     pinned: Mutex<Vec<Pinned>>,
 }
@@ -47,6 +48,7 @@ impl Default for Downstream {
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
+            is_reused: AtomicBool::new(false),
             application: OnceLock::new(),
             pinned: Mutex::default(),
         }
@@ -72,6 +74,15 @@ impl Downstream {
     /// A dial has ended, and was not cancelled.
     pub(crate) fn has_dialled(&self) {
         self.dialled.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether the client has got a response over this HTTP/1 connection before.
+    pub(crate) fn is_reused(&self) -> bool {
+        self.is_reused.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_responded(&self) {
+        self.is_reused.store(true, Ordering::Relaxed);
     }
 
     /// Keeps a connection for the next request of this client.

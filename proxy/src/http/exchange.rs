@@ -185,7 +185,9 @@ impl<'e> Exchange<'e> {
                 context.downstream.going_away.notify_one();
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
             }
-            (Some(Event::Refusal | Event::Close), Reply::Http1 { .. }) if is_direct => {}
+            (Some(Event::Refusal | Event::Close | Event::IdleClose), Reply::Http1 { .. }) if is_direct => {}
+            // Clients expect this of a connection that they have used before. Many repeat the request then.
+            (Some(Event::IdleClose), Reply::Http1 { .. }) if context.downstream.is_reused() => {}
             (event, _) => {
                 if event == Some(Event::Refusal) {
                     answer.head.headers.set(UNPROCESSED_HEADER, "1");

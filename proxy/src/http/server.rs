@@ -105,7 +105,10 @@ async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
             },
         };
         match boxed(|| exchange.run(context)).await? {
-            After::Continue if remaining == Remaining::Nothing => used = context.proxy.now(),
+            After::Continue if remaining == Remaining::Nothing => {
+                context.downstream.has_responded();
+                used = context.proxy.now();
+            }
             After::Continue | After::Close => return end(reader, writer).await,
             After::Tunnel(backend) => return tunnel(join(reader, writer), *backend).await,
         }

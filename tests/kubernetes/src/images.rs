@@ -42,7 +42,7 @@ const NON_ROOT: &str = "65532:65532";
 /// # Errors
 /// If a package cannot be downloaded, or a file cannot be written.
 pub fn base_archives() -> Result<Vec<PathBuf>> {
-    let debian = debian::layer()?;
+    let debian = debian::layer(&[])?;
     let base = cached(&[debian.digest.as_bytes()], |archive| {
         let tools = TOOLS_IMAGES.map(|name| Image::new(name, &[&debian]));
         let pause = Image {
@@ -93,7 +93,7 @@ pub fn tombolo_image(binary: &Path) -> Result<PathBuf> {
 /// # Errors
 /// If the program cannot be read.
 pub fn tools_image(names: &[&str], program: &Path) -> Result<PathBuf> {
-    let debian = debian::layer()?;
+    let debian = debian::layer(&[])?;
     let content = fs::read(program).with_context(|| format!("reading {}", program.display()))?;
     let file = program.file_name().and_then(OsStr::to_str);
     let inside = format!("usr/local/bin/{}", file.context("a program has a name")?);
@@ -111,6 +111,17 @@ pub fn tools_image(names: &[&str], program: &Path) -> Result<PathBuf> {
         });
         let images: Vec<Image<'_>> = images.collect();
         oci::write(archive, &images)
+    })
+}
+
+/// Creates an archive with an image that has the tools and further Debian `packages`. Their scripts have not run.
+///
+/// # Errors
+/// If a package cannot be downloaded.
+pub fn debian_image(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let (layer, name) = (debian::layer(packages)?, format!("docker.io/library/{name}"));
+    cached(&[layer.digest.as_bytes(), name.as_bytes()], |archive| {
+        oci::write(archive, [&Image::new(&name, &[&layer])])
     })
 }
 

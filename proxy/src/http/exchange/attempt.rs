@@ -138,7 +138,7 @@ impl<'t> Try<'t> {
             }
             let outcome = error.outcome(is_reused);
             feedback.report(outcome);
-            Failure::unanswered(&error).retried(retries.again(outcome))
+            Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
         let sent = connection.upstream.send(head).await;
         let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;

@@ -39,6 +39,8 @@ pub(super) enum Event {
     Refusal,
     /// The connection ended before the response.
     Close,
+    /// The same for a connection that was used before. The server has probably closed it before the request arrived.
+    IdleClose,
     /// The server reset the HTTP/2 stream.
     Reset(h2::Reason),
 }
@@ -85,8 +87,9 @@ impl Failure {
         Self::new(status, None, format!("the backend answered {status}"))
     }
 
-    pub(super) fn unanswered(error: &Unanswered) -> Self {
+    pub(super) fn unanswered(error: &Unanswered, is_reused: bool) -> Self {
         let event = match error {
+            Unanswered::Lost(_) if is_reused => Some(Event::IdleClose),
             Unanswered::Lost(_) => Some(Event::Close),
             Unanswered::Reset(code) => Some(Event::Reset(*code)),
             Unanswered::NotProcessed(_) | Unanswered::Invalid(_) => None,

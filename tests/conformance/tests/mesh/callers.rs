@@ -27,7 +27,19 @@ impl<'a> Callers<'a> {
 
     /// Starts callers in `namespace`, whose label of the mesh has the value `mesh`.
     pub(crate) fn in_namespace(cluster: &'a Cluster, namespace: &'static str, mesh: &str, url: &str) -> Self {
+        Self::with_options(cluster, namespace, mesh, "", url)
+    }
+
+    /// The same with `options` of `curl`.
+    pub(crate) fn with_options(
+        cluster: &'a Cluster,
+        namespace: &'static str,
+        mesh: &str,
+        options: &str,
+        url: &str,
+    ) -> Self {
         let manifest = include_str!("callers.yaml")
+            .replace("@OPTIONS@", options)
             .replace("@NAMESPACE@", namespace)
             .replace("@MESH@", mesh)
             .replace("@URL@", url);
@@ -73,6 +85,12 @@ impl<'a> Callers<'a> {
             *failures.entry(status).or_default() += 1;
         }
         failures
+    }
+
+    /// The statuses other than 200 after the first success. Before it, the name may not have been known.
+    pub(crate) fn failures_after_start(&self) -> Vec<String> {
+        let statuses = self.statuses().into_iter().skip_while(|status| status != "200");
+        statuses.filter(|status| status != "200").collect()
     }
 
     fn statuses(&self) -> Vec<String> {

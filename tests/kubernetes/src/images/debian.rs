@@ -53,14 +53,14 @@ const PASSWD: &str = "root:x:0:0:root:/root:/bin/bash\nnobody:x:65534:65534:nobo
                       nonroot:x:65532:65532:nonroot:/nonexistent:/bin/false\n";
 const GROUPS: &str = "root:x:0:\nnogroup:x:65534:\nnonroot:x:65532:\n";
 
-/// Returns the layer from the cache, or creates it.
+/// Returns the layer with the tools and `further` packages from the cache, or creates it.
 ///
 /// # Errors
 /// If apt cannot download the packages.
-pub(super) fn layer() -> Result<Layer> {
+pub(super) fn layer(further: &[&str]) -> Result<Layer> {
     let release =
         fs::read("/etc/os-release").context("reading /etc/os-release; the testbed needs Debian packages")?;
-    let lists = [PACKAGES, NOT_UNPACKED, LEFT_OUT].concat().join("\n");
+    let lists = [PACKAGES, further, NOT_UNPACKED, LEFT_OUT].concat().join("\n");
     let links = digest_of(
         LINKS
             .iter()
@@ -68,15 +68,15 @@ pub(super) fn layer() -> Result<Layer> {
     );
     let file = cached(
         &[&release, lists.as_bytes(), links.as_bytes(), PASSWD.as_bytes()],
-        make,
+        |layer| make(layer, further),
     )?;
     Layer::new(file)
 }
 
-fn make(layer: &Path) -> Result<()> {
+fn make(layer: &Path, further: &[&str]) -> Result<()> {
     eprintln!("building the tools image from Debian packages");
     let work = tempfile::tempdir()?;
-    download(work.path())?;
+    download(work.path(), further)?;
     let root = work.path().join("root");
     for folder in ["bin", "sbin", "lib", "lib64"] {
         fs::create_dir_all(root.join("usr").join(folder))?;
@@ -105,7 +105,7 @@ fn make(layer: &Path) -> Result<()> {
 }
 
 /// Downloads the packages with all dependencies.
-fn download(work: &Path) -> Result<()> {
+fn download(work: &Path, further: &[&str]) -> Result<()> {
     fs::create_dir_all(work.join("archives/partial"))?;
     fs::write(work.join("status"), "")?;
     run(Place::Host.command("apt-get").args(["-qq", "update"]))
@@ -127,7 +127,7 @@ fn download(work: &Path) -> Result<()> {
         apt.arg("-o")
             .arg(format!("{option}={}", work.join(path).display()));
     }
-    run(apt.arg("install").args(PACKAGES))
+    run(apt.arg("install").args(PACKAGES).args(further))
         .context("downloading Debian packages")
         .map(drop)
 }

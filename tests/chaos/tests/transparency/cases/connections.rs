@@ -21,6 +21,7 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     a_burst_of_streams_needs_one_connection_and_may_be_cancelled,
     a_server_with_one_thread_serves_all_clients,
     a_caller_without_a_sidecar_sees_the_end_of_its_connection,
+    a_post_that_meets_the_end_of_a_used_connection_ends_it_for_the_client,
     abandoned_requests_do_not_count_against_a_limit,
     copies_for_a_silent_mirror_are_limited,
     connections_end_when_a_rule_forbids_them,
@@ -141,7 +142,22 @@ fn a_caller_without_a_sidecar_sees_the_end_of_its_connection(lab: &mut Lab) -> C
     })
 }
 
-/// A server that never answers. Returns how many of its connections are open, and how many clients have ended theirs.
+fn a_post_that_meets_the_end_of_a_used_connection_ends_it_for_the_client(lab: &mut Lab) -> Check {
+    let service = lab.service(Way::Pair, "http", 1);
+    Box::new(move |lab| {
+        let _server = Server::start(service.servers[0], |stream| {
+            read_head(stream)?;
+            stream.write_all(b"HTTP/1.1 204 X\r\n\r\n")?;
+            read_head(stream).map(drop)
+        });
+        let mut client = connect(lab.address(&service));
+        assert_eq!(ask_over(&mut client, POST).status, 204);
+        client.write_all(POST).expect("sent");
+        await_end(&mut client);
+    })
+}
+
+/// A server that never answers. Returns how many requests it has got, and how many clients have ended theirs.
 fn silent(address: SocketAddr) -> (Server, Arc<[AtomicUsize; 2]>) {
     let counts: Arc<[AtomicUsize; 2]> = Arc::default();
     let shared = Arc::clone(&counts);
