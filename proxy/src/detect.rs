@@ -29,6 +29,9 @@ use crate::route::{Address, Application, Destination};
 /// How long a server that speaks first waits for a client that says nothing. A client that speaks first does so at once.
 const SILENCE: Duration = Duration::from_millis(10);
 
+/// How long a sidecar on a busy machine may need for its first bytes after the handshake. Where waiting harms nobody, it gets this time.
+const PATIENCE: Duration = Duration::from_millis(250);
+
 /// How long to wait for a caller that must begin a handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -129,20 +132,28 @@ pub(crate) async fn protocol(
     }
 }
 
-/// Detects what a caller speaks within its mTLS connection.
+/// Detects what a caller speaks within its mTLS connection. `is_refused`: the application has refused the connection, so it will not speak
+/// first.
 pub(crate) async fn within_mtls(
     proxy: &Proxy,
     client: Client,
     destination: &Destination,
+    is_refused: bool,
 ) -> Result<(Client, Detected), FlowError> {
     let Client::Connection { mut stream, address } = client else {
         return Ok((client, Detected::Other));
     };
-    let mut first = FirstBytes::new(Wanted {
+    let wanted = Wanted {
         mtls: false,
         ..Wanted::of(proxy, destination).unwrap_or_default()
-    });
-    let silence = at(Some(proxy.seams.clock.now() + SILENCE));
+    };
+    let silence = if is_refused || wanted.expects_http {
+        PATIENCE
+    } else {
+        SILENCE
+    };
+    let silence = at(Some(proxy.seams.clock.now() + silence));
+    let mut first = FirstBytes::new(wanted);
     let detected = first.read(&mut stream, silence).await;
     let detected = detected.map_err(|_| FlowError::Abandoned)?;
     let stream = first.put_back(stream);

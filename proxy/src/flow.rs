@@ -52,8 +52,13 @@ async fn steps(proxy: &Arc<Proxy>, client: Client, record: &mut Record) -> Resul
         place.identified();
         record.identified(&caller);
         if protocol == Detected::Mtls {
-            (client, protocol) =
-                Box::pin(detect::within_mtls(proxy, client, &record.flow().destination)).await?;
+            (client, protocol) = Box::pin(detect::within_mtls(
+                proxy,
+                client,
+                &record.flow().destination,
+                false,
+            ))
+            .await?;
         }
         if let Detected::Http(version) = protocol {
             return Ok(Box::pin(requests(proxy, client, &caller, version, record)).await);
@@ -89,6 +94,14 @@ async fn bytes(
         };
         let mut connected = match opened {
             Ok(connected) => connected,
+            // A late request gets an answer that lets the caller's sidecar try another endpoint.
+            Err(error) if protocol == Detected::Silent && caller.is_authenticated() => {
+                let late = detect::within_mtls(proxy, client, &record.flow().destination, true);
+                return match Box::pin(late).await? {
+                    (client, http @ Detected::Http(_)) => Ok(Continue((client, http))),
+                    (client, _) => Err(Box::pin(client.refuse(error)).await),
+                };
+            }
             Err(error) => return Err(Box::pin(client.refuse(error)).await),
         };
         if protocol == Detected::Silent {

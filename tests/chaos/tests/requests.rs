@@ -196,7 +196,9 @@ fn a_hash_keeps_users_and_ejection_moves_them(bookinfo: SocketAddr) {
 fn requests_above_the_limit_are_refused(bookinfo: SocketAddr) {
     std::thread::scope(|scope| {
         for _ in 0..2 {
-            scope.spawn(|| curl(bookinfo, "/hangs", &["--max-time", "5"]));
+            // The third request can be faster, and hold a place for a moment.
+            let hangs = || curl(bookinfo, "/hangs", &["--max-time", "5"]).status != 503;
+            scope.spawn(move || eventually(LIMIT, "a request waits", hangs));
         }
         within(Duration::from_secs(4), "the third request is refused", || {
             let response = curl(bookinfo, "/hangs", &["--max-time", "0.3"]);

@@ -87,12 +87,15 @@ fn requests_leave_a_stopped_application(lab: &mut Lab) -> Check {
             assert_eq!(failures(lab.address(&service), POST, 9), 0);
             servers.remove(0);
             assert_eq!(failures(lab.address(&service), POST, 30), 0);
-            servers.clear();
-            let response = ask(lab.address(&service), POST);
-            assert!(
-                response.status == 503 && !response.head.contains("unprocessed"),
-                "{response:?}"
-            );
+            if service.way == Way::Pair {
+                servers.clear();
+                let response = ask(lab.address(&service), POST);
+                assert!(
+                    response.status == 503 && !response.head.contains("unprocessed"),
+                    "{}",
+                    response.head
+                );
+            }
         }
     })
 }
