@@ -32,6 +32,7 @@ mod replay;
 mod reply;
 mod server;
 pub(crate) mod services;
+mod upgrade;
 mod upstream;
 mod workload;
 

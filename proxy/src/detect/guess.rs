@@ -18,6 +18,9 @@ const LINE_MAX: usize = 64 * 1024;
 /// Longest method of a request. The longest registered one has 17 letters.
 const METHOD_MAX: usize = 24;
 
+/// Further bytes that some servers read as a space: the white space of Latin-1.
+const LENIENT_SPACES: &[u8] = b"\x0b\x1c\x1d\x1e\x1f\x85\xa0";
+
 /// Largest ClientHello that is recognised. With post-quantum keys it has about 2 KiB.
 const HELLO_MAX: usize = 64 * 1024;
 
@@ -96,12 +99,13 @@ fn request_line(all: &[u8], expects_http: bool) -> Option<Guess> {
         false => is_too_long.then_some(Guess::Other),
     };
     // Clients may send empty lines first (RFC 9112 §2.2).
-    let head = all.trim_ascii_start();
+    let is_space = |byte: &u8| byte.is_ascii_whitespace() || (expects_http && LENIENT_SPACES.contains(byte));
+    let head = &all[all.iter().take_while(|byte| is_space(byte)).count()..];
     let method = head.iter().take_while(|byte| is_token(**byte)).count();
     match head.get(method) {
         _ if method > METHOD_MAX && !expects_http => return Some(Guess::Other),
         None => return undecided(),
-        Some(b' ' | b'\t') => {}
+        Some(byte) if is_space(byte) => {}
         Some(_) => return Some(Guess::Other),
     }
     let end = memchr::memchr(b'\n', head);
@@ -116,9 +120,7 @@ fn request_line(all: &[u8], expects_http: bool) -> Option<Guess> {
     if end.is_none() {
         return undecided();
     }
-    let mut words = line
-        .split(u8::is_ascii_whitespace)
-        .filter(|word| !word.is_empty());
+    let mut words = line.split(is_space).filter(|word| !word.is_empty());
     let (target, version) = (
         words.nth(1).unwrap_or_default(),
         words.next_back().unwrap_or_default(),
@@ -181,7 +183,7 @@ mod tests {
     fn no_form_of_a_request_passes_unread_where_http_is_expected() {
         let long = [&b"GET /"[..], &[b'a'; LINE_MAX]].concat();
         let (http, other) = (Some(Guess::Http1), Some(Guess::Other));
-        let table: [(&[u8], _, _); 12] = [
+        let table: [(&[u8], _, _); 14] = [
             (b"\r\n\r\nGET / HTTP/1.1\r\n", http, http),
             (b"GET  /  HTTP/1.1\r\n", http, http),
             (b"post / HTTP/1.1\r\n", http, http),
@@ -190,6 +192,8 @@ mod tests {
             (b"GET\ta\thttp/1.2\r\n", other, http),
             (b"GET /\x01 HTTP/1.1\r\n", other, http),
             (b"AVERYLONGMETHODTHATGOACCEPTS / HTTP/1.1\r\n", other, http),
+            (b"GET\x0b/ HTTP/1.1\r\n", other, http),
+            (b"\xa0GET\x1c/\x85HTTP/1.1\r\n", other, http),
             (b"get key\r\n", other, other),
             (b"*1\r\n$4\r\nPING\r\n", other, other),
             (b"\x00\x00\x00\x08", other, other),

@@ -27,7 +27,7 @@ pub(crate) struct Downstream {
     dialled: AtomicU32,
     /// The application takes no further HTTP/2 requests over this connection.
     pub(crate) going_away: Arc<Notify>,
-    is_reused: AtomicBool,
+    is_new: AtomicBool,
     application: OnceLock<Arc<Endpoint>>,
     pinned: Mutex<Vec<Pinned>>,
 }
@@ -48,7 +48,7 @@ impl Default for Downstream {
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
-            is_reused: AtomicBool::new(false),
+            is_new: AtomicBool::new(false),
             application: OnceLock::new(),
             pinned: Mutex::default(),
         }
@@ -76,13 +76,13 @@ impl Downstream {
         self.dialled.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether the client has got a response over this HTTP/1 connection before.
-    pub(crate) fn is_reused(&self) -> bool {
-        self.is_reused.load(Ordering::Relaxed)
+    /// Whether the client sends the first request of an HTTP/1 connection.
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_responded(&self) {
-        self.is_reused.store(true, Ordering::Relaxed);
+    pub(crate) fn set_new(&self, is_new: bool) {
+        self.is_new.store(is_new, Ordering::Relaxed);
     }
 
     /// Keeps a connection for the next request of this client.

@@ -99,7 +99,11 @@ pub(crate) enum After {
     /// It ends.
     Close,
     /// It carries another protocol from now on. The backend's connection belongs to it.
-    Tunnel(Box<Http1>),
+    Tunnel {
+        backend: Box<Http1>,
+        /// The server has answered a CONNECT with 2xx, and not an upgrade with 101.
+        is_connect: bool,
+    },
 }
 
 /// One request and its response.
@@ -187,7 +191,7 @@ impl<'e> Exchange<'e> {
             }
             (Some(Event::Refusal | Event::Close | Event::IdleClose), Reply::Http1 { .. }) if is_direct => {}
             // Clients expect this of a connection that they have used before. Many repeat the request then.
-            (Some(Event::IdleClose), Reply::Http1 { .. }) if context.downstream.is_reused() => {}
+            (Some(Event::IdleClose), Reply::Http1 { .. }) if !context.downstream.is_new() => {}
             (event, _) => {
                 if event == Some(Event::Refusal) {
                     answer.head.headers.set(UNPROCESSED_HEADER, "1");

@@ -59,6 +59,11 @@ impl Terms {
         self.service.as_ref().map(|id| id.service.clone())
     }
 
+    /// Whether a policy decides about single requests.
+    pub(crate) fn checks_requests(&self) -> bool {
+        !self.access.is_empty() || !self.limiters.is_empty()
+    }
+
     /// Counts a request against the limits of the service.
     pub(crate) fn admit(
         &self,

@@ -2,6 +2,9 @@
 //!
 //! An HTTP/1 connection serves one request at a time, of any client. An HTTP/2 connection serves one client at a time, because its
 //! streams share windows and limits.
+//!
+//! A client that sends one request for each connection does not expect the risks of a used one. So its POST gets a new connection, which
+//! the server cannot have closed meanwhile, and no other client gets a connection in which the server may have left its body unread.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -37,6 +40,8 @@ pub(crate) struct Wanted<'o> {
     pub(crate) http2: bool,
     /// Whether the request may be sent again if the connection fails.
     pub(crate) is_idempotent: bool,
+    /// Whether it is the first request of an HTTP/1 client's connection.
+    pub(crate) is_first: bool,
     /// How long the connection may have waited.
     pub(crate) idle: Duration,
 }
@@ -54,6 +59,8 @@ struct Entry<C> {
     connection: C,
     /// The client that used the connection last.
     owner: Weak<()>,
+    /// No other client may use it next.
+    is_reserved: bool,
     /// When the connection last carried a request, as far as was noticed.
     used: Instant,
 }
@@ -63,6 +70,7 @@ impl<C> Entry<C> {
         Self {
             connection,
             owner: Arc::downgrade(&owner.0),
+            is_reserved: false,
             used: now,
         }
     }
@@ -98,9 +106,17 @@ impl Pool {
             true => wanted.idle,
             false => wanted.idle.min(FRESH),
         };
+        let fits = |entry: &Entry<_>| {
+            (wanted.is_idempotent || !wanted.is_first)
+                && (!entry.is_reserved || entry.belongs_to(wanted.owner))
+        };
         loop {
-            let mut entry = self.waiting.lock().pop()?;
-            if entry.is_older(oldest, now) {
+            let mut waiting = self.waiting.lock();
+            let found = waiting.iter().rposition(fits);
+            let at = found.or_else(|| waiting.iter().position(Entry::is_orphan))?;
+            let mut entry = waiting.remove(at);
+            drop(waiting);
+            if found.is_none() || entry.is_older(oldest, now) {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
@@ -139,21 +155,25 @@ impl Pool {
         Some(Upstream::Http2(first.connection.clone()))
     }
 
-    /// Closes a connection that waits and that the request cannot use. False if there is none.
+    /// Closes a connection that waits, after the request has found none that it can use. False if there is none.
     pub(crate) fn close_useless(&self, wanted: Wanted<'_>) -> bool {
+        if self.waiting.lock().pop().is_some() {
+            return true;
+        }
         if wanted.http2 {
-            return self.waiting.lock().pop().is_some();
+            return false;
         }
         let mut all = self.http2.lock();
         let unused = all.iter().position(|entry| !entry.connection.is_busy());
         unused.map(|at| all.remove(at)).is_some()
     }
 
-    /// Keeps a connection for the next request.
-    pub(crate) fn put(&self, connection: Box<Http1>, owner: &Owner, now: Instant) {
+    /// Keeps a connection for the next request. With `is_reserved`, that must be one of `owner`.
+    pub(crate) fn put(&self, connection: Box<Http1>, owner: &Owner, is_reserved: bool, now: Instant) {
         let mut waiting = self.waiting.lock();
         if waiting.len() < WAITING_MAX {
-            waiting.push(Entry::new(connection, owner, now));
+            let entry = Entry::new(connection, owner, now);
+            waiting.push(Entry { is_reserved, ..entry });
         }
     }
 

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
-use tombolo_daemon::relay::relay;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
@@ -20,8 +18,7 @@ use super::h1::head::{Malformed, TOO_LARGE};
 use super::h2::body::Receiver;
 use super::h2::{self as convert, of_h2, settings};
 use super::reply::Reply;
-use super::upstream::Http1;
-use super::{answer, boxed};
+use super::{answer, boxed, upgrade};
 
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -59,6 +56,7 @@ async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
     // A timer for each request would take time. This one is moved when it has run out.
     let mut idle = pin!(sleep(IDLE_MAX));
     let mut used = context.proxy.now();
+    context.downstream.set_new(true);
     loop {
         let begins = tokio::select! {
             biased;
@@ -106,11 +104,19 @@ async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
         };
         match boxed(|| exchange.run(context)).await? {
             After::Continue if remaining == Remaining::Nothing => {
-                context.downstream.has_responded();
+                context.downstream.set_new(false);
                 used = context.proxy.now();
             }
             After::Continue | After::Close => return end(reader, writer).await,
-            After::Tunnel(backend) => return tunnel(join(reader, writer), *backend).await,
+            After::Tunnel { backend, is_connect } => {
+                return Box::pin(upgrade::relay(
+                    context,
+                    join(reader, writer),
+                    *backend,
+                    is_connect,
+                ))
+                .await;
+            }
         }
     }
 }
@@ -132,19 +138,6 @@ async fn end(mut reader: Reader, mut writer: Writer) -> io::Result<()> {
     }
     // A reset would drop the part of the response that a slow client has not read yet.
     join(reader, writer).0.reset_on_drop(false)
-}
-
-/// Copies between client and backend after both have changed to another protocol.
-async fn tunnel((mut client, from_client): (Stream, bytes::BytesMut), backend: Http1) -> io::Result<()> {
-    let (mut backend, from_backend) = join(backend.reader, backend.writer);
-    backend.reset_on_drop(true)?;
-    backend.write_all(&from_client).await?;
-    backend.flush().await?;
-    client.write_all(&from_backend).await?;
-    client.flush().await?;
-    relay(&mut client, &mut backend, |_, _| {}).await?;
-    client.reset_on_drop(false)?;
-    backend.reset_on_drop(false)
 }
 
 async fn http2(context: Context, stream: Stream) -> io::Result<()> {

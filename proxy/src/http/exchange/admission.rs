@@ -57,6 +57,13 @@ pub(super) async fn admit(
             let reason = "the host of the request is not valid, so the access rules cannot be checked";
             return Err(answer::error(head, 400, reason).into());
         }
+        if terms.is_some_and(Terms::checks_requests)
+            && head.is("CONNECT")
+            && !context.http2
+            && head.length != Length::Empty
+        {
+            return Err(answer::error(head, 400, "a CONNECT must not have a body").into());
+        }
         changes = permit(context, (application, terms), head, &mut decided.rule).await?;
     }
     // Others call the path of a probe too, often `/`. Their requests count.

@@ -93,12 +93,16 @@ impl<'t> Try<'t> {
         };
         let (endpoint, is_pinned) = (connection.endpoint, connection.is_pinned);
         match (transfer, connection.upstream) {
-            (Transfer::Upgrade, Upstream::Http1(connection)) => return Ok(After::Tunnel(connection)),
+            (Transfer::Upgrade, Upstream::Http1(backend)) => {
+                let is_connect = exchange.head.is("CONNECT");
+                return Ok(After::Tunnel { backend, is_connect });
+            }
             (Transfer::Complete, Upstream::Http1(connection)) if connection.can_serve_another() => {
                 let downstream = &self.context.downstream;
                 if !is_pinned {
                     let now = self.context.proxy.now();
-                    endpoint.pool.put(connection, &downstream.owner, now);
+                    let is_reserved = downstream.is_new() && exchange.head.length != Length::Empty;
+                    endpoint.pool.put(connection, &downstream.owner, is_reserved, now);
                     self.target.port.counts.freed.notify_one();
                 } else if exchange.reply.is_http1() {
                     downstream.pin(Pinned {

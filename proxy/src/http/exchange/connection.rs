@@ -73,6 +73,7 @@ pub(super) async fn find(
         owner: &context.downstream.owner,
         http2: context.http2,
         is_idempotent: head.is_idempotent(),
+        is_first: context.downstream.is_new(),
         idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
     };
     if let Called::Application(application) = &context.called {

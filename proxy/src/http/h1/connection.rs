@@ -15,6 +15,7 @@ use tombolo_daemon::seam::net::Stream;
 
 use super::body::{Encoding, Next, Remaining};
 use super::head::{self, Connection, Malformed, Search};
+use crate::http::answer::REASON_HEADER;
 use crate::http::message::{Frame, Headers, Length, RequestHead, ResponseHead};
 
 /// Most bytes of one read.
@@ -205,7 +206,8 @@ impl Writer {
     /// Writes an answer to a request that cannot be read. The connection must end after it.
     pub(crate) fn refuse(&mut self, status: u16, reason: &str) {
         let body = format!("{reason}\n");
-        let head = ResponseHead::new(status, body.len());
+        let mut head = ResponseHead::new(status, body.len());
+        head.headers.set(REASON_HEADER, reason);
         let connection = Connection {
             keeps_alive: false,
             is_old: false,

@@ -222,6 +222,7 @@ pub(crate) fn take_response(
     let mut parser = httparse::ParserConfig::default();
     parser
         .allow_spaces_after_header_name_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
         .allow_obsolete_multiline_headers_in_responses(true)
         .allow_multiple_spaces_in_response_status_delimiters(true);
     let length = match parser.parse_response_with_uninit_headers(&mut response, input, &mut fields) {
@@ -251,15 +252,16 @@ pub(crate) fn take_response(
     let is_tunnel = status == 101 || (method == b"CONNECT" && (200..300).contains(&status));
     let length = match (about.is_chunked, about.length) {
         _ if is_tunnel || method == b"HEAD" || status < 200 || matches!(status, 204 | 304) => Length::Empty,
-        (true, Some(_)) => return Err(malformed("the response has a length and chunks")),
-        (true, None) => Length::Unknown,
+        (true, _) => Length::Unknown,
         (false, Some(0)) => Length::Empty,
         (false, Some(length)) => Length::Known(length),
         (false, None) => Length::Unknown,
     };
     // A response without a length and without chunks ends with its connection.
     let ends_with_connection = length == Length::Unknown && !about.is_chunked;
-    if is_tunnel {
+    // Chunks override a length, and the connection cannot be trusted afterwards (RFC 9112 §6.3).
+    let is_ambiguous = about.is_chunked && about.length.is_some();
+    if is_tunnel || is_ambiguous {
         headers.remove("content-length");
     }
     let head = ResponseHead {
@@ -269,7 +271,8 @@ pub(crate) fn take_response(
         length,
         upgrade,
     };
-    let keeps_alive = !about.closes && (!is_old || about.keeps_alive) && !ends_with_connection;
+    let keeps_alive =
+        !about.closes && (!is_old || about.keeps_alive) && !ends_with_connection && !is_ambiguous;
     let connection = Connection {
         keeps_alive,
         is_old,
@@ -384,6 +387,9 @@ impl About {
             14 if is(b"http2-settings") => false,
             16 if is(b"proxy-connection") => false,
             17 if is(b"transfer-encoding") => {
+                if side == Side::Response && value.eq_ignore_ascii_case(b"identity") {
+                    return Ok(false);
+                }
                 if self.is_chunked && side == Side::Request {
                     return Err(malformed("the body is chunked twice"));
                 }

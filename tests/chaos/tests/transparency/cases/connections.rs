@@ -22,6 +22,7 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     a_server_with_one_thread_serves_all_clients,
     a_caller_without_a_sidecar_sees_the_end_of_its_connection,
     a_post_that_meets_the_end_of_a_used_connection_ends_it_for_the_client,
+    clients_without_keep_alive_share_no_risk,
     abandoned_requests_do_not_count_against_a_limit,
     copies_for_a_silent_mirror_are_limited,
     connections_end_when_a_rule_forbids_them,
@@ -154,6 +155,26 @@ fn a_post_that_meets_the_end_of_a_used_connection_ends_it_for_the_client(lab: &m
         assert_eq!(ask_over(&mut client, POST).status, 204);
         client.write_all(POST).expect("sent");
         await_end(&mut client);
+    })
+}
+
+fn clients_without_keep_alive_share_no_risk(lab: &mut Lab) -> Check {
+    let service = lab.service(Way::Pair, "http", 1);
+    Box::new(move |lab| {
+        // It reads no body.
+        let server = Server::answering(service.servers[0], |_| 200);
+        let mut first = connect(lab.address(&service));
+        let with_body = b"POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 6\r\n\r\nsecret";
+        assert_eq!(ask_over(&mut first, with_body).status, 200);
+        let seen = ask(lab.address(&service), GET).text();
+        assert!(seen.starts_with("GET"), "{seen}");
+
+        let before = server.accepted();
+        assert_eq!(ask(lab.address(&service), POST).status, 200);
+        assert!(
+            server.accepted() > before,
+            "the server could be closing a used connection"
+        );
     })
 }
 

@@ -7,7 +7,7 @@ use serde_json::json;
 use tombolo_test_support::eventually;
 
 use super::Check;
-use super::peer::{GET, Server, TIMEOUT, ask, ask_over, connect, policy, read_head, route};
+use super::peer::{GET, Server, TIMEOUT, ask, ask_over, await_end, connect, policy, read_head, route};
 use crate::transparency::lab::{Lab, Way};
 
 pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
@@ -16,6 +16,7 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     broken_bodies_get_a_status,
     rules_deny_every_spelling,
     no_first_line_avoids_a_rate_limit,
+    no_request_hides_in_a_connect,
     routes_apply_to_late_requests,
     short_greetings_of_other_protocols_pass,
     http2_has_limits_and_offers_websocket,
@@ -52,7 +53,22 @@ fn unusual_requests_arrive_as_they_were_sent(lab: &mut Lab) -> Check {
 }
 
 fn untidy_responses_are_repaired(lab: &mut Lab) -> Check {
-    const TABLE: [(&str, u16, &str); 5] = [
+    const TABLE: [(&str, u16, &str); 8] = [
+        (
+            "Content-Length: 9\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+            200,
+            "x\r\ntransfer-encoding: chunked\r\n\r\n",
+        ),
+        (
+            "Content-Length: 0\r\nTransfer-Encoding: identity\r\n\r\n",
+            200,
+            "x\r\ncontent-length: 0\r\n\r\n",
+        ),
+        (
+            "Content-Length: 0\r\nA b: c\r\n\r\n",
+            200,
+            "x\r\ncontent-length: 0\r\n\r\n",
+        ),
         (
             "Content-Length: 0\r\nContent-Length: 0\r\n\r\n",
             200,
@@ -160,6 +176,29 @@ fn no_first_line_avoids_a_rate_limit(lab: &mut Lab) -> Check {
                 assert_eq!(ask(address, request.as_bytes()).status, status, "{line:.30}");
             }
         }
+    })
+}
+
+fn no_request_hides_in_a_connect(lab: &mut Lab) -> Check {
+    const CONNECT: &[u8] = b"CONNECT app:443 HTTP/1.1\r\nHost: app\r\n\r\n";
+    let service = lab.service(Way::Pair, "http", 1);
+    let limits = json!({ "rateLimits": [{ "requests": 100, "per": "1s" }] });
+    lab.policy(&policy("TrafficPolicy", &service, limits));
+    Box::new(move |lab| {
+        let _server = Server::start(service.servers[0], |stream| {
+            read_head(stream)?;
+            stream.write_all(b"HTTP/1.1 200 X\r\n\r\n")?;
+            std::io::copy(&mut &*stream, &mut &*stream).map(drop)
+        });
+        let [mut tunnel, mut hidden] = [(); 2].map(|()| connect(lab.address(&service)));
+        for (client, bytes) in [(&mut tunnel, &b"\0"[..]), (&mut hidden, GET)] {
+            assert_eq!(ask_over(client, CONNECT).status, 200);
+            client.write_all(bytes).expect("sent");
+        }
+        tunnel.read_exact(&mut [0]).expect("another protocol passes");
+        await_end(&mut hidden);
+        let with_body = b"CONNECT app:443 HTTP/1.1\r\nHost: app\r\nContent-Length: 1\r\n\r\n";
+        assert_eq!(ask(lab.address(&service), with_body).status, 400);
     })
 }
 
