@@ -1,17 +1,37 @@
-//! Translates policies of Linkerd and SMI into objects of Gateway API and TrafficPolicies.
+//! Translates policies of Linkerd and SMI, and Istio's Telemetry, into objects of Gateway API and of Tombolo.
 //!
-//! Linkerd's annotations, ServiceProfile, TrafficSplit and HTTPRouteGroup are read. What has no equivalent becomes a note.
+//! Every part that is not translated becomes a note.
 
+mod access;
 mod annotations;
 mod profile;
+mod route;
 mod split;
+mod telemetry;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 use crate::hosts::Host;
+use crate::object::{Kind, Object};
+
+/// The API group of Linkerd's policies.
+const LINKERD: &str = "policy.linkerd.io";
+
+/// The kinds of Linkerd and SMI that are translated.
+const TRANSLATED: [&str; 9] = [
+    "AuthorizationPolicy",
+    "HTTPRoute",
+    "HTTPRouteGroup",
+    "MeshTLSAuthentication",
+    "NetworkAuthentication",
+    "Server",
+    "ServerAuthorization",
+    "ServiceProfile",
+    "TrafficSplit",
+];
 
 /// The result of a translation.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -32,6 +52,11 @@ impl Input<'_> {
         let documents = self.documents.iter();
         let of_kind = documents.filter(move |document| document["kind"] == kind);
         of_kind.filter_map(Source::new)
+    }
+
+    /// The objects of one of Linkerd's kinds. Other meshes have kinds of the same names.
+    fn of_linkerd<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = Source<'a>> + 'a {
+        self.of_kind(kind).filter(|source| source.group() == LINKERD)
     }
 
     /// The TCP ports of a Service. Empty if it is not among the documents.
@@ -67,6 +92,22 @@ impl<'a> Source<'a> {
         })
     }
 
+    fn group(&self) -> &'a str {
+        let version = self.document["apiVersion"].as_str().unwrap_or_default();
+        version.split_once('/').map_or("", |(group, _)| group)
+    }
+
+    fn spec(&self) -> &'a Value {
+        &self.document["spec"]
+    }
+
+    /// A note for each field of `value` that is not among those that are `read`.
+    fn note_others(&self, value: &Value, read: &[&str], notes: &mut Vec<String>) {
+        let names = value.as_object().into_iter().flat_map(|fields| fields.keys());
+        let others = names.filter(|name| !read.contains(&name.as_str()));
+        notes.extend(others.map(|name| self.note(&format!("`{name}` is left out"))));
+    }
+
     fn key(&self) -> Option<ServiceKey> {
         ServiceKey::parse(&format!("{}/{}", self.namespace, self.name)).ok()
     }
@@ -100,7 +141,94 @@ pub fn convert(documents: &[Value]) -> Converted {
     profile::convert(&input, &mut converted);
     split::convert(&input, &mut converted);
     annotations::convert(&input, &mut converted);
+    route::convert(&input, &mut converted);
+    access::convert(&input, &mut converted);
+    telemetry::convert(&input, &mut converted);
+    note_other_kinds(documents, &mut converted.notes);
+    note_mistakes(&converted.objects, &mut converted.notes);
+    let mut known = BTreeSet::new();
+    converted.notes.retain(|note| known.insert(note.clone()));
     converted
+}
+
+fn note_other_kinds(documents: &[Value], notes: &mut Vec<String>) {
+    for document in documents {
+        let version = document["apiVersion"].as_str().unwrap_or_default();
+        let is_of_linkerd = version.contains("linkerd.io/") || version.contains("smi-spec.io/");
+        match Source::new(document).filter(|_| is_of_linkerd) {
+            Some(source) if !TRANSLATED.contains(&source.kind) => {
+                notes.push(source.note("this kind is not translated"))
+            }
+            None if is_of_linkerd => notes.push(format!(
+                "an object of {version} is left out, because it has no kind or no name"
+            )),
+            _ => {}
+        }
+    }
+}
+
+/// Notes what `tombolo check` would find in the new objects.
+fn note_mistakes(objects: &[Value], notes: &mut Vec<String>) {
+    let mut names = BTreeSet::new();
+    for source in objects.iter().filter_map(Source::new) {
+        if !names.insert((source.kind, source.namespace, source.name)) {
+            notes.push(source.note("two new objects have this name; merge them by hand"));
+        }
+        let kind = Kind::ALL
+            .into_iter()
+            .find(|kind| (kind.group(), kind.as_str()) == (source.group(), source.kind));
+        match kind.map(|kind| Object::read(kind, source.document.clone())) {
+            Some(Ok((_, findings))) => notes.extend(
+                findings
+                    .all()
+                    .iter()
+                    .map(|finding| source.note(&finding.sentence())),
+            ),
+            Some(Err(error)) => notes.push(source.note(&error.to_string())),
+            None => {}
+        }
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// The backends of `source` for calls to `parent`. `written` has the host, the port and the weight of each.
+fn backends(
+    source: &Source<'_>,
+    parent: &ServiceKey,
+    written: &[(&str, u16, &Value)],
+    notes: &mut Vec<String>,
+) -> Vec<Value> {
+    // The first version of SMI has quantities such as `900m`, in which `1` is a thousand.
+    let scale = if written.iter().any(|(.., weight)| weight.is_string()) {
+        1000
+    } else {
+        1
+    };
+    let backends = written.iter().filter_map(|(host, port, weight)| {
+        let weight = match weight.as_str().map(|text| (text, text.strip_suffix('m'))) {
+            Some((_, Some(thousandths))) => thousandths.parse().ok(),
+            Some((whole, None)) => whole
+                .parse::<u64>()
+                .ok()
+                .and_then(|whole| whole.checked_mul(scale)),
+            None => weight.as_u64().and_then(|whole| whole.checked_mul(scale)),
+        };
+        let Some((service, weight)) = source.service(host).zip(weight) else {
+            notes.push(source.note(&format!(
+                "the backend '{host}' is left out, because its name or weight cannot be read"
+            )));
+            return None;
+        };
+        let mut backend = json!({ "name": service.name.as_str(), "port": port, "weight": weight });
+        if service.namespace != parent.namespace {
+            backend["namespace"] = service.namespace.as_str().into();
+        }
+        Some(backend)
+    });
+    backends.collect()
 }
 
 /// An HTTPRoute for calls to one port of `service`.

@@ -14,10 +14,10 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<ExitCode> {
     for note in &converted.notes {
         warn(note);
     }
-    if converted.objects.is_empty() {
-        bail!(
-            "the files contain nothing to translate: ServiceProfile, TrafficSplit, or annotations of Linkerd"
-        );
+    match (converted.objects.is_empty(), converted.notes.is_empty()) {
+        (true, true) => bail!("the files contain no policy of Linkerd or SMI, and no Telemetry of Istio"),
+        (true, false) => bail!("nothing could be translated"),
+        (false, _) => {}
     }
     let objects = converted.objects.iter();
     let texts = objects

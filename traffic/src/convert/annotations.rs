@@ -2,39 +2,45 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{Converted, Input, Source, duration};
 
 const PREFIXES: [&str; 3] = ["retry.linkerd.io/", "timeout.linkerd.io/", "balancer.linkerd.io/"];
 
+/// Says who may call pods that no Server selects.
+const DEFAULT_POLICY: &str = "config.linkerd.io/default-inbound-policy";
+
+/// The annotations of one object. Each is taken out when it is translated, so those that remain were not.
+pub(super) struct Annotations<'a> {
+    source: Source<'a>,
+    remaining: BTreeMap<&'a str, &'a str>,
+}
+
 pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
     for source in input.of_kind("Service") {
-        let annotations = relevant(&source);
+        let mut annotations = Annotations::of(source);
         if annotations.is_empty() {
             continue;
         }
         let mut spec = json!({ "targetRefs": [{ "kind": "Service", "name": source.name }] });
-        let (codes, grpc) = failures(&source, &annotations, converted);
-        let limit = annotations
-            .get("retry.linkerd.io/limit")
-            .and_then(|limit| limit.parse::<u32>().ok());
-        if !codes.is_empty() || !grpc.is_empty() {
-            spec["retries"] = json!({ "attempts": limit.unwrap_or(1) });
-            if !codes.is_empty() {
-                spec["retries"]["codes"] = codes.into();
-            }
-            if !grpc.is_empty() {
-                spec["retries"]["on"] = grpc.into();
-            }
+        let grpc = annotations.grpc_statuses(&mut converted.notes);
+        if let Some(retries) = annotations.retries(&grpc, &mut converted.notes) {
+            spec["retries"] = retries;
         }
-        let timeouts = timeouts(&annotations);
-        if timeouts.as_object().is_some_and(|limits| !limits.is_empty()) {
-            spec["timeouts"] = timeouts;
+        let mut timeouts = annotations.timeouts();
+        timeouts.extend(
+            annotations
+                .take("timeout.linkerd.io/idle", duration)
+                .map(|idle| ("idle".to_owned(), idle.into())),
+        );
+        if !timeouts.is_empty() {
+            spec["timeouts"] = timeouts.into();
         }
-        if annotations.get("balancer.linkerd.io/failure-accrual") == Some(&"consecutive") {
-            spec["ejection"] = ejection(&annotations);
+        if let Some(ejection) = annotations.ejection() {
+            spec["ejection"] = ejection;
         }
+        annotations.note_remaining(&mut converted.notes);
         converted.objects.push(json!({
             "apiVersion": "mesh.tombolo.io/v1alpha1",
             "kind": "TrafficPolicy",
@@ -42,114 +48,140 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
             "spec": spec,
         }));
     }
-    for source in input.of_kind("HTTPRoute") {
-        let annotations = relevant(&source);
-        if annotations.is_empty() {
-            continue;
+    for source in input.documents.iter().filter_map(Source::new) {
+        if !matches!(source.kind, "Service" | "HTTPRoute") {
+            Annotations::of(source).note_remaining(&mut converted.notes);
         }
-        let (codes, _) = failures(&source, &annotations, converted);
-        let attempts = annotations
-            .get("retry.linkerd.io/limit")
-            .and_then(|limit| limit.parse::<u32>().ok());
-        let mut route = source.document.clone();
-        if let Some(kept) = route["metadata"]["annotations"].as_object_mut() {
-            kept.retain(|name, _| !PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
+        let described = [source.document, &source.spec()["template"]];
+        let policies = described.map(|one| one["metadata"]["annotations"][DEFAULT_POLICY].as_str());
+        if policies
+            .into_iter()
+            .flatten()
+            .any(|policy| policy != "all-unauthenticated")
+        {
+            converted.notes.push(source.note(&format!(
+                "{DEFAULT_POLICY} is left out; write an AccessPolicy for the namespace"
+            )));
         }
-        for rule in route["spec"]["rules"].as_array_mut().into_iter().flatten() {
-            if !codes.is_empty() {
-                rule["retry"] = json!({ "codes": codes, "attempts": attempts.unwrap_or(1) });
-            }
-            let mut limits = timeouts(&annotations);
-            if let Some(limits) = limits.as_object_mut() {
-                limits.remove("idle");
-                if !limits.is_empty() {
-                    rule["timeouts"] = limits.clone().into();
-                }
-            }
-        }
-        converted.objects.push(route);
     }
 }
 
-fn relevant<'a>(source: &Source<'a>) -> BTreeMap<&'a str, &'a str> {
-    let mut annotations = source.annotations();
-    annotations.retain(|name, _| PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
-    annotations
+/// Whether an annotation is one of those that are translated here.
+pub(super) fn is_of_linkerd(name: &str) -> bool {
+    PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The HTTP and gRPC statuses after which requests are sent again.
-fn failures(
-    source: &Source<'_>,
-    annotations: &BTreeMap<&str, &str>,
-    converted: &mut Converted,
-) -> (Vec<u16>, Vec<&'static str>) {
-    let words = |name: &str| {
-        let words = annotations
-            .get(name)
-            .copied()
+impl<'a> Annotations<'a> {
+    pub(super) fn of(source: Source<'a>) -> Self {
+        let mut remaining = source.annotations();
+        remaining.retain(|name, _| is_of_linkerd(name));
+        Self { source, remaining }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.remaining.is_empty()
+    }
+
+    pub(super) fn note_remaining(self, notes: &mut Vec<String>) {
+        let remaining = self.remaining.iter();
+        notes.extend(remaining.map(|(name, value)| {
+            self.source
+                .note(&format!("the annotation {name}: '{value}' is left out"))
+        }));
+    }
+
+    /// The retries after the annotated HTTP statuses and after `grpc`. None if there are no such statuses.
+    pub(super) fn retries(&mut self, grpc: &[&str], notes: &mut Vec<String>) -> Option<Value> {
+        let ranges = self.list("retry.linkerd.io/http", notes, |word| {
+            let (first, last): (u16, u16) = match word {
+                "5xx" => (500, 599),
+                "gateway-error" => (502, 504),
+                range => {
+                    let (first, last) = range.split_once('-').unwrap_or((range, range));
+                    first.parse().ok().zip(last.parse().ok())?
+                }
+            };
+            (400 <= first && first <= last && last <= 599).then_some(first..=last)
+        });
+        let codes: Vec<u16> = ranges.into_iter().flatten().collect();
+        if codes.is_empty() && grpc.is_empty() {
+            return None;
+        }
+        let limit = self.take("retry.linkerd.io/limit", |limit| limit.parse::<u32>().ok());
+        let mut retries = json!({ "attempts": limit.unwrap_or(1) });
+        if !codes.is_empty() {
+            retries["codes"] = codes.into();
+        }
+        if !grpc.is_empty() {
+            retries["on"] = grpc.into();
+        }
+        Some(retries)
+    }
+
+    /// The time limits that routes and TrafficPolicies have in common.
+    pub(super) fn timeouts(&mut self) -> Map<String, Value> {
+        let names = [
+            ("timeout.linkerd.io/request", "request"),
+            ("retry.linkerd.io/timeout", "backendRequest"),
+        ];
+        let limits = names.into_iter().filter_map(|(annotation, name)| {
+            Some((name.to_owned(), self.take(annotation, duration)?.into()))
+        });
+        limits.collect()
+    }
+
+    fn grpc_statuses(&mut self, notes: &mut Vec<String>) -> Vec<&'static str> {
+        self.list("retry.linkerd.io/grpc", notes, |word| match word {
+            "cancelled" => Some("Cancelled"),
+            "deadline-exceeded" => Some("DeadlineExceeded"),
+            "internal" => Some("Internal"),
+            "resource-exhausted" => Some("ResourceExhausted"),
+            "unavailable" => Some("Unavailable"),
+            _ => None,
+        })
+    }
+
+    fn ejection(&mut self) -> Option<Value> {
+        const ACCRUAL: &str = "balancer.linkerd.io/failure-accrual";
+        self.take(ACCRUAL, |mode| (mode == "consecutive").then_some(()))?;
+        let failures = self.take(&format!("{ACCRUAL}-consecutive-max-failures"), |count| {
+            count.parse::<u32>().ok()
+        });
+        // Linkerd's default.
+        let mut ejection = json!({ "consecutiveFailures": failures.unwrap_or(7) });
+        for (name, field) in [("min-penalty", "time"), ("max-penalty", "maxTime")] {
+            if let Some(penalty) = self.take(&format!("{ACCRUAL}-consecutive-{name}"), duration) {
+                ejection[field] = penalty.into();
+            }
+        }
+        Some(ejection)
+    }
+
+    /// The value of an annotation. It remains if it cannot be read.
+    fn take<T>(&mut self, name: &str, read: impl Fn(&str) -> Option<T>) -> Option<T> {
+        let value = read(self.remaining.get(name)?)?;
+        self.remaining.remove(name);
+        Some(value)
+    }
+
+    /// The words of an annotation that can be read.
+    fn list<T>(&mut self, name: &str, notes: &mut Vec<String>, read: impl Fn(&str) -> Option<T>) -> Vec<T> {
+        let words = self
+            .remaining
+            .remove(name)
             .unwrap_or_default()
             .split(',')
             .map(str::trim);
-        words.filter(|word| !word.is_empty()).collect::<Vec<_>>()
-    };
-    let mut codes = Vec::new();
-    for word in words("retry.linkerd.io/http") {
-        let range = match word {
-            "5xx" => Some((500, 599)),
-            "gateway-error" => Some((502, 504)),
-            range => match range.split_once('-') {
-                Some((first, last)) => first.parse().ok().zip(last.parse().ok()),
-                None => range.parse().ok().map(|code| (code, code)),
-            },
-        };
-        match range {
-            Some((first, last)) if first >= 400 && last <= 599 => codes.extend(first..=last),
-            _ => converted.notes.push(source.note(&format!(
-                "retry.linkerd.io/http contains '{word}', which is left out"
-            ))),
-        }
+        let values = words.filter(|word| !word.is_empty()).filter_map(|word| {
+            let value = read(word);
+            if value.is_none() {
+                notes.push(
+                    self.source
+                        .note(&format!("{name} contains '{word}', which is left out")),
+                );
+            }
+            value
+        });
+        values.collect()
     }
-    let mut grpc = Vec::new();
-    for word in words("retry.linkerd.io/grpc") {
-        match word {
-            "cancelled" => grpc.push("Cancelled"),
-            "deadline-exceeded" => grpc.push("DeadlineExceeded"),
-            "internal" => grpc.push("Internal"),
-            "resource-exhausted" => grpc.push("ResourceExhausted"),
-            "unavailable" => grpc.push("Unavailable"),
-            _ => converted.notes.push(source.note(&format!(
-                "retry.linkerd.io/grpc contains '{word}', which is left out"
-            ))),
-        }
-    }
-    (codes, grpc)
-}
-
-fn timeouts(annotations: &BTreeMap<&str, &str>) -> Value {
-    let mut limits = json!({});
-    for (annotation, name) in [
-        ("timeout.linkerd.io/request", "request"),
-        ("retry.linkerd.io/timeout", "backendRequest"),
-        ("timeout.linkerd.io/idle", "idle"),
-    ] {
-        if let Some(limit) = annotations.get(annotation).and_then(|text| duration(text)) {
-            limits[name] = limit.into();
-        }
-    }
-    limits
-}
-
-fn ejection(annotations: &BTreeMap<&str, &str>) -> Value {
-    let get = |name: &str| {
-        annotations.get(format!("balancer.linkerd.io/failure-accrual-consecutive-{name}").as_str())
-    };
-    let failures = get("max-failures").and_then(|count| count.parse::<u32>().ok());
-    // Linkerd's defaults.
-    let mut ejection = json!({ "consecutiveFailures": failures.unwrap_or(7) });
-    for (name, field) in [("min-penalty", "time"), ("max-penalty", "maxTime")] {
-        if let Some(penalty) = get(name).and_then(|text| duration(text)) {
-            ejection[field] = penalty.into();
-        }
-    }
-    ejection
 }

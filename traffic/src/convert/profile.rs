@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Converted, Input, NO_PORTS, Source, duration, http_route, name_for};
+use super::{Converted, Input, NO_PORTS, Source, backends, duration, http_route, items, name_for};
 
 /// Linkerd retries as long as its budget allows. HTTPRoutes need a number.
 const ATTEMPTS: u32 = 3;
@@ -24,8 +24,32 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
         }
         let spec = &source.document["spec"];
         let routes = spec["routes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        source.note_others(
+            spec,
+            &["routes", "retryBudget", "dstOverrides"],
+            &mut converted.notes,
+        );
+        if source.namespace != service.namespace.as_str()
+            && source.document["metadata"]["namespace"].is_string()
+        {
+            converted.notes.push(
+                source
+                    .note("it is for the callers of its namespace, but the new objects are for all callers"),
+            );
+        }
         for port in &ports {
-            let backends = json!([{ "name": service.name.as_str(), "port": port }]);
+            let overrides = items(&spec["dstOverrides"]).map(|one| {
+                let authority = one["authority"].as_str().unwrap_or_default();
+                let with_port = authority
+                    .rsplit_once(':')
+                    .and_then(|(host, port)| Some((host, port.parse().ok()?)));
+                let (host, port) = with_port.unwrap_or((authority, *port));
+                (host, port, &one["weight"])
+            });
+            let backends = match overrides.collect::<Vec<_>>().as_slice() {
+                [] => json!([{ "name": service.name.as_str(), "port": port }]),
+                overrides => backends(&source, &service, overrides, &mut converted.notes).into(),
+            };
             let mut rules: Vec<Value> = routes
                 .iter()
                 .filter_map(|route| rule(&source, route, &backends, &mut converted.notes))
@@ -36,6 +60,14 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
             converted.objects.push(http_route(&name, &service, *port, rules));
         }
         if let Some(budget) = spec["retryBudget"].as_object() {
+            if budget
+                .get("ttl")
+                .is_some_and(|ttl| ttl.as_str().and_then(duration).as_deref() != Some("10s"))
+            {
+                converted.notes.push(
+                    source.note("`retryBudget.ttl` is left out: the budget counts the requests of 10 s"),
+                );
+            }
             let percent = budget
                 .get("retryRatio")
                 .and_then(Value::as_f64)
@@ -57,7 +89,6 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
             }));
         }
     }
-    converted.notes.dedup();
 }
 
 fn rule(source: &Source<'_>, route: &Value, backends: &Value, notes: &mut Vec<String>) -> Option<Value> {
@@ -69,8 +100,20 @@ fn rule(source: &Source<'_>, route: &Value, backends: &Value, notes: &mut Vec<St
         return None;
     };
     let mut rule = json!({ "matches": matches, "backendRefs": backends });
-    if let Some(timeout) = route["timeout"].as_str().and_then(duration) {
-        rule["timeouts"] = json!({ "request": timeout });
+    source.note_others(
+        route,
+        &["name", "condition", "timeout", "isRetryable", "responseClasses"],
+        notes,
+    );
+    match route
+        .get("timeout")
+        .map(|timeout| timeout.as_str().and_then(duration))
+    {
+        Some(Some(timeout)) => rule["timeouts"] = json!({ "request": timeout }),
+        Some(None) => notes.push(source.note(&format!(
+            "the timeout of route '{name}' is left out, because it is no duration"
+        ))),
+        None => {}
     }
     if route["isRetryable"] == true {
         rule["retry"] = json!({ "codes": FAILURES, "attempts": ATTEMPTS });
@@ -86,6 +129,10 @@ fn rule(source: &Source<'_>, route: &Value, backends: &Value, notes: &mut Vec<St
 /// The condition as matches, of which one must hold. None if it has no such form.
 fn matches(condition: &Value) -> Option<Vec<Value>> {
     let condition = condition.as_object()?;
+    // All fields must hold, and a list cannot be combined with others.
+    if condition.len() > 1 && (condition.contains_key("any") || condition.contains_key("all")) {
+        return None;
+    }
     if let Some(any) = condition.get("any").and_then(Value::as_array) {
         let parts: Option<Vec<Vec<Value>>> = any.iter().map(matches).collect();
         return Some(parts?.concat());

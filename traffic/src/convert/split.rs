@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Converted, Input, NO_PORTS, Source, http_route, name_for};
+use super::{Converted, Input, NO_PORTS, Source, backends, http_route, items, name_for};
 
 pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
     for source in input.of_kind("TrafficSplit") {
@@ -17,17 +17,17 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
         if ports.is_empty() {
             converted.notes.push(source.note(NO_PORTS));
         }
+        source.note_others(spec, &["service", "backends", "matches"], &mut converted.notes);
         let matches = matches(input, &source, converted);
         for port in &ports {
-            let split = spec["backends"].as_array().into_iter().flatten();
-            let backends: Vec<Value> = split
-                .filter_map(|backend| {
-                    let name = source.service(backend["service"].as_str()?)?.name;
-                    Some(
-                        json!({ "name": name.as_str(), "port": port, "weight": weight(&backend["weight"])? }),
-                    )
-                })
-                .collect();
+            let written = items(&spec["backends"])
+                .map(|one| (one["service"].as_str().unwrap_or_default(), *port, &one["weight"]));
+            let backends = backends(
+                &source,
+                &service,
+                &written.collect::<Vec<_>>(),
+                &mut converted.notes,
+            );
             let mut rules = vec![json!({ "backendRefs": backends })];
             if !matches.is_empty() {
                 rules[0]["matches"] = matches.clone().into();
@@ -96,16 +96,4 @@ fn condition_matches(condition: &Value) -> Vec<Value> {
         Value::Object(one)
     };
     methods.into_iter().map(with_method).collect()
-}
-
-/// A weight in thousandths. The first version of SMI has quantities such as `900m`.
-fn weight(weight: &Value) -> Option<u64> {
-    match weight {
-        Value::Number(number) => number.as_u64(),
-        Value::String(text) => match text.strip_suffix('m') {
-            Some(thousandths) => thousandths.parse().ok(),
-            None => text.parse::<u64>().ok().map(|whole| whole * 1000),
-        },
-        _ => None,
-    }
 }
