@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 
-use crate::policies::request::{Caller, parse_header};
+use crate::policies::request::{Caller, parse_header, parse_label};
 
 pub(crate) use drill::{Drill, DrillKind, DrillRun, HttpFaultOptions};
 pub(crate) use kubernetes::{
@@ -144,7 +144,7 @@ pub(crate) enum Command {
         #[arg(short, long = "file", num_args = 1.., value_name = "PATH")]
         files: Vec<PathBuf>,
     },
-    /// Translate policies of Linkerd and SMI into objects of Gateway API
+    /// Translate policies of Linkerd and SMI, and Istio's Telemetry
     Convert {
         /// Files and folders to read
         #[arg(short, long = "file", required = true, num_args = 1.., value_name = "PATH")]
@@ -164,6 +164,9 @@ pub(crate) enum Command {
         /// Check only these manifest files and folders; no clusterset is needed
         #[arg(short, long = "file", num_args = 1.., value_name = "PATH", conflicts_with_all = ["config", "contexts", "namespace"])]
         files: Vec<PathBuf>,
+        /// Instead of the sidecars, check what would become of the cluster's Istio objects; it need not have joined
+        #[arg(long, requires = "contexts")]
+        istio_kinds: bool,
         #[command(flatten)]
         mesh: Counted,
     },
@@ -247,6 +250,9 @@ pub(crate) struct ExplainRequest {
     /// The calling workload; default: default/default
     #[arg(long = "as", value_name = "NAMESPACE/ACCOUNT")]
     pub(crate) caller: Option<Caller>,
+    /// A label of the calling pod, for example app=web; repeatable
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub(crate) labels: Vec<(String, String)>,
     /// A header of the request, for example 'x-canary: true'; repeatable
     #[arg(long = "header", value_name = "NAME: VALUE", value_parser = parse_header)]
     pub(crate) headers: Vec<(String, String)>,

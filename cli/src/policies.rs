@@ -1,6 +1,7 @@
 //! Traffic policies from files, and what they mean for a request.
 
 pub(crate) mod admission;
+pub(crate) mod files;
 pub(crate) mod preview;
 pub(crate) mod request;
 pub(crate) mod verdict;

@@ -21,6 +21,7 @@ use std::fmt;
 use tombolo_clusterset::name::excerpt;
 use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_traffic::ObjectName;
+use tombolo_traffic::foreign::Loss;
 
 pub use export::ExportManifest;
 pub use policy::PolicyManifest;
@@ -73,6 +74,8 @@ pub struct Manifests {
     pub errors: Vec<ManifestError>,
     /// Documents of unsupported kinds: (file, line, `apiVersion kind`). They are not errors.
     pub ignored: Vec<(String, u32, String)>,
+    /// What is lost with those of `ignored` that belong to another mesh, by their position there.
+    pub losses: BTreeMap<usize, Loss>,
     /// Files and folders in the manifest directory that are not read, with the reason.
     pub skipped: Vec<ManifestError>,
 }
@@ -401,6 +404,10 @@ impl Parser {
                 if let Some(reason) = misspelt(version, kind) {
                     return Err((document.first_line(), reason));
                 }
+                let loss = policy::loss(document, version, kind);
+                self.out
+                    .losses
+                    .extend(loss.map(|loss| (self.out.ignored.len(), loss)));
                 self.out.ignored.push((
                     file.to_owned(),
                     document.first_line(),

@@ -14,6 +14,8 @@ use tombolo_traffic::{Object, ObjectName, Policies};
 #[derive(Debug)]
 pub(crate) struct CurrentPolicies {
     pub(crate) caller: Namespace,
+    /// The labels of the calling pod.
+    labels: BTreeMap<String, String>,
     last: ArcSwapOption<Compiled>,
 }
 
@@ -28,9 +30,10 @@ pub(crate) struct Compiled {
 }
 
 impl CurrentPolicies {
-    pub(crate) fn new(caller: Namespace) -> Self {
+    pub(crate) fn new(caller: Namespace, labels: BTreeMap<String, String>) -> Self {
         Self {
             caller,
+            labels,
             last: ArcSwapOption::empty(),
         }
     }
@@ -54,7 +57,8 @@ impl CurrentPolicies {
             key_sets.extend((!own.is_empty()).then(|| (object.name.clone(), own)));
             Some(object)
         });
-        let policies = Policies::new(&objects.collect::<Vec<_>>(), self.caller.clone());
+        let policies =
+            Policies::new(&objects.collect::<Vec<_>>(), self.caller.clone()).for_pod(self.labels.clone());
         let compiled = Arc::new(Compiled {
             objects: snapshot.policies.clone(),
             key_sets,

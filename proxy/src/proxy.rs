@@ -100,6 +100,8 @@ pub struct Settings {
     pub pod: Vec<IpAddr>,
     /// The namespace of the workload whose HTTP requests this process routes. None: it copies bytes.
     pub requests_of: Option<Namespace>,
+    /// The labels of that workload's pod.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Shared by all flows of a process.
@@ -161,6 +163,7 @@ impl Proxy {
             own,
             pod,
             requests_of,
+            labels,
         } = settings;
         observer.set_trust_domain(identity.id().trust_domain().as_str());
         let rng = Mutex::new(seams.entropy.rng());
@@ -182,7 +185,7 @@ impl Proxy {
             own,
             pod,
             endpoint_rules: EndpointRules::default(),
-            services: requests_of.map(Services::new),
+            services: requests_of.map(|namespace| Services::new(namespace, labels)),
             faults: Faults::default(),
             health: Health::new(via),
             plans: Plans::default(),

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::Namespace;
-
-use crate::model::{Action, Backend, DirectResponse, PathChange, Redirect, Rule};
+use crate::model::{Action, Backend, BackendKind, DirectResponse, Redirect, Rule};
+use crate::path::normalized;
 use crate::policies::RouteTable;
-use crate::request::{Request, host_of};
+use crate::request::Request;
 
 /// Whether a backend can take requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,15 +16,6 @@ pub enum Availability {
     Down,
     /// The service, port or subset does not exist.
     Missing,
-}
-
-/// Who calls what.
-#[derive(Debug, Clone, Copy)]
-pub struct Call<'a> {
-    /// The namespace of the caller.
-    pub caller: &'a Namespace,
-    /// The service port that was called.
-    pub port: u16,
 }
 
 /// The decision about a request.
@@ -57,21 +47,26 @@ pub enum Verdict<'r> {
 /// Decides about `request`. `availability` tells which backends can take it.
 pub fn decide<'r>(
     routes: &'r RouteTable,
-    call: Call<'_>,
     request: &impl Request,
     availability: impl Fn(&Backend) -> Availability,
     rng: &mut impl rand::Rng,
 ) -> Decision<'r> {
+    if !routes.is_routed {
+        return Decision {
+            rule: None,
+            verdict: Verdict::Passed,
+        };
+    }
+    let path = normalized(request.path());
     let matching = routes
         .entries
         .iter()
-        .find(|entry| entry.when.holds(request, call.port, call.caller));
+        .find(|entry| entry.when.holds(request, &path));
     let Some(rule) = matching.map(|entry| &entry.rule) else {
-        let verdict = match routes.is_routed {
-            true => Verdict::NoMatch,
-            false => Verdict::Passed,
+        return Decision {
+            rule: None,
+            verdict: Verdict::NoMatch,
         };
-        return Decision { rule: None, verdict };
     };
     let verdict = match &rule.action {
         Action::Redirect(redirect) => Verdict::Redirect(redirect),
@@ -91,7 +86,10 @@ pub fn decide<'r>(
 /// backend that does not exist is lost: those requests fail, so that a mistake is seen.
 #[must_use]
 pub fn shares(backends: &[Backend], availability: impl Fn(&Backend) -> Availability) -> Vec<f64> {
-    let states: Vec<Availability> = backends.iter().map(availability).collect();
+    let states: Vec<Availability> = backends
+        .iter()
+        .map(|backend| state(backend, &availability))
+        .collect();
     let total = |counts: &dyn Fn(Availability) -> bool| -> f64 {
         let counted = backends.iter().zip(&states).filter(|(_, state)| counts(**state));
         counted.map(|(backend, _)| f64::from(backend.weight)).sum()
@@ -125,7 +123,7 @@ fn drawn<'r>(
     rng: &mut impl rand::Rng,
 ) -> Option<&'r Backend> {
     if let [only] = backends {
-        return (only.weight > 0 && availability(only) != Availability::Missing).then_some(only);
+        return (only.weight > 0 && state(only, &availability) != Availability::Missing).then_some(only);
     }
     let shares = shares(backends, &availability);
     let mut point = rng.random::<f64>() * shares.iter().sum::<f64>();
@@ -135,57 +133,13 @@ fn drawn<'r>(
         point < 0.0
     });
     let backend = backends.get(at.unwrap_or(last))?;
-    (availability(backend) != Availability::Missing).then_some(backend)
+    (state(backend, &availability) != Availability::Missing).then_some(backend)
 }
 
-impl PathChange {
-    /// The new path for a request to `path`.
-    #[must_use]
-    pub fn applied(&self, path: &str) -> String {
-        match self {
-            Self::Full(full) => full.to_string(),
-            Self::Prefix { from, to } => {
-                // `/foo` → `/` must not give `//bar`.
-                let trimmed = to.strip_suffix('/').unwrap_or(to);
-                match path.strip_prefix(&**from) {
-                    None | Some("") if trimmed.is_empty() => "/".to_owned(),
-                    None | Some("") => to.to_string(),
-                    Some(rest) if from.ends_with('/') => format!("{trimmed}/{rest}"),
-                    Some(rest) if rest.starts_with('/') => format!("{trimmed}{rest}"),
-                    Some(rest) => format!("{to}{rest}"),
-                }
-            }
-        }
-    }
-}
-
-impl Redirect {
-    /// The address that the client gets.
-    #[must_use]
-    pub fn location(&self, request: &impl Request, port: u16) -> String {
-        let scheme = self.scheme.as_deref().unwrap_or(request.scheme());
-        let host = self
-            .host
-            .as_deref()
-            .unwrap_or_else(|| host_of(request.authority()));
-        // A new scheme has its own default port. Otherwise the client stays at the port that it called.
-        let port = match (self.port, self.scheme.is_some()) {
-            (Some(port), _) => Some(port),
-            (None, true) => None,
-            (None, false) => Some(port),
-        };
-        let default = if scheme == "https" { 443 } else { 80 };
-        let port = port.filter(|port| *port != default);
-        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        let path = match &self.path {
-            Some(change) => change.applied(request.path()),
-            None => request.path().to_owned(),
-        };
-        let query = request
-            .query()
-            .map(|query| format!("?{query}"))
-            .unwrap_or_default();
-        format!("{scheme}://{host}{port}{path}{query}")
+fn state(backend: &Backend, availability: impl Fn(&Backend) -> Availability) -> Availability {
+    match backend.kind {
+        BackendKind::Service | BackendKind::Import => availability(backend),
+        BackendKind::Unknown => Availability::Missing,
     }
 }
 

@@ -26,6 +26,8 @@ pub struct ExternalPort {
     pub target_port: u16,
     /// Where requests go. Empty: to the address that the client called.
     pub endpoints: Arc<[Endpoint]>,
+    /// The certificate of a server must have one of these names. Empty: no restriction.
+    pub(crate) subject_alt_names: Arc<[String]>,
 }
 
 /// An endpoint of a host outside the clusterset.
@@ -143,7 +145,7 @@ impl Externals {
         match Host::parse(host, namespace) {
             Host::Service(service) => Some(service),
             Host::External(name) => Some(ServiceKey::new(namespace.clone(), name)),
-            Host::Namespace(_) | Host::Any | Host::Invalid => None,
+            Host::Namespace(_) | Host::Domain(_) | Host::Any | Host::Invalid => None,
         }
     }
 
@@ -174,7 +176,7 @@ mod tests {
 
     use super::*;
     use crate::object::{Kind, Object};
-    use crate::policies::Policies;
+    use crate::policies::{Frontend, Policies};
     use crate::review::review;
 
     fn object(kind: Kind, namespace: &str, name: &str, spec: Value) -> Object {
@@ -331,7 +333,7 @@ mod tests {
             ("us.payments.example", None),
         ] {
             let (_, service) = policies.externals().find(host, 80).unwrap();
-            let routes = policies.routes(&service, 80);
+            let routes = policies.routes(Frontend::of_service(&service, 80));
             let found = routes.entries.first().map(|entry| match &entry.rule.action {
                 crate::model::Action::Forward(backends) => backends[0].service.to_string(),
                 other => panic!("{other:?}"),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Most findings of one object. More do not help to correct it.
+/// Most findings of one severity in one object. More do not help to correct it.
 const FINDINGS_MAX: usize = 50;
 
 /// How much a finding matters.
@@ -10,6 +10,8 @@ const FINDINGS_MAX: usize = 50;
 pub enum Severity {
     /// The object is not used.
     Problem,
+    /// The object is used, but it asks for a restriction that Tombolo cannot apply. Users see it as a problem.
+    Unmet,
     /// The object is used, but a part has no effect.
     Warning,
 }
@@ -28,7 +30,7 @@ pub struct Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let severity = match self.severity {
-            Severity::Problem => "problem",
+            Severity::Problem | Severity::Unmet => "problem",
             Severity::Warning => "warning",
         };
         write!(f, "{severity}: {}", self.sentence())
@@ -36,11 +38,27 @@ impl fmt::Display for Finding {
 }
 
 impl Finding {
+    /// Whether the finding can arise because the field of `cause` was left out: it is about that field, a part of it, something that
+    /// contains it, or the field that was meant instead.
+    pub(crate) fn follows_from(&self, cause: &Self) -> bool {
+        let (parent, name) = self.path.rsplit_once('.').unwrap_or(("", &self.path));
+        is_of(&self.path, &cause.path)
+            || is_of(&cause.path, &self.path)
+            || is_of(&cause.path, parent) && cause.text.contains(&format!("`{name}`"))
+    }
+
     /// The finding without its severity.
     #[must_use]
     pub fn sentence(&self) -> String {
         format!("{} {}", self.path, self.text).trim().to_owned()
     }
+}
+
+/// Whether the path `problem` names `field` or a part of it.
+pub(crate) fn is_of(problem: &str, field: &str) -> bool {
+    problem
+        .strip_prefix(field)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
 /// The findings of one object.
@@ -56,8 +74,13 @@ impl Findings {
         self.add(Severity::Warning, path, text.into());
     }
 
-    fn add(&mut self, severity: Severity, path: &str, text: String) {
-        if self.0.len() < FINDINGS_MAX {
+    pub(crate) fn unmet(&mut self, path: &str, text: impl Into<String>) {
+        self.add(Severity::Unmet, path, text.into());
+    }
+
+    pub(crate) fn add(&mut self, severity: Severity, path: &str, text: String) {
+        let alike = || self.0.iter().filter(|finding| finding.severity == severity);
+        if alike().count() < FINDINGS_MAX && !alike().any(|known| known.path == path && known.text == text) {
             self.0.push(Finding {
                 severity,
                 path: path.to_owned(),

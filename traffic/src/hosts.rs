@@ -9,7 +9,9 @@ pub(crate) enum Host {
     Service(ServiceKey),
     /// All services of a namespace (`*.shop.svc.cluster.local`).
     Namespace(Namespace),
-    /// All services (`*`).
+    /// All services, and the hosts below this domain (`*.local`).
+    Domain(&'static str),
+    /// All services and hosts (`*`).
     Any,
     /// A host outside the clusterset, or all hosts below a domain.
     External(ServiceName),
@@ -20,6 +22,15 @@ pub(crate) enum Host {
 /// The domains of services. The second one is that of the MCS API.
 const DOMAINS: [&str; 3] = [".svc.cluster.local", ".svc.clusterset.local", ".svc"];
 
+/// The domains that contain all services. A longer one comes first.
+const WHOLE_DOMAINS: [&str; 5] = [
+    "svc.cluster.local",
+    "svc.clusterset.local",
+    "cluster.local",
+    "clusterset.local",
+    "local",
+];
+
 impl Host {
     /// Reads a host. A name without dots belongs to `namespace`, the namespace of the object.
     pub(crate) fn parse(host: &str, namespace: &Namespace) -> Self {
@@ -27,6 +38,12 @@ impl Host {
             return Self::Any;
         }
         let full = host.strip_suffix('.').unwrap_or(host);
+        if let Some(domain) = WHOLE_DOMAINS
+            .into_iter()
+            .find(|domain| full.strip_prefix("*.") == Some(domain))
+        {
+            return Self::Domain(domain);
+        }
         let short = DOMAINS.iter().find_map(|domain| full.strip_suffix(domain));
         let (name, space) = match (short.unwrap_or(full).split_once('.'), short) {
             (Some((name, space)), _) => (name, Namespace::parse(space).ok()),
@@ -40,6 +57,14 @@ impl Host {
         }
     }
 
+    /// The service, if the host is exactly one.
+    pub(crate) fn service(&self) -> Option<&ServiceKey> {
+        match self {
+            Self::Service(service) => Some(service),
+            Self::Namespace(_) | Self::Domain(_) | Self::Any | Self::External(_) | Self::Invalid => None,
+        }
+    }
+
     /// Whether the host means `service`, and how exactly: a lower number is more exact.
     pub(crate) fn covers(&self, service: &ServiceKey) -> Option<u8> {
         match (self, service.name.host()) {
@@ -50,19 +75,14 @@ impl Host {
                 is_same.then_some(0)
             }
             (Self::Namespace(own), Some(host)) => is_below(host, own.as_str()).then_some(SPECIFIC_MAX),
+            (Self::External(own), Some(host)) if own.as_str() == host => Some(0),
             (Self::External(own), Some(host)) => {
-                let own = own.as_str();
-                let domain = own.strip_prefix("*.").filter(|domain| is_below(host, domain));
-                match domain {
-                    _ if own == host => Some(0),
-                    None => None,
-                    // A longer domain is more exact.
-                    Some(domain) => {
-                        let dots = u8::try_from(domain.matches('.').count()).unwrap_or(SPECIFIC_MAX);
-                        Some(SPECIFIC_MAX.saturating_sub(dots).max(1))
-                    }
-                }
+                let domain = own.as_str().strip_prefix("*.")?;
+                is_below(host, domain).then(|| exactness(domain))
             }
+            (Self::Domain(domain), host) => host
+                .is_none_or(|host| is_below(host, domain))
+                .then(|| exactness(domain)),
             (Self::Any, _) => Some(u8::MAX),
             (Self::External(_), None) | (Self::Invalid, _) => None,
         }
@@ -71,6 +91,12 @@ impl Host {
 
 /// How exactly `*.example` means a host. A host name has fewer dots.
 const SPECIFIC_MAX: u8 = 128;
+
+/// How exactly `*.DOMAIN` means a name. A longer domain is more exact.
+fn exactness(domain: &str) -> u8 {
+    let dots = u8::try_from(domain.matches('.').count()).unwrap_or(SPECIFIC_MAX);
+    SPECIFIC_MAX.saturating_sub(dots).max(1)
+}
 
 /// Whether `host` is in `domain`, but not the domain itself.
 fn is_below(host: &str, domain: &str) -> bool {

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod access_policy;
 pub(crate) mod authorization_policy;
+pub(crate) mod callers;
 pub(crate) mod destination_rule;
 pub(crate) mod gateway_api;
 pub(crate) mod grpc_route;
@@ -18,14 +19,17 @@ pub(crate) mod virtual_service;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use tombolo_clusterset::ServiceKey;
+use serde_json::Value;
+use tombolo_clusterset::snapshot::Scope;
 
+use self::callers::Callers;
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
 use crate::model::{Rule, TextMatch};
 use crate::mtls::{ModeRule, MtlsMode};
 use crate::object::{Kind, Object, PROBLEMS_ANNOTATION};
+use crate::policies::Frontend;
 use crate::request::RequestMatch;
 
 /// A rule and one of its conditions.
@@ -33,6 +37,28 @@ use crate::request::RequestMatch;
 pub(crate) struct Entry {
     pub(crate) when: RequestMatch,
     pub(crate) rule: Arc<Rule>,
+    /// The entry does not exist for other callers.
+    pub(crate) callers: Callers,
+    /// The entry does not exist for other ports. None: all.
+    pub(crate) port: Option<u16>,
+    /// In Gateway API, the entry with the greatest precedence counts.
+    pub(crate) precedence: Precedence,
+}
+
+/// How specific a condition is. The most important part comes first.
+pub(crate) type Precedence = [usize; 5];
+
+impl Entry {
+    /// An entry of Gateway API, which is for all callers and ports of its route.
+    pub(crate) fn ranked(when: RequestMatch, precedence: Precedence, rule: &Arc<Rule>) -> Self {
+        Self {
+            when,
+            rule: Arc::clone(rule),
+            callers: Callers::default(),
+            port: None,
+            precedence,
+        }
+    }
 }
 
 /// The rules of one object for one service.
@@ -40,6 +66,8 @@ pub(crate) struct Entry {
 pub(crate) struct Routes {
     /// The services whose requests the rules concern.
     pub(crate) parents: Vec<Parent>,
+    /// The object does not exist for other callers.
+    pub(crate) callers: Callers,
     /// In the order of the object.
     pub(crate) entries: Vec<Entry>,
 }
@@ -48,18 +76,61 @@ pub(crate) struct Routes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Parent {
     pub(crate) host: Host,
+    /// Whether the parent is a ServiceImport. Otherwise it means the Service and its import.
+    pub(crate) is_import: bool,
     /// None: all ports.
     pub(crate) port: Option<u16>,
+    /// None: ports of any name.
+    pub(crate) port_name: Option<Arc<str>>,
+    /// The position in the object's list, from 0.
+    pub(crate) position: usize,
 }
 
 impl Parent {
-    pub(crate) fn covers(&self, service: &ServiceKey) -> Option<u8> {
-        self.host.covers(service)
+    /// Whether the parent means `called`, and how exactly: a lower number is more exact.
+    pub(crate) fn covers(&self, called: Frontend<'_>) -> Option<u8> {
+        let is_meant = (!self.is_import || called.scope == Scope::Clusterset)
+            && self.port.is_none_or(|port| port == called.port)
+            && self
+                .port_name
+                .as_deref()
+                .is_none_or(|name| Some(name) == called.port_name);
+        self.host.covers(called.service).filter(|_| is_meant)
+    }
+}
+
+/// If a route is only for gateways or other controllers: the field that says so, and the rest of a sentence about it. Tombolo does not
+/// judge such an object.
+pub(crate) fn only_for_others(kind: Kind, spec: &Value) -> Option<(&'static str, &'static str)> {
+    let all = |field: &str, is_other: fn(&Value) -> bool| {
+        spec[field]
+            .as_array()
+            .is_some_and(|list| !list.is_empty() && list.iter().all(is_other))
+    };
+    match kind {
+        Kind::HttpRoute | Kind::GrpcRoute if all("parentRefs", gateway_api::is_parent_of_others) => Some((
+            "spec.parentRefs",
+            "names no Service or ServiceImport, so the route has no effect on sidecars",
+        )),
+        Kind::VirtualService
+            if all("gateways", |name| {
+                name.as_str().is_some_and(|name| name != virtual_service::MESH)
+            }) =>
+        {
+            Some((
+                "spec.gateways",
+                "names only gateways, so the rules have no effect on sidecars",
+            ))
+        }
+        _ => None,
     }
 }
 
 /// The routes of an object. None if it is not a route, or if it has problems.
 pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Findings) -> Option<Routes> {
+    if only_for_others(object.name.kind, &object.spec).is_some() {
+        return None;
+    }
     match object.name.kind {
         Kind::HttpRoute => http_route::routes(object, findings),
         Kind::GrpcRoute => grpc_route::routes(object, findings),

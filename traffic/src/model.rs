@@ -1,14 +1,21 @@
 //! Traffic rules in one form, whatever kind of object they come from.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod settings;
+
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_clusterset::health::OutlierPolicy;
-use tombolo_clusterset::{ClusterId, Endpoint, ServiceKey};
+use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::snapshot::Scope;
 
+pub use self::settings::{
+    Balancing, Budget, Ejection, HashOn, Limits, RateKey, RateLimit, ServicePolicy, Subset, Tls,
+};
 use crate::object::ObjectName;
+use crate::path::PathChange;
+use crate::template::HeaderTemplate;
 
 /// What to do with the requests that a route selects.
 #[derive(Debug, Clone, PartialEq)]
@@ -53,6 +60,8 @@ pub enum Action {
 pub struct Backend {
     /// The service.
     pub service: ServiceKey,
+    /// How the route names it.
+    pub kind: BackendKind,
     /// Its port. None: the port that the client called.
     pub port: Option<u16>,
     /// Only the endpoints of this subset.
@@ -61,8 +70,23 @@ pub struct Backend {
     pub weight: u32,
     /// Changes of requests to this backend.
     pub request: HeaderChanges,
+    /// Headers of these requests whose values depend on the request. They come after all other changes.
+    pub templates: Vec<HeaderTemplate>,
+    /// The authority of these requests, unless the rule rewrites it.
+    pub authority: Option<Arc<str>>,
     /// Changes of its responses.
     pub response: HeaderChanges,
+}
+
+/// How a route names a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackendKind {
+    /// As a Service, a subset, or the destination of a VirtualService.
+    Service,
+    /// As a ServiceImport.
+    Import,
+    /// As an object that cannot serve requests. Its share of them fails.
+    Unknown,
 }
 
 /// Changes of headers. Removals come first, then `set`, then `add`.
@@ -84,20 +108,6 @@ impl HeaderChanges {
     }
 }
 
-/// A new path.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PathChange {
-    /// The whole path.
-    Full(Arc<str>),
-    /// The part that the route matched.
-    Prefix {
-        /// The matched prefix.
-        from: Arc<str>,
-        /// What replaces it.
-        to: Arc<str>,
-    },
-}
-
 /// A new path and authority of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rewrite {
@@ -112,14 +122,27 @@ pub struct Rewrite {
 pub struct Redirect {
     /// `http` or `https`.
     pub scheme: Option<Arc<str>>,
-    /// The host.
+    /// The host. It may have a port.
     pub host: Option<Arc<str>>,
-    /// The port. The scheme's default port is left out of the address.
-    pub port: Option<u16>,
+    /// The port.
+    pub port: RedirectPort,
     /// The path.
     pub path: Option<PathChange>,
     /// The status code.
     pub status: u16,
+}
+
+/// The port in the address of a redirect. The scheme's default port is left out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedirectPort {
+    /// This port.
+    Number(u16),
+    /// The port that the client called.
+    Called,
+    /// The default port of the scheme.
+    OfScheme,
+    /// The port that is written after the host, if there is one.
+    OfHost,
 }
 
 /// An answer of the sidecar.
@@ -132,7 +155,7 @@ pub struct DirectResponse {
 }
 
 /// Cross-origin resource sharing, as browsers ask for it.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Cors {
     /// Accepted origins.
     pub origins: Vec<TextMatch>,
@@ -146,6 +169,8 @@ pub struct Cors {
     pub exposed: Vec<Arc<str>>,
     /// How long browsers may keep the answer to a preflight request, seconds.
     pub max_age_seconds: Option<u64>,
+    /// The status of that answer.
+    pub preflight_status: u16,
 }
 
 /// Copies of requests. Their responses are dropped.
@@ -155,8 +180,6 @@ pub struct Mirror {
     pub backend: Backend,
     /// The share of the requests.
     pub share: Share,
-    /// Text after the host name. Istio marks copies with `-shadow`.
-    pub host_suffix: Option<&'static str>,
 }
 
 /// A part of all requests, from 0 to 1.
@@ -190,7 +213,7 @@ impl Share {
     }
 }
 
-/// Delays and errors for a share of the requests. Timeouts and retries stay in force.
+/// Delays and errors for a share of the requests.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Fault {
     /// Delays requests.
@@ -249,6 +272,8 @@ pub struct Retry {
     pub on: RetryOn,
     /// Pause before the second try. Each further pause is twice as long, with jitter.
     pub backoff: Duration,
+    /// Shortest pause.
+    pub backoff_min: Duration,
     /// Longest pause.
     pub backoff_max: Duration,
 }
@@ -297,180 +322,34 @@ impl PartialEq for TextMatch {
     }
 }
 
-/// The settings of a service, for all requests to it.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct ServicePolicy {
-    /// The objects that the settings come from.
-    pub objects: Vec<ObjectName>,
-    /// How endpoints are chosen.
-    pub balancing: Balancing,
-    /// Time limits.
-    pub timeouts: Timeouts,
-    /// Retries. None: only requests that provably were not processed are sent again.
-    pub retry: Option<Retry>,
-    /// How many requests may be tries after the first.
-    pub budget: Budget,
-    /// Limits of this sidecar for the service.
-    pub limits: Limits,
-    /// When an endpoint is left alone for a while. None: never.
-    pub ejection: Ejection,
-    /// Limits for the number of requests.
-    pub rate_limits: Vec<RateLimit>,
-    /// TLS to a host outside the clusterset. None: requests are sent in plain text.
-    pub tls: Option<Tls>,
-}
-
-/// TLS to a host outside the clusterset. The server must have a certificate from a public authority.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tls {
-    /// The name that the certificate must have. None: that of the host.
-    pub name: Option<Arc<str>>,
-}
-
-/// When an endpoint is left alone for a while.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ejection {
-    /// False: endpoints are never ejected.
-    pub enabled: bool,
-    /// How many gateway errors eject, and how long any ejection lasts. Gateway errors are 502 to 504, lost connections and timeouts.
-    pub policy: OutlierPolicy,
-    /// So many 5xx responses and gateway errors in a row eject as well. None: a 5xx other than 502 to 504 does not count.
-    pub consecutive_5xx: Option<u32>,
-}
-
-impl Default for Ejection {
-    fn default() -> Self {
-        Self {
-            enabled: true,
-            policy: OutlierPolicy::default(),
-            consecutive_5xx: None,
-        }
-    }
-}
-
-/// How endpoints of one tier are chosen.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Balancing {
-    /// Of two random endpoints, the one with the lower product of latency and pending requests.
-    #[default]
-    LeastLatency,
-    /// Of two random endpoints, the one with fewer pending requests.
-    LeastRequests,
-    /// One after the other.
-    RoundRobin,
-    /// Any.
-    Random,
-    /// Always the same endpoint for the same value.
-    Hash(HashOn),
-}
-
-/// The value that selects an endpoint.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum HashOn {
-    /// A request header.
-    Header(Arc<str>),
-    /// A cookie.
-    Cookie {
-        /// Its name.
-        name: Arc<str>,
-        /// If the client has none, the sidecar sets one that lives so long. `Some(0)`: until the browser is closed.
-        lifetime: Option<Duration>,
-        /// Its path.
-        path: Option<Arc<str>>,
-    },
-    /// A query parameter.
-    Query(Arc<str>),
-    /// The client's address.
-    Address,
-}
-
-/// How many requests may be tries after the first.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Budget {
-    /// The share of all requests.
-    pub share: Share,
-    /// So many tries per second are always allowed.
-    pub per_second_min: u32,
-}
-
-impl Default for Budget {
-    /// Gateway API's default (GEP-3388).
-    fn default() -> Self {
-        Self {
-            share: Share(0.2),
-            per_second_min: 10,
-        }
-    }
-}
-
-/// Limits of one sidecar for one service. None: the sidecar's own limits count.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Limits {
-    /// Open connections.
-    pub connections: Option<u32>,
-    /// Requests that wait for a connection.
-    pub pending: Option<u32>,
-    /// Requests at the same time.
-    pub requests: Option<u32>,
-}
-
-/// A limit for the number of requests in a time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RateLimit {
-    /// So many requests …
-    pub requests: u32,
-    /// … in this time.
-    pub per: Duration,
-    /// So many requests may come at once.
-    pub burst: u32,
-    /// Requests with the same values share the limit. Empty: all requests share it.
-    pub by: Vec<RateKey>,
-    /// Whether the limit is for all endpoints of the service together. Each then enforces its part.
-    pub whole_service: bool,
-}
-
-/// A property of a request that rate limits distinguish.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RateKey {
-    /// The caller's identity, or its address if it has none.
-    Caller,
-    /// The client's address.
-    Address,
-    /// The path.
-    Path,
-    /// A request header.
-    Header(Arc<str>),
-}
-
-/// A part of a service's endpoints.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Subset {
-    /// Labels that an endpoint must have.
-    pub labels: BTreeMap<String, String>,
-    /// Clusters in which it may run. Empty: any.
-    pub clusters: BTreeSet<ClusterId>,
-}
-
-impl Subset {
-    /// Whether an endpoint of `cluster` belongs to the subset.
-    #[must_use]
-    pub fn contains(&self, cluster: &ClusterId, endpoint: &Endpoint) -> bool {
-        let has = |(name, value): (&String, &String)| endpoint.labels.get(name) == Some(value);
-        (self.clusters.is_empty() || self.clusters.contains(cluster)) && self.labels.iter().all(has)
-    }
-}
-
 impl Backend {
     /// All endpoints of a service.
     #[must_use]
     pub fn of_service(service: ServiceKey) -> Self {
         Self {
             service,
+            kind: BackendKind::Service,
             port: None,
             subset: None,
             weight: 1,
             request: HeaderChanges::default(),
+            templates: Vec::new(),
+            authority: None,
             response: HeaderChanges::default(),
+        }
+    }
+
+    /// Whether the backend means the Service of this cluster or the import. `called` is what the client called, and `exists` tells
+    /// which of the two the backend has.
+    #[must_use]
+    pub fn scope(&self, called: Scope, exists: impl Fn(Scope) -> bool) -> Scope {
+        let is_import = self.kind == BackendKind::Import
+            || called == Scope::Clusterset && exists(Scope::Clusterset)
+            || !exists(Scope::Cluster);
+        if is_import {
+            Scope::Clusterset
+        } else {
+            Scope::Cluster
         }
     }
 }

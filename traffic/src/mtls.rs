@@ -121,6 +121,20 @@ impl Covers {
         }
     }
 
+    /// Whether both are equally exact, and all workloads of one belong to the other.
+    pub(crate) fn competes_with(&self, other: &Self) -> bool {
+        let (Self::Pods(namespace, labels, port), Self::Pods(other_namespace, others, other_port)) =
+            (self, other)
+        else {
+            return self == other;
+        };
+        let within = |few: &BTreeMap<String, String>, many: &BTreeMap<String, String>| {
+            few.iter().all(|(name, value)| many.get(name) == Some(value))
+        };
+        (namespace, port) == (other_namespace, other_port)
+            && (within(labels, others) || within(others, labels))
+    }
+
     /// Whether the rule is for `workload`.
     pub(crate) fn covers(&self, workload: &Workload) -> Holds {
         let Workload {

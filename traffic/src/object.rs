@@ -1,5 +1,7 @@
 //! Policy objects as users write them: Gateway API, Istio, and Tombolo's own kind.
 
+mod kind;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -7,9 +9,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use tombolo_clusterset::Namespace;
 
+pub use self::kind::Kind;
 use crate::finding::{Finding, Findings, Severity};
 use crate::kinds;
-use crate::schema::{self, Field};
+use crate::schema;
 
 /// Largest object in JSON, bytes. The API server accepts 1.5 MiB; a route with the most rules that Gateway API allows takes less than
 /// this.
@@ -18,205 +21,11 @@ pub const OBJECT_BYTES_MAX: usize = 512 * 1024;
 /// Largest name of an object (RFC 1123 subdomain).
 const NAME_MAX: usize = 253;
 
+/// Ends the `apiVersion` of an encoded object that sidecars of a release before 0.3 would misread. They skip unknown versions.
+const RELEASE_3: &str = "+0.3";
+
 /// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
-
-/// A kind of policy object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
-    /// `gateway.networking.k8s.io` HTTPRoute.
-    HttpRoute,
-    /// `gateway.networking.k8s.io` GRPCRoute.
-    GrpcRoute,
-    /// `mesh.tombolo.io` TrafficPolicy.
-    TrafficPolicy,
-    /// `mesh.tombolo.io` AccessPolicy.
-    AccessPolicy,
-    /// `mesh.tombolo.io` TelemetryPolicy.
-    TelemetryPolicy,
-    /// `networking.istio.io` VirtualService.
-    VirtualService,
-    /// `networking.istio.io` DestinationRule.
-    DestinationRule,
-    /// `networking.istio.io` ServiceEntry.
-    ServiceEntry,
-    /// `security.istio.io` PeerAuthentication.
-    PeerAuthentication,
-    /// `security.istio.io` AuthorizationPolicy.
-    AuthorizationPolicy,
-    /// `security.istio.io` RequestAuthentication.
-    RequestAuthentication,
-}
-
-impl Kind {
-    /// Every kind.
-    pub const ALL: [Self; 11] = [
-        Self::HttpRoute,
-        Self::GrpcRoute,
-        Self::TrafficPolicy,
-        Self::AccessPolicy,
-        Self::TelemetryPolicy,
-        Self::VirtualService,
-        Self::DestinationRule,
-        Self::ServiceEntry,
-        Self::PeerAuthentication,
-        Self::AuthorizationPolicy,
-        Self::RequestAuthentication,
-    ];
-
-    /// The name in `kind`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::HttpRoute => "HTTPRoute",
-            Self::GrpcRoute => "GRPCRoute",
-            Self::TrafficPolicy => "TrafficPolicy",
-            Self::AccessPolicy => "AccessPolicy",
-            Self::TelemetryPolicy => "TelemetryPolicy",
-            Self::VirtualService => "VirtualService",
-            Self::DestinationRule => "DestinationRule",
-            Self::ServiceEntry => "ServiceEntry",
-            Self::PeerAuthentication => "PeerAuthentication",
-            Self::AuthorizationPolicy => "AuthorizationPolicy",
-            Self::RequestAuthentication => "RequestAuthentication",
-        }
-    }
-
-    /// The API group.
-    #[must_use]
-    pub fn group(self) -> &'static str {
-        match self {
-            Self::HttpRoute | Self::GrpcRoute => "gateway.networking.k8s.io",
-            Self::TrafficPolicy | Self::AccessPolicy | Self::TelemetryPolicy => "mesh.tombolo.io",
-            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry => "networking.istio.io",
-            Self::PeerAuthentication | Self::AuthorizationPolicy | Self::RequestAuthentication => {
-                "security.istio.io"
-            }
-        }
-    }
-
-    /// The accepted versions, the preferred one first.
-    #[must_use]
-    pub fn versions(self) -> &'static [&'static str] {
-        match self {
-            Self::HttpRoute | Self::GrpcRoute => &["v1", "v1beta1"],
-            Self::TrafficPolicy | Self::AccessPolicy | Self::TelemetryPolicy => &["v1alpha1"],
-            Self::PeerAuthentication | Self::AuthorizationPolicy | Self::RequestAuthentication => {
-                &["v1", "v1beta1"]
-            }
-            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry => {
-                &["v1", "v1beta1", "v1alpha3"]
-            }
-        }
-    }
-
-    /// The fields of `spec`.
-    #[must_use]
-    pub fn fields(self) -> &'static [Field] {
-        match self {
-            Self::HttpRoute => kinds::http_route::FIELDS,
-            Self::GrpcRoute => kinds::grpc_route::FIELDS,
-            Self::TrafficPolicy => kinds::traffic_policy::FIELDS,
-            Self::AccessPolicy => kinds::access_policy::FIELDS,
-            Self::TelemetryPolicy => kinds::telemetry_policy::FIELDS,
-            Self::VirtualService => kinds::virtual_service::FIELDS,
-            Self::DestinationRule => kinds::destination_rule::FIELDS,
-            Self::ServiceEntry => kinds::service_entry::FIELDS,
-            Self::PeerAuthentication => kinds::peer_authentication::FIELDS,
-            Self::AuthorizationPolicy => kinds::authorization_policy::FIELDS,
-            Self::RequestAuthentication => kinds::tokens::FIELDS,
-        }
-    }
-
-    /// Whether the objects restrict who may call. They count even if they have a problem: see [`Object::with_problems`].
-    #[must_use]
-    pub fn restricts_access(self) -> bool {
-        matches!(
-            self,
-            Self::AccessPolicy | Self::AuthorizationPolicy | Self::RequestAuthentication
-        )
-    }
-
-    /// The misspelt fields in a document that a user has applied. An API server stores the object without them.
-    #[must_use]
-    pub fn unknown_fields(self, mut applied: Value) -> Vec<Finding> {
-        let mut dropped = Findings::default();
-        for path in self.keep_empty_rules(&mut applied) {
-            dropped.problem(&path, "has no value; remove it, or give it one.");
-        }
-        remove_empty(&mut applied);
-        let spec = applied.get("spec");
-        let unknown = spec.map(|spec| schema::unknown_fields(spec, self.fields(), "spec"));
-        [dropped.all(), &unknown.unwrap_or_default()].concat()
-    }
-
-    /// Turns fields without a value in the rules of an AccessPolicy into empty lists, and returns their paths. Such a field remains
-    /// when its last item is removed. If it counted as not set, the rule would allow everything.
-    fn keep_empty_rules(self, document: &mut Value) -> Vec<String> {
-        fn visit(value: &mut Value, path: &str, found: &mut Vec<String>) {
-            match value {
-                Value::Null => {
-                    *value = json!([]);
-                    found.push(path.to_owned());
-                }
-                Value::Array(items) => {
-                    for (at, item) in items.iter_mut().enumerate() {
-                        visit(item, &format!("{path}[{at}]"), found);
-                    }
-                }
-                Value::Object(fields) => {
-                    for (name, field) in fields {
-                        visit(field, &format!("{path}.{name}"), found);
-                    }
-                }
-                _ => {}
-            }
-        }
-        let mut found = Vec::new();
-        if let (Self::AccessPolicy, Some(rules)) = (self, document.pointer_mut("/spec/rules")) {
-            visit(rules, "spec.rules", &mut found);
-        }
-        found
-    }
-
-    /// The kind of a document. None for objects that are not traffic policies.
-    ///
-    /// # Errors
-    /// The group is known for this kind, but not the version. Or Tombolo's own group has no such kind.
-    pub fn of(api_version: &str, kind: &str) -> Result<Option<Self>, String> {
-        let Some((group, version)) = api_version.split_once('/') else {
-            return Ok(None);
-        };
-        let found = Self::ALL
-            .into_iter()
-            .find(|known| known.group() == group && known.as_str() == kind);
-        match found {
-            None if group == Self::AccessPolicy.group() => Err(format!(
-                "kind '{kind}' is not known; {group} has AccessPolicy, TelemetryPolicy and TrafficPolicy"
-            )),
-            Some(known) if !known.versions().contains(&version) => Err(format!(
-                "apiVersion '{api_version}' of {kind} is not supported; use {group}/{}",
-                known.versions()[0]
-            )),
-            found => Ok(found),
-        }
-    }
-}
-
-/// Why an object of another mesh or of Gateway API has no effect. None if there is nothing more to say.
-#[must_use]
-pub fn reason_without_effect(api_version: &str, kind: &str) -> Option<&'static str> {
-    let (group, _) = api_version.split_once('/')?;
-    match (group, kind) {
-        ("networking.istio.io" | "gateway.networking.k8s.io", "Gateway") => {
-            Some("sidecars only route calls between services; keep it for the ingress that reads it")
-        }
-        ("telemetry.istio.io", "Telemetry") => Some("use a TelemetryPolicy"),
-        ("networking.istio.io", "Sidecar") => Some("use `interest` of the sidecar in cluster.toml"),
-        ("networking.istio.io", "EnvoyFilter" | "ProxyConfig") => Some("Tombolo's sidecars are not Envoy"),
-        _ => None,
-    }
-}
 
 /// Names an object: kind, namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -283,14 +92,14 @@ impl Object {
             .flatten()
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
         let mut findings = Findings::default();
-        let spec = document.remove("spec").unwrap_or_else(|| json!({}));
+        let mut spec = document.remove("spec").unwrap_or_else(|| json!({}));
+        schema::rename_aliases(&mut spec, kind.fields());
         for name in document.keys() {
             if !matches!(name.as_str(), "apiVersion" | "kind" | "status") {
                 let text = "is not a field here; did you mean a field of `spec`?";
                 findings.problem(name, text);
             }
         }
-        schema::check(&spec, kind.fields(), "spec", &mut findings);
         let object = Self {
             name: ObjectName {
                 kind,
@@ -301,10 +110,38 @@ impl Object {
             annotations: annotations.collect(),
             spec,
         };
-        if !findings.has_problems() {
-            kinds::check(&object, &mut findings);
-        }
+        object.check(&mut findings);
         Ok((object, findings))
+    }
+
+    fn check(&self, findings: &mut Findings) {
+        let kind = self.name.kind;
+        if let Some((path, text)) = kinds::only_for_others(kind, &self.spec) {
+            return findings.warning(path, text);
+        }
+        schema::check(&self.spec, kind.fields(), "spec", findings);
+        if !findings.has_problems() {
+            return kinds::check(self, findings);
+        }
+        // The other fields can have mistakes too. What only follows from a known one is left out.
+        let rest = Self {
+            spec: schema::valid_part(&self.spec, kind.fields()),
+            ..self.clone()
+        };
+        let mut further = Findings::default();
+        kinds::check(&rest, &mut further);
+        let known: Vec<Finding> = findings
+            .all()
+            .iter()
+            .filter(|one| one.severity == Severity::Problem)
+            .cloned()
+            .collect();
+        for finding in further.all() {
+            if finding.severity != Severity::Warning && !known.iter().any(|cause| finding.follows_from(cause))
+            {
+                findings.add(finding.severity, &finding.path, finding.text.clone());
+            }
+        }
     }
 
     /// An access policy with a note of its problems. Sidecars allow nothing because of the parts that have them. None for other kinds.
@@ -364,8 +201,13 @@ impl Object {
             namespace,
             name,
         } = &self.name;
+        let release = if schema::needs_release_3(&self.spec, kind.fields()) {
+            RELEASE_3
+        } else {
+            ""
+        };
         let document = json!({
-            "apiVersion": format!("{}/{}", kind.group(), kind.versions()[0]),
+            "apiVersion": format!("{}/{}{release}", kind.group(), kind.versions()[0]),
             "kind": kind.as_str(),
             "metadata": { "name": &**name, "namespace": namespace.as_str(), "annotations": self.annotations },
             "spec": self.spec,
@@ -379,7 +221,7 @@ impl Object {
     pub fn decode(document: &str, created_ms: u64) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
         let text = |name: &str| document.get(name).and_then(Value::as_str);
-        let kind = Kind::of(text("apiVersion")?, text("kind")?).ok()??;
+        let kind = Kind::of(text("apiVersion")?.trim_end_matches(RELEASE_3), text("kind")?).ok()??;
         let (object, _) = Self::read(kind, document).ok()?;
         Some(Self { created_ms, ..object })
     }
@@ -409,30 +251,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_recognised_by_group_and_version() {
-        let of = |version, kind| Kind::of(version, kind);
-        assert_eq!(
-            of("gateway.networking.k8s.io/v1", "HTTPRoute"),
-            Ok(Some(Kind::HttpRoute))
-        );
-        assert_eq!(
-            of("networking.istio.io/v1alpha3", "VirtualService"),
-            Ok(Some(Kind::VirtualService))
-        );
-        assert_eq!(of("v1", "Service"), Ok(None));
-        assert_eq!(of("example.com/v1", "HTTPRoute"), Ok(None));
-        let error = of("gateway.networking.k8s.io/v2", "HTTPRoute").unwrap_err();
-        assert!(error.ends_with("use gateway.networking.k8s.io/v1"), "{error}");
-    }
-
-    #[test]
-    fn objects_of_istio_without_effect_have_a_reason() {
-        let reason = reason_without_effect("networking.istio.io/v1", "Gateway").unwrap();
-        assert!(reason.contains("ingress"), "{reason}");
-        assert_eq!(reason_without_effect("v1", "ConfigMap"), None);
-    }
-
-    #[test]
     fn misspelt_fields_and_labels_of_subsets_are_found() {
         let document = json!({
             "metadata": { "name": "a", "namespace": "shop" },
@@ -448,6 +266,25 @@ mod tests {
         );
         let (object, _) = Object::read(Kind::TrafficPolicy, document).unwrap();
         assert_eq!(object.subset_labels().collect::<Vec<_>>(), ["track", "version"]);
+    }
+
+    #[test]
+    fn an_earlier_sidecar_skips_an_object_that_it_would_misread() {
+        for (condition, is_read) in [
+            (json!({ "port": 80 }), true),
+            (json!({ "sourceLabels": { "a": "b" } }), false),
+        ] {
+            let spec = json!({ "hosts": ["a"], "http": [{ "match": [condition], "directResponse": { "status": 200 } }] });
+            let document = json!({ "metadata": { "name": "a" }, "spec": spec });
+            let (object, _) = Object::read(Kind::VirtualService, document).unwrap();
+            let encoded = object.encode();
+            assert_eq!(
+                encoded.contains(r#""networking.istio.io/v1""#),
+                is_read,
+                "{encoded}"
+            );
+            assert_eq!(Object::decode(&encoded, 0), Some(object));
+        }
     }
 
     #[test]

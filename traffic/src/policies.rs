@@ -3,44 +3,37 @@
 //! The result depends on the objects alone, not on the order in which they arrived. Where two objects disagree, the result names
 //! both.
 
+mod routes;
+mod settings;
 mod telemetry;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tombolo_clusterset::{Namespace, ServiceKey};
 
+pub use self::routes::{Frontend, RouteTable};
+pub(crate) use self::settings::{Overrides, Settings, SubsetRule};
+pub use self::settings::{ServiceSettings, SubsetSettings};
 use crate::access::{Policy, Rules};
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
-use crate::kinds::{self, Entry, Parent, Routes, destination_rule, service_entry, traffic_policy};
-use crate::model::{Action, Rule, ServicePolicy, Subset, TextMatch};
+use crate::kinds::{self, Parent, Routes, destination_rule, service_entry, traffic_policy};
+use crate::model::{Action, BackendKind, Rule};
 use crate::mtls::{ModeRule, MtlsMode, Workload};
 use crate::object::{Kind, Object, ObjectName};
-use crate::request::{PathMatch, RequestMatch};
 use crate::token::{TokenPolicy, Tokens};
 
 /// The namespace whose DestinationRules hold for the whole mesh.
 pub(crate) const ROOT_NAMESPACE: &str = "istio-system";
 
-/// The settings of one object.
-#[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    /// The services that the settings are for.
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) policy: ServicePolicy,
-    /// Settings that replace `policy` for one port.
-    pub(crate) ports: BTreeMap<u16, ServicePolicy>,
-    /// Subsets, each with settings that replace `policy`.
-    pub(crate) subsets: Vec<(Arc<str>, Subset, Option<ServicePolicy>)>,
-}
-
 /// All objects of a cluster, as the workloads of one namespace use them.
 #[derive(Debug, Clone)]
 pub struct Policies {
     caller: Namespace,
+    /// The labels of the calling pod.
+    labels: BTreeMap<String, String>,
     externals: Externals,
     routes: Vec<(Origin, Routes)>,
     settings: Vec<(Origin, Settings)>,
@@ -66,37 +59,6 @@ pub struct Conflict {
     pub winner: ObjectName,
     /// The service.
     pub service: ServiceKey,
-}
-
-/// The routes of a service port.
-#[derive(Debug, Clone, Default)]
-pub struct RouteTable {
-    /// The first entry that matches a request counts.
-    pub(crate) entries: Vec<Entry>,
-    /// Whether an object routes the port. Requests that match no entry are then answered with 404.
-    pub(crate) is_routed: bool,
-    /// Objects without an effect on this port.
-    pub conflicts: Vec<Conflict>,
-}
-
-/// The settings of a service port.
-#[derive(Debug, Clone, Default)]
-pub struct ServiceSettings {
-    /// For all endpoints.
-    pub policy: Arc<ServicePolicy>,
-    /// The subsets.
-    pub subsets: BTreeMap<Arc<str>, SubsetSettings>,
-    /// Objects without an effect on this port.
-    pub conflicts: Vec<Conflict>,
-}
-
-/// A subset and its settings.
-#[derive(Debug, Clone)]
-pub struct SubsetSettings {
-    /// Which endpoints belong to it.
-    pub subset: Subset,
-    /// Its settings.
-    pub policy: Arc<ServicePolicy>,
 }
 
 impl Policies {
@@ -127,10 +89,12 @@ impl Policies {
             }
         }
         routes.sort_by(|(a, _), (b, _)| a.cmp(b));
+        modes.sort_by(|(a, _), (b, _)| a.cmp(b));
         settings.sort_by(|(a, _), (b, _)| a.cmp(b));
         access.sort_by(|(a, _), (b, _)| a.cmp(b));
         Self {
             caller,
+            labels: BTreeMap::new(),
             externals,
             routes,
             settings,
@@ -139,6 +103,12 @@ impl Policies {
             tokens,
             telemetry: telemetry::parts(&objects),
         }
+    }
+
+    /// The policies for a pod with these labels. Without them, rules for selected callers do not count.
+    #[must_use]
+    pub fn for_pod(self, labels: BTreeMap<String, String>) -> Self {
+        Self { labels, ..self }
     }
 
     /// Whether an object disables mTLS somewhere.
@@ -188,32 +158,41 @@ impl Policies {
         &self.externals
     }
 
-    /// The service ports that objects name. Port 0 stands for all ports that no object names.
-    #[must_use]
-    pub fn targets(&self) -> BTreeSet<(ServiceKey, u16)> {
-        let service = |host: &Host| match host {
-            Host::Service(service) => Some(service.clone()),
-            Host::Namespace(_) | Host::Any | Host::External(_) | Host::Invalid => None,
-        };
-        let routed = self.routes.iter().flat_map(|(_, routes)| &routes.parents);
-        let routed = routed.filter_map(|parent| Some((service(&parent.host)?, parent.port.unwrap_or(0))));
-        let set = self.settings.iter().flat_map(|(_, settings)| &settings.hosts);
-        let external = self
-            .externals
-            .ports()
-            .map(|port| (port.service.clone(), port.port));
-        routed
-            .chain(set.filter_map(|host| Some((service(host)?, 0))))
-            .chain(external)
-            .collect()
+    /// What objects disagree about, for all service ports that they name.
+    pub(crate) fn conflicts(&self) -> Vec<Conflict> {
+        let mut found = self.externals.conflicts.clone();
+        for called in self.named_frontends() {
+            found.extend(self.routes(called).conflicts);
+        }
+        let hosts = self.settings.iter().flat_map(|(_, settings)| &settings.hosts);
+        let external = self.externals.ports().map(|port| &port.service);
+        let services: BTreeSet<&ServiceKey> = hosts.filter_map(Host::service).chain(external).collect();
+        for service in services {
+            found.extend(self.settings(service, 0).conflicts);
+        }
+        found
+    }
+
+    /// The objects whose mTLS mode does not count for some pods, each with the older one that is equally exact and counts instead.
+    pub(crate) fn overruled_modes(&self) -> impl Iterator<Item = (&ObjectName, &ObjectName)> {
+        let own = self
+            .modes
+            .iter()
+            .filter(|(origin, _)| origin.name.namespace == self.caller);
+        own.filter_map(|(loser, rule)| {
+            let mut older = self.modes.iter().take_while(|(origin, _)| origin < loser);
+            let (winner, counting) = older.find(|(_, other)| other.covers.competes_with(&rule.covers))?;
+            (counting.mode != rule.mode).then_some((&loser.name, &winner.name))
+        })
     }
 
     /// The services to which requests to `called` can go, whichever workload sends them. Any workload may call a host outside the
     /// clusterset, so the backends of such hosts are included.
     #[must_use]
     pub fn backends(&self, called: &ServiceKey) -> BTreeSet<ServiceKey> {
-        let concerns =
-            |parent: &Parent| parent.covers(called).is_some() || matches!(parent.host, Host::External(_));
+        let concerns = |parent: &Parent| {
+            parent.host.covers(called).is_some() || matches!(parent.host, Host::External(_))
+        };
         let leads_on = |routes: &Routes| routes.parents.iter().any(concerns);
         let routes = self.routes.iter().filter(|(_, routes)| leads_on(routes));
         let rules = routes
@@ -228,6 +207,7 @@ impl Policies {
                 let mirrored = rule.mirrors.iter().map(|mirror| &mirror.backend);
                 forwarded.iter().chain(mirrored)
             })
+            .filter(|backend| backend.kind != BackendKind::Unknown)
             .map(|backend| backend.service.clone())
             .collect()
     }
@@ -270,136 +250,6 @@ impl Policies {
         let entries = self.routes.iter().flat_map(|(_, routes)| &routes.entries);
         entries.map(|entry| &entry.rule)
     }
-
-    /// The routes of a service port.
-    #[must_use]
-    pub fn routes(&self, service: &ServiceKey, port: u16) -> RouteTable {
-        let binding = self.routes.iter().filter_map(|(origin, routes)| {
-            let parents = routes.parents.iter();
-            let host = parents
-                .filter(|parent| parent.port.is_none_or(|wanted| wanted == port))
-                .filter_map(|parent| parent.covers(service))
-                .min()?;
-            Some((host, origin, routes))
-        });
-        let (gateway_api, mut istio): (Vec<_>, Vec<_>) =
-            binding.partition(|(_, origin, _)| origin.name.kind != Kind::VirtualService);
-        let in_namespace = |namespace: &Namespace| {
-            let of = gateway_api.iter();
-            of.filter(|(_, origin, _)| origin.name.namespace == *namespace)
-                .copied()
-                .collect::<Vec<_>>()
-        };
-        // The routes of the caller's namespace replace those of the service's namespace.
-        let mut own = in_namespace(&self.caller);
-        let is_own = !own.is_empty();
-        if !is_own {
-            own = in_namespace(&service.namespace);
-        }
-        let mut losers: Vec<&Origin> = Vec::new();
-        if own
-            .iter()
-            .any(|(_, origin, _)| origin.name.kind == Kind::GrpcRoute)
-        {
-            let (grpc, http): (Vec<_>, Vec<_>) = own
-                .into_iter()
-                .partition(|(_, origin, _)| origin.name.kind == Kind::GrpcRoute);
-            losers.extend(http.iter().map(|(_, origin, _)| *origin));
-            own = grpc;
-        }
-        // Of several VirtualServices only one counts: one of the caller's namespace, the most exact host, the oldest.
-        istio.sort_by_key(|(host, origin, _)| (origin.name.namespace != self.caller, *host, *origin));
-        let virtual_service = istio.first().copied();
-        losers.extend(istio.iter().skip(1).map(|(_, origin, _)| *origin));
-        let (winner, entries) = match (own.first(), virtual_service) {
-            (None, None) => return RouteTable::default(),
-            (Some((_, first, _)), other) if is_own || other.is_none_or(|(_, other, _)| *first <= other) => {
-                losers.extend(other.map(|(_, origin, _)| origin));
-                (*first, by_specificity(&own))
-            }
-            (_, Some((_, origin, routes))) => {
-                losers.extend(own.iter().map(|(_, origin, _)| *origin));
-                (origin, routes.entries.clone())
-            }
-            (Some((_, first, _)), None) => (*first, by_specificity(&own)),
-        };
-        RouteTable {
-            entries,
-            is_routed: true,
-            conflicts: conflicts(service, winner, &losers),
-        }
-    }
-
-    /// The settings of a service port.
-    #[must_use]
-    pub fn settings(&self, service: &ServiceKey, port: u16) -> ServiceSettings {
-        let covering = self.settings.iter().filter_map(|(origin, settings)| {
-            let host = settings
-                .hosts
-                .iter()
-                .filter_map(|host| host.covers(service))
-                .min()?;
-            Some((host, origin, settings))
-        });
-        let (own, istio): (Vec<_>, Vec<_>) =
-            covering.partition(|(_, origin, _)| origin.name.kind == Kind::TrafficPolicy);
-        let istio = self.destination_rules(service, istio);
-        let all: Vec<_> = own.into_iter().chain(istio).collect();
-        let Some((_, winner, first)) = all.first().copied() else {
-            return ServiceSettings::default();
-        };
-        let policy = Arc::new(first.ports.get(&port).unwrap_or(&first.policy).clone());
-        let mut subsets = BTreeMap::new();
-        for (_, _, settings) in &all {
-            for (name, subset, own) in &settings.subsets {
-                subsets.entry(Arc::clone(name)).or_insert_with(|| SubsetSettings {
-                    subset: subset.clone(),
-                    policy: own
-                        .as_ref()
-                        .map_or_else(|| Arc::clone(&policy), |own| Arc::new(own.clone())),
-                });
-            }
-        }
-        // An object that only defines subsets adds to the others.
-        let has_policy = |settings: &Settings| {
-            let nothing = ServicePolicy {
-                objects: settings.policy.objects.clone(),
-                ..ServicePolicy::default()
-            };
-            settings.policy != nothing
-        };
-        let losers = all.iter().skip(1).filter(|(_, _, settings)| has_policy(settings));
-        let losers: Vec<&Origin> = losers.map(|(_, origin, _)| *origin).collect();
-        ServiceSettings {
-            policy,
-            subsets,
-            conflicts: conflicts(service, winner, &losers),
-        }
-    }
-
-    /// The DestinationRules that count: those of the caller's namespace, else of the service's, else of the whole mesh; of these, the
-    /// ones with the most exact host.
-    fn destination_rules<'a>(
-        &self,
-        service: &ServiceKey,
-        all: Vec<(u8, &'a Origin, &'a Settings)>,
-    ) -> Vec<(u8, &'a Origin, &'a Settings)> {
-        let namespaces = [self.caller.as_str(), service.namespace.as_str(), ROOT_NAMESPACE];
-        let of = |namespace: &str| {
-            let found = all
-                .iter()
-                .filter(|(_, origin, _)| origin.name.namespace.as_str() == namespace);
-            found.copied().collect::<Vec<_>>()
-        };
-        let mut found = namespaces
-            .into_iter()
-            .map(of)
-            .find(|found| !found.is_empty())
-            .unwrap_or_default();
-        let best = found.iter().map(|(host, _, _)| *host).min();
-        found.retain(|(host, _, _)| Some(*host) == best);
-        found
-    }
 }
 
 impl Origin {
@@ -421,7 +271,8 @@ fn externals(objects: &[&Object], caller: &Namespace) -> Externals {
         let entry = service_entry::entry(object, &mut findings).filter(|_| !findings.has_problems())?;
         let namespace = &object.name.namespace;
         entry
-            .is_exported(namespace, caller)
+            .callers
+            .are_in(caller)
             .then(|| ((namespace != caller, Origin::of(object)), entry))
     });
     let mut entries: Vec<_> = entries.collect();
@@ -436,36 +287,4 @@ fn conflicts(service: &ServiceKey, winner: &Origin, losers: &[&Origin]) -> Vec<C
         service: service.clone(),
     });
     losers.collect()
-}
-
-/// Merges the rules of several routes as Gateway API orders them: the most specific condition first, then the oldest route.
-fn by_specificity(routes: &[(u8, &Origin, &Routes)]) -> Vec<Entry> {
-    let mut entries: Vec<(_, Entry)> = routes
-        .iter()
-        .flat_map(|(_, origin, routes)| {
-            let entries = routes.entries.iter().enumerate();
-            entries.map(move |(at, entry)| ((Reverse(specificity(&entry.when)), *origin, at), entry.clone()))
-        })
-        .collect();
-    entries.sort_by_key(|(rank, _)| *rank);
-    entries.into_iter().map(|(_, entry)| entry).collect()
-}
-
-/// How specific a condition is: exact path, pattern, longest prefix, method, number of headers, number of query parameters. Gateway API
-/// leaves the place of patterns open.
-fn specificity(when: &RequestMatch) -> (u8, usize, bool, usize, usize) {
-    let (kind, length) = match &when.path {
-        None => (0, 0),
-        Some(PathMatch::Elements(prefix)) => (1, prefix.trim_end_matches('/').len()),
-        Some(PathMatch::Text(TextMatch::Prefix(prefix))) => (1, prefix.len()),
-        Some(PathMatch::Text(TextMatch::Pattern(pattern))) => (2, pattern.as_str().len()),
-        Some(PathMatch::Text(_)) => (3, 0),
-    };
-    (
-        kind,
-        length,
-        when.method.is_some(),
-        when.headers.len(),
-        when.query.len(),
-    )
 }

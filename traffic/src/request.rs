@@ -4,8 +4,6 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use tombolo_clusterset::Namespace;
-
 use crate::model::TextMatch;
 
 /// The head of a request.
@@ -40,16 +38,23 @@ pub struct RequestMatch {
     pub method: Option<TextMatch>,
     /// The scheme.
     pub scheme: Option<TextMatch>,
-    /// The authority, with or without its port.
+    /// The authority, as the client sent it.
     pub authority: Option<TextMatch>,
     /// Headers. The names are in lower case.
     pub headers: Vec<HeaderMatch>,
     /// Query parameters.
-    pub query: Vec<(Arc<str>, TextMatch)>,
-    /// The service port.
-    pub port: Option<u16>,
-    /// The namespace of the caller.
-    pub caller: Option<Namespace>,
+    pub query: Vec<QueryMatch>,
+}
+
+/// A condition on the first query parameter of a name.
+#[derive(Debug, Clone, PartialEq)]
+pub struct QueryMatch {
+    /// The name.
+    pub name: Arc<str>,
+    /// The value.
+    pub value: TextMatch,
+    /// Whether `%20` and the like are decoded first. Istio does not decode them.
+    pub is_decoded: bool,
 }
 
 /// A condition on one header.
@@ -111,25 +116,24 @@ impl TextMatch {
     /// # Errors
     /// What is wrong with the pattern.
     pub fn pattern(pattern: &str) -> Result<Self, String> {
-        /// Memory of a compiled pattern, bytes. Patterns for paths take less than a tenth of it.
-        const COMPILED_MAX: usize = 1 << 20;
-        regex::RegexBuilder::new(&format!("^(?:{pattern})$"))
-            .size_limit(COMPILED_MAX)
-            .build()
-            .map(Self::Pattern)
-            .map_err(|error| match error {
-                regex::Error::CompiledTooBig(_) => "is too large a pattern; write a shorter one".to_owned(),
-                _ => {
-                    "is not a valid pattern (RE2 syntax, without look-around and back-references)".to_owned()
-                }
-            })
+        regex(&format!("^(?:{pattern})$")).map(Self::Pattern)
     }
 }
 
+/// Compiles a pattern of a route.
+pub(crate) fn regex(pattern: &str) -> Result<regex::Regex, String> {
+    /// Memory of a compiled pattern, bytes. Patterns for paths take less than a tenth of it.
+    const COMPILED_MAX: usize = 1 << 20;
+    let compiled = regex::RegexBuilder::new(pattern).size_limit(COMPILED_MAX).build();
+    compiled.map_err(|error| match error {
+        regex::Error::CompiledTooBig(_) => "is too large a pattern; write a shorter one".to_owned(),
+        _ => "is not a valid pattern (RE2 syntax, without look-around and back-references)".to_owned(),
+    })
+}
+
 impl RequestMatch {
-    /// Whether all conditions hold for a request to `port` from `caller`.
-    #[must_use]
-    pub fn holds(&self, request: &impl Request, port: u16, caller: &Namespace) -> bool {
+    /// Whether all conditions hold for a request with this normalized path.
+    pub(crate) fn holds(&self, request: &impl Request, normalized: &str) -> bool {
         let Self {
             path,
             method,
@@ -137,45 +141,56 @@ impl RequestMatch {
             authority,
             headers,
             query,
-            port: wanted_port,
-            caller: wanted_caller,
         } = self;
-        wanted_port.is_none_or(|wanted| wanted == port)
-            && wanted_caller.as_ref().is_none_or(|wanted| wanted == caller)
-            && path.as_ref().is_none_or(|path| path.holds(request.path()))
-            && method
-                .as_ref()
-                .is_none_or(|method| method.holds(request.method()))
-            && scheme
-                .as_ref()
-                .is_none_or(|scheme| scheme.holds(request.scheme()))
-            && authority
-                .as_ref()
-                .is_none_or(|wanted| is_authority(wanted, request.authority()))
+        let holds =
+            |wanted: &Option<TextMatch>, text: &str| wanted.as_ref().is_none_or(|wanted| wanted.holds(text));
+        path.as_ref().is_none_or(|path| path.holds(normalized))
+            && holds(method, request.method())
+            && holds(scheme, request.scheme())
+            && holds(authority, request.authority())
             && headers.iter().all(|header| header.holds(request))
-            && query.iter().all(|(name, value)| {
-                parameter(request.query().unwrap_or_default(), name).is_some_and(|found| value.holds(&found))
-            })
+            && query
+                .iter()
+                .all(|parameter| parameter.holds(request.query().unwrap_or_default()))
     }
 }
 
 impl HeaderMatch {
     fn holds(&self, request: &impl Request) -> bool {
-        let found = request.header(&self.name).is_some_and(|value| match &self.value {
-            TextMatch::Present => true,
+        let found = match (header_or_pseudo(request, &self.name), &self.value) {
+            (value, TextMatch::Present) => value.is_some(),
+            // Istio compares a missing header like an empty one, but only in a condition that must not hold.
+            (None, wanted) => self.inverted && wanted.holds(""),
             // A value that is not UTF-8 matches no text.
-            wanted => std::str::from_utf8(value).is_ok_and(|value| wanted.holds(value)),
-        });
+            (Some(value), wanted) => std::str::from_utf8(&value).is_ok_and(|value| wanted.holds(value)),
+        };
         found != self.inverted
     }
 }
 
-/// Compares an authority without regard to case, with and without its port, and without the dot at the end of a full name.
-fn is_authority(wanted: &TextMatch, authority: &str) -> bool {
-    let lower = authority.to_ascii_lowercase();
-    let host = host_of(&lower);
-    let host = host.strip_suffix('.').unwrap_or(host);
-    wanted.holds(&lower) || wanted.holds(host)
+impl QueryMatch {
+    fn holds(&self, query: &str) -> bool {
+        let found = match self.is_decoded {
+            true => parameter(query, &self.name),
+            false => pairs(query).find_map(|(name, value)| (name == &*self.name).then_some(value.into())),
+        };
+        found.is_some_and(|found| self.value.holds(&found))
+    }
+}
+
+/// The joined values of a header, or a pseudo-header of HTTP/2 such as `:authority`. `name` is in lower case.
+pub(crate) fn header_or_pseudo<'r>(request: &'r impl Request, name: &str) -> Option<Cow<'r, [u8]>> {
+    let text = match name {
+        ":path" => match request.query() {
+            Some(query) => return Some(format!("{}?{query}", request.path()).into_bytes().into()),
+            None => request.path(),
+        },
+        ":authority" => request.authority(),
+        ":method" => request.method(),
+        ":scheme" => request.scheme(),
+        _ => return request.merged_header(name),
+    };
+    Some(text.as_bytes().into())
 }
 
 /// The host of an authority, without its port.
@@ -190,10 +205,13 @@ pub fn host_of(authority: &str) -> &str {
 /// The first value of a query parameter, decoded.
 #[must_use]
 pub fn parameter<'a>(query: &'a str, name: &str) -> Option<Cow<'a, str>> {
-    query.split('&').find_map(|pair| {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (decoded(key) == name).then(|| decoded(value))
-    })
+    pairs(query).find_map(|(key, value)| (decoded(key) == name).then(|| decoded(value)))
+}
+
+fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
 /// Decodes `%20` and the like (RFC 3986 §2.1). Text that is not valid stays as it is.
@@ -240,17 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_matches_with_and_without_its_port() {
-        let wanted = TextMatch::Exact("checkout.shop".into());
-        for authority in [
-            "checkout.shop",
-            "Checkout.Shop:8080",
-            "checkout.shop.",
-            "checkout.shop.:80",
-        ] {
-            assert!(is_authority(&wanted, authority), "{authority}");
-        }
-        assert!(!is_authority(&wanted, "checkout.shop.evil"));
+    fn a_host_has_no_port() {
+        assert_eq!(host_of("checkout.shop:80"), "checkout.shop");
         assert_eq!(host_of("[::1]:80"), "[::1]");
         assert_eq!(host_of("[::1]"), "[::1]");
     }

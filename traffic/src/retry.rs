@@ -97,14 +97,15 @@ fn wants(on: &RetryOn, outcome: Outcome) -> bool {
     }
 }
 
-/// The pause before the next try: between half and all of an interval that doubles each time.
+/// The pause before the next try: between half and all of an interval that doubles each time, but at least the policy's minimum.
 pub fn pause(policy: Option<&Retry>, again: Again, tries: u32, rng: &mut impl Rng) -> Duration {
     let Some(policy) = policy.filter(|_| again == Again::Wanted) else {
         return Duration::ZERO;
     };
     let doubled = 1u32.checked_shl(tries.saturating_sub(1)).unwrap_or(u32::MAX);
     let longest = policy.backoff.saturating_mul(doubled).min(policy.backoff_max);
-    longest.mul_f64(rng.random_range(0.5..=1.0))
+    let shortest = (longest / 2).max(policy.backoff_min);
+    shortest + (longest / 2).mul_f64(rng.random_range(0.0..=1.0))
 }
 
 #[cfg(test)]
@@ -125,6 +126,7 @@ mod tests {
                 timeout: false,
             },
             backoff: 10 * MS,
+            backoff_min: Duration::ZERO,
             backoff_max: 25 * MS,
         }
     }

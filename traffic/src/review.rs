@@ -1,4 +1,4 @@
-//! Finds what is wrong between objects: conflicts, and subsets and authorizers that are not defined.
+//! Finds what is wrong between objects: conflicts, contradicting modes, and subsets and authorizers that are not defined.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +19,15 @@ const NAMED_MAX: usize = 5;
 pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<(ObjectName, Finding)> {
     let namespaces = objects.clone().into_iter().map(|object| &object.name.namespace);
     let namespaces: BTreeSet<&Namespace> = namespaces.collect();
-    let (mut conflicts, mut findings) = (BTreeSet::new(), Vec::new());
+    let (mut conflicts, mut lost, mut findings) = (BTreeSet::new(), Vec::new(), Vec::new());
     for namespace in namespaces {
         let policies = Policies::new(objects.clone(), namespace.clone());
-        for (service, port) in policies.targets() {
-            conflicts.extend(policies.routes(&service, port).conflicts);
-            conflicts.extend(policies.settings(&service, port).conflicts);
-        }
-        conflicts.extend(policies.externals().conflicts.iter().cloned());
+        conflicts.extend(policies.conflicts());
+        lost.extend(policies.lost_parents());
+        findings.extend(policies.overruled_modes().map(|(loser, winner)| {
+            let text = format!("sets another mTLS mode for the same pods as {winner}, which counts instead");
+            (loser.clone(), warning(text))
+        }));
         missing_subsets(&policies, &mut findings);
         let overruled = policies.overruled_telemetry().into_iter();
         findings.extend(overruled.map(|(object, text)| (object, warning(text))));
@@ -38,6 +39,14 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
         }));
     }
     missing_authorizers(&objects.into_iter().collect::<Vec<_>>(), &mut findings);
+    for (position, conflict) in lost {
+        conflicts.remove(&conflict);
+        let finding = Finding {
+            path: parent_path(position),
+            ..warning(conflict.sentence())
+        };
+        findings.push((conflict.loser, finding));
+    }
     let conflicts = conflicts.into_iter().map(|conflict| {
         let finding = warning(conflict.sentence());
         (conflict.loser, finding)
@@ -46,6 +55,12 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
     findings.sort_by(|(a, one), (b, other)| (a, &one.text).cmp(&(b, &other.text)));
     findings.dedup();
     findings
+}
+
+/// The path of the finding that a route has lost its parent at `position` to another route.
+#[must_use]
+pub fn parent_path(position: usize) -> String {
+    format!("spec.parentRefs[{position}]")
 }
 
 impl Conflict {
@@ -87,7 +102,7 @@ fn missing_authorizers(objects: &[&Object], findings: &mut Vec<(ObjectName, Find
 }
 
 fn missing_subsets(policies: &Policies, findings: &mut Vec<(ObjectName, Finding)>) {
-    for rule in policies.rules() {
+    for rule in policies.visible_rules() {
         let Action::Forward(backends) = &rule.action else {
             continue;
         };
@@ -98,7 +113,7 @@ fn missing_subsets(policies: &Policies, findings: &mut Vec<(ObjectName, Finding)
             let known = policies
                 .settings(&backend.service, backend.port.unwrap_or(0))
                 .subsets;
-            if known.contains_key(subset) {
+            if known.contains_key(subset) || policies.has_subset_for_some_pods(&backend.service, subset) {
                 continue;
             }
             let names: Vec<_> = known.keys().collect();
@@ -118,10 +133,7 @@ fn missing_subsets(policies: &Policies, findings: &mut Vec<(ObjectName, Finding)
 /// The service that a host name means to callers in `namespace`. None for other hosts.
 #[must_use]
 pub fn service_of_host(host: &str, namespace: &Namespace) -> Option<ServiceKey> {
-    match Host::parse(host, namespace) {
-        Host::Service(service) => Some(service),
-        Host::Namespace(_) | Host::Any | Host::External(_) | Host::Invalid => None,
-    }
+    Host::parse(host, namespace).service().cloned()
 }
 
 #[cfg(test)]

@@ -3,8 +3,11 @@
 //! [`check`] compares an object with its table. So a misspelt field or value is found before a sidecar uses the object. The guide's
 //! page of fields is made from the same data.
 
+mod forms;
+
 use serde_json::Value;
 
+pub(crate) use self::forms::{needs_release_3, rename_aliases, valid_part};
 use crate::finding::{Finding, Findings};
 
 /// One field of an object.
@@ -18,6 +21,10 @@ pub struct Field {
     pub effect: Effect,
     /// Wrong names that guides teach for this field.
     pub wrong: &'static [&'static str],
+    /// Another valid name.
+    pub alias: Option<&'static str>,
+    /// Whether a sidecar of a release before 0.3 would ignore the field, and so misread its object.
+    needs_release_3: bool,
 }
 
 /// The content of a field.
@@ -31,6 +38,8 @@ pub enum Shape {
     Count,
     /// A number.
     Number,
+    /// A number, or an object with the number in `value`.
+    WrappedNumber,
     /// `true` or `false`.
     Flag,
     /// A duration of Gateway API, such as `1h30m` (GEP-2257).
@@ -64,6 +73,8 @@ pub enum Effect {
     Applied,
     /// It is accepted, and nothing follows from it. The reason is a sentence without a full stop.
     None(&'static str),
+    /// It asks for a restriction that Tombolo cannot apply. That is a problem, but the rest of the object applies.
+    Unmet(&'static str),
     /// The object is refused, because ignoring the field would change what the object means.
     Refused(&'static str),
 }
@@ -75,26 +86,32 @@ pub(crate) const fn applied(name: &'static str, shape: Shape) -> Field {
         shape,
         effect: Effect::Applied,
         wrong: &[],
+        alias: None,
+        needs_release_3: false,
     }
 }
 
 /// A field without an effect.
 pub(crate) const fn ignored(name: &'static str, reason: &'static str) -> Field {
     Field {
-        name,
-        shape: Shape::Any,
         effect: Effect::None(reason),
-        wrong: &[],
+        ..applied(name, Shape::Any)
+    }
+}
+
+/// A restriction that Tombolo cannot apply.
+pub(crate) const fn unmet(name: &'static str, reason: &'static str) -> Field {
+    Field {
+        effect: Effect::Unmet(reason),
+        ..applied(name, Shape::Any)
     }
 }
 
 /// A field that makes an object invalid.
 pub(crate) const fn refused(name: &'static str, reason: &'static str) -> Field {
     Field {
-        name,
-        shape: Shape::Any,
         effect: Effect::Refused(reason),
-        wrong: &[],
+        ..applied(name, Shape::Any)
     }
 }
 
@@ -102,6 +119,18 @@ impl Field {
     /// Adds wrong names that guides teach.
     pub(crate) const fn not(mut self, wrong: &'static [&'static str]) -> Self {
         self.wrong = wrong;
+        self
+    }
+
+    /// Adds another valid name.
+    pub(crate) const fn or(mut self, alias: &'static str) -> Self {
+        self.alias = Some(alias);
+        self
+    }
+
+    /// Hides objects with this field from sidecars of releases before 0.3.
+    pub(crate) const fn since_release_3(mut self) -> Self {
+        self.needs_release_3 = true;
         self
     }
 }
@@ -138,6 +167,7 @@ pub(crate) fn check(value: &Value, fields: &[Field], path: &str, findings: &mut 
         match field.effect {
             Effect::Applied => content(value, field.shape, &path, findings),
             Effect::None(reason) => findings.warning(&path, format!("has no effect: {reason}")),
+            Effect::Unmet(reason) => findings.unmet(&path, format!("is not supported: {reason}")),
             Effect::Refused(reason) => findings.problem(&path, format!("is not supported: {reason}")),
         }
     }
@@ -147,10 +177,13 @@ fn content(value: &Value, shape: Shape, path: &str, findings: &mut Findings) {
     let expected = match (shape, value) {
         (Shape::Any, _)
         | (Shape::Text, Value::String(_))
-        | (Shape::Number, Value::Number(_))
+        | (Shape::Number | Shape::WrappedNumber, Value::Number(_))
         | (Shape::Flag, Value::Bool(_)) => return,
         (Shape::Name, Value::String(text)) if !text.is_empty() => return,
         (Shape::Name, Value::String(_)) => "must not be empty".to_owned(),
+        (Shape::WrappedNumber, Value::Object(fields)) if fields.len() == 1 && value["value"].is_number() => {
+            return;
+        }
         (Shape::Count, value) if value.is_u64() => return,
         (Shape::Duration, Value::String(text)) => match crate::duration::gateway_api(text) {
             Ok(_) => return,
@@ -214,7 +247,7 @@ impl Shape {
         match self {
             Self::Text | Self::Name => "a text".to_owned(),
             Self::Count => "a whole number".to_owned(),
-            Self::Number => "a number".to_owned(),
+            Self::Number | Self::WrappedNumber => "a number".to_owned(),
             Self::Flag => "true or false".to_owned(),
             Self::Duration => "a duration such as 1h30m".to_owned(),
             Self::Seconds => "a duration such as 1.5s".to_owned(),
@@ -258,7 +291,7 @@ pub(crate) fn instead(found: &str, known: &[&str]) -> String {
 }
 
 /// The known word that differs from `found` in at most a third of the letters.
-fn nearest<'a>(found: &str, known: &[&'a str]) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(found: &str, known: &[&'a str]) -> Option<&'a str> {
     // Comparing takes time in proportion to the product of both lengths.
     const LONGEST: usize = 64;
     if found.len() > LONGEST {

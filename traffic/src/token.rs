@@ -38,6 +38,8 @@ pub(crate) struct TokenPolicy {
 pub(crate) struct Issuer {
     /// None: any.
     pub(crate) name: Option<Box<str>>,
+    /// Whether every request needs a valid token of this issuer.
+    pub(crate) is_required: bool,
     /// The token must be meant for one of them. Empty: for anyone.
     pub(crate) audiences: Vec<Box<str>>,
     /// None: they are not known, so no token is valid.
@@ -81,6 +83,9 @@ pub struct Checked {
 /// Why a token is not valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Invalid {
+    /// A rule requires a token that the request does not have.
+    #[error("it is missing")]
+    Missing,
     /// No object accepts its issuer.
     #[error("its issuer is not accepted")]
     Issuer,
@@ -107,7 +112,8 @@ impl Tokens {
     /// Checks the token of a request. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
-    /// The request has a token, and none of its tokens is valid. The object is one that accepts tokens.
+    /// The request has a token, and none of its tokens is valid; or it lacks a valid one that is required. The object is one that
+    /// accepts tokens.
     pub fn check(&self, request: &dyn Request, now: u64) -> Result<Checked, (Invalid, &ObjectName)> {
         let mut checked = Checked::default();
         let mut failed = None;
@@ -117,18 +123,17 @@ impl Tokens {
                 let own = issuer.claim_headers.iter().map(|(header, _)| header);
                 let own = own.chain(&issuer.payload_header);
                 checked.changes.remove.extend(own.map(|name| Arc::from(&**name)));
-                for place in issuer.places().iter() {
-                    let Some(token) = place.token(request).filter(|_| checked.claims.is_none()) else {
-                        continue;
-                    };
-                    // If it is not known whether the object is for this workload, it makes no token valid.
-                    let keys = issuer.keys.as_ref().filter(|_| *covers == Holds::Yes);
-                    match issuer.check(keys, &token, now) {
-                        Ok(claims) => issuer.accept(place, &token, claims, &mut checked),
-                        Err(invalid) => {
-                            let before = failed.get_or_insert((invalid, &policy.object));
-                            before.0 = before.0.max(invalid);
-                        }
+                if checked.claims.is_some() && !issuer.is_required {
+                    continue;
+                }
+                // If it is not known whether the object is for this workload, it makes no token valid.
+                let keys = issuer.keys.as_ref().filter(|_| *covers == Holds::Yes);
+                match issuer.check_request(keys, request, now, &mut checked) {
+                    Err(invalid) if issuer.is_required => return Err((invalid, &policy.object)),
+                    Ok(()) | Err(Invalid::Missing) => {}
+                    Err(invalid) => {
+                        let before = failed.get_or_insert((invalid, &policy.object));
+                        before.0 = before.0.max(invalid);
                     }
                 }
             }
@@ -150,6 +155,30 @@ impl Issuer {
                 Place::Query("access_token".into()),
             ]),
         }
+    }
+
+    /// Accepts the first valid token of this issuer in `request`.
+    fn check_request(
+        &self,
+        keys: Option<&Keys>,
+        request: &dyn Request,
+        now: u64,
+        checked: &mut Checked,
+    ) -> Result<(), Invalid> {
+        let mut worst = Invalid::Missing;
+        for place in self.places().iter() {
+            let Some(token) = place.token(request) else {
+                continue;
+            };
+            match self.check(keys, &token, now) {
+                Ok(claims) => {
+                    self.accept(place, &token, claims, checked);
+                    return Ok(());
+                }
+                Err(invalid) => worst = worst.max(invalid),
+            }
+        }
+        Err(worst)
     }
 
     fn check(&self, keys: Option<&Keys>, token: &str, now: u64) -> Result<Claims, Invalid> {

@@ -17,6 +17,7 @@ All fields of all supported kinds. [Traffic policies](traffic.md) explains how t
 
 - `as KIND.PATH`: the same fields as there.
 - `no effect`: the field is accepted, and `tombolo check` warns.
+- `unmet`: the field restricts something, and Tombolo cannot apply it. `tombolo check` reports a problem, and the rest of the object applies.
 - `refused`: the whole object does not apply, because it would mean something else without the field.
 ";
 
@@ -42,6 +43,7 @@ impl Writer {
             match group[0].effect {
                 Effect::Applied => self.add_field(&group[0], &format!("{path}{names}"), &mut lines),
                 Effect::None(reason) => lines.push(format!("{names}:  # no effect: {reason}")),
+                Effect::Unmet(reason) => lines.push(format!("{names}:  # unmet: {reason}")),
                 Effect::Refused(reason) => lines.push(format!("{names}:  # refused: {reason}")),
             }
         }
@@ -54,7 +56,13 @@ impl Writer {
             Shape::One(fields) => (fields, "  ", "  "),
             Shape::Many(fields) => (fields, "  - ", "    "),
             Shape::Each(fields) => (fields, "    ", "    "),
-            shape => return lines.push(format!("{name}: {}", example(shape))),
+            shape => {
+                let alias = field
+                    .alias
+                    .map(|alias| format!("  # or {alias}"))
+                    .unwrap_or_default();
+                return lines.push(format!("{name}: {}{alias}", example(shape)));
+            }
         };
         let content = format!("{:?}", field.shape);
         if let Some((_, earlier)) = self.objects.iter().find(|(known, _)| *known == content) {
@@ -82,7 +90,7 @@ fn example(shape: Shape) -> String {
     match shape {
         Shape::Text | Shape::Name => "text".to_owned(),
         Shape::Count => "1".to_owned(),
-        Shape::Number => "1.5".to_owned(),
+        Shape::Number | Shape::WrappedNumber => "1.5".to_owned(),
         Shape::Flag => "true".to_owned(),
         Shape::Duration => "1h30m".to_owned(),
         Shape::Seconds => "1.5s".to_owned(),

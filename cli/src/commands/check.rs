@@ -1,8 +1,10 @@
 //! `tombolo check`: checks configuration, manifests, certificates, clocks and connectivity of clusters.
 
 mod identity;
+mod istio;
 mod manifests;
 mod mesh;
+mod policies;
 mod reach;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use super::status::findings::{Finding, unencrypted};
 use crate::args::{Counted, Target};
 use crate::operator::counting::clusters;
 use crate::output::{Tone, paint, print};
-use crate::policies;
+use crate::policies::read_all;
 use crate::site::Site;
 use crate::up::{ClusterAddresses, Layout};
 
@@ -27,6 +29,9 @@ struct CheckResult {
     /// The performed checks, in order.
     checked: Vec<String>,
     findings: Vec<Finding>,
+    /// With `--istio-kinds`: the objects that would apply without a finding.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    applying: Vec<String>,
 }
 
 /// The performed checks and their findings.
@@ -34,6 +39,7 @@ struct CheckResult {
 struct Findings {
     checked: Vec<String>,
     found: Vec<Finding>,
+    applying: Vec<String>,
 }
 
 impl Findings {
@@ -74,7 +80,7 @@ pub(crate) async fn run(target: &Target, config: Option<PathBuf>) -> Result<Exit
 /// Checks only manifests.
 pub(crate) fn run_files(target: &Target, files: &[PathBuf]) -> Result<ExitCode> {
     let mut findings = Findings::default();
-    for (path, read) in files.iter().zip(policies::read_all(files)?) {
+    for (path, read) in files.iter().zip(read_all(files)?) {
         findings.record_check(format!("manifests in {}", path.display()));
         manifests::check_documents(&read.folder, &read.manifests, &mut findings);
     }
@@ -90,12 +96,26 @@ pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode>
     report(target, findings)
 }
 
+/// Checks the objects of Istio in Kubernetes clusters, which need not have joined.
+pub(crate) async fn run_istio(target: &Target, args: Counted) -> Result<ExitCode> {
+    let mut findings = Findings::default();
+    for cluster in clusters(target, &args.clusters).await? {
+        istio::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
+    }
+    report(target, findings)
+}
+
 fn report(target: &Target, findings: Findings) -> Result<ExitCode> {
-    let Findings { checked, found } = findings;
+    let Findings {
+        checked,
+        found,
+        applying,
+    } = findings;
     let outcome = CheckResult {
         healthy: !found.iter().any(Finding::is_problem),
         checked,
         findings: found,
+        applying,
     };
     print(target.output, "check", &outcome, text)?;
     Ok(if outcome.healthy {
@@ -106,7 +126,13 @@ fn report(target: &Target, findings: Findings) -> Result<ExitCode> {
 }
 
 fn text(outcome: &CheckResult) -> String {
-    let mut lines: Vec<String> = outcome.findings.iter().map(Finding::line).collect();
+    let applying = outcome
+        .applying
+        .iter()
+        .map(|object| format!("{}: {object}", paint(Tone::Good, "applies")));
+    let mut lines: Vec<String> = applying
+        .chain(outcome.findings.iter().map(Finding::line))
+        .collect();
     let summary = format!(
         "{} checks, {} findings",
         outcome.checked.len(),
@@ -222,11 +248,12 @@ mod tests {
         let mut findings = Findings::default();
         findings.record_check("manifests of west");
         findings.warning("west", "its clock is 2 s ahead", "set it");
-        let Findings { checked, found } = findings;
+        let Findings { checked, found, .. } = findings;
         let mut outcome = CheckResult {
             healthy: true,
             checked,
             findings: found,
+            applying: Vec::new(),
         };
         assert_eq!(
             text(&outcome),

@@ -110,6 +110,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Drill(command) => return drill::run(&target, command).await,
         Command::Ca(command) => ca::run(&target, command).await?,
         Command::Check { files, .. } if !files.is_empty() => return check::run_files(&target, &files),
+        Command::Check {
+            mesh,
+            istio_kinds: true,
+            ..
+        } => return check::run_istio(&target, mesh).await,
         Command::Check { mesh, .. } if !mesh.clusters.contexts.is_empty() => {
             return check::run_mesh(&target, mesh).await;
         }

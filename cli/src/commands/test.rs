@@ -8,13 +8,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tombolo_clusterset::ClusterId;
-use tombolo_traffic::Object;
 
 use super::explain::request::explained;
 use crate::args::Target;
 use crate::operator::view::View;
 use crate::output::{Tone, paint, print};
-use crate::policies::objects;
+use crate::policies::files::Files;
 use crate::policies::request::{Caller, Described};
 
 /// Largest test file, bytes: tens of thousands of requests.
@@ -32,6 +31,9 @@ struct Case {
     from: Option<String>,
     #[serde(rename = "as")]
     caller: Option<String>,
+    /// The labels of the calling pod.
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
     #[serde(default)]
     headers: BTreeMap<String, String>,
     /// Fields of `explain request -o json`.
@@ -57,7 +59,7 @@ struct CaseResult {
 pub(crate) async fn run(target: &Target, tests: &[PathBuf], files: &[PathBuf]) -> Result<ExitCode> {
     let world = match files.is_empty() {
         true => World::Running(Box::new(View::gather(target).await?)),
-        false => World::Files(objects(files)?),
+        false => World::Files(Files::read(files)?),
     };
     let mut results = Vec::new();
     for file in tests {
@@ -97,8 +99,20 @@ fn read(file: &Path) -> Result<Vec<Case>> {
         );
     }
     let text = std::fs::read_to_string(file).with_context(unreadable)?;
-    let cases: Vec<Case> =
-        serde_saphyr::from_str(&text).map_err(|error| anyhow!("{}: {error}", file.display()))?;
+    let cases: Vec<Case> = serde_saphyr::from_str(&text).map_err(|error| {
+        // YAML does not count this character as a space, so the parser complains about something else.
+        let is_misread = |line: &str| {
+            line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
+        };
+        match text.lines().position(is_misread) {
+            Some(at) => anyhow!(
+                "{}:{}: the line has a no-break space (U+00A0); write an ordinary space",
+                file.display(),
+                at + 1
+            ),
+            None => anyhow!("{}: {error}", file.display()),
+        }
+    })?;
     if cases.is_empty() {
         bail!("{} contains no test", file.display());
     }
@@ -107,7 +121,7 @@ fn read(file: &Path) -> Result<Vec<Case>> {
 
 /// What requests are tested against.
 enum World {
-    Files(Vec<Object>),
+    Files(Files),
     Running(Box<View>),
 }
 
@@ -125,12 +139,16 @@ impl World {
             .transpose()
             .map_err(|error| anyhow!("as: {error}"))?
             .unwrap_or_default();
+        let caller = Caller {
+            labels: case.labels.clone(),
+            ..caller
+        };
         let request = Described::new(method, url.trim(), &case.headers, &caller)?;
         let explained = match (self, case.from.as_deref()) {
             // Only access rules for single clusters depend on it.
-            (Self::Files(objects), from) => {
+            (Self::Files(files), from) => {
                 let from = ClusterId::parse(from.unwrap_or("unknown"))?;
-                explained(None, Some(objects), (&from, &caller), &request)?
+                explained(None, Some(files), (&from, &caller), &request)?
             }
             (Self::Running(view), from) => {
                 let from = ClusterId::parse(from.context("`from` is missing: the calling cluster")?)?;
@@ -240,9 +258,96 @@ mod tests {
             std::fs::write(&file, text).expect("written");
             file
         };
-        let world = World::Files(objects(&[write("api.yaml", &policies)]).expect("valid"));
+        let world = World::Files(Files::read(&[write("api.yaml", &policies)]).expect("valid"));
         for case in read(&write("tests.yaml", tests)).expect("valid") {
             assert_eq!(world.run(&case).expect("valid"), [""; 0], "{}", case.request);
+        }
+    }
+
+    #[test]
+    fn a_no_break_space_is_named() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("tests.yaml");
+        for text in [
+            "- request:\u{a0}GET http://a/\n  expect: {}\n",
+            "-\u{a0}request: GET http://a/\n  expect: {}\n",
+        ] {
+            std::fs::write(&file, text).expect("written");
+            let error = read(&file).expect_err("invalid").to_string();
+            assert!(
+                error.contains("tests.yaml:1: the line has a no-break space"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_files_decide_or_the_verdict_depends() {
+        let document = |version: &str, kind: &str, spec: &str| {
+            format!(
+                "---\n{{apiVersion: {version}, kind: {kind}, metadata: {{name: web, namespace: shop}}, spec: {spec}}}\n"
+            )
+        };
+        let service = document(
+            "v1",
+            "Service",
+            "{selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}",
+        );
+        let pods = |labels: &str| {
+            document(
+                "apps/v1",
+                "Deployment",
+                &format!("{{template: {{metadata: {{labels: {labels}}}}}}}"),
+            )
+        };
+        let (gold, plain) = (pods("{app: web, tier: gold}"), pods("{app: web}"));
+        let istio = |spec: &str| document("security.istio.io/v1", "AuthorizationPolicy", spec);
+        let for_pay = |labels: &str| {
+            istio(&format!(
+                "{{selector: {{matchLabels: {labels}}}, rules: [{{from: [{{source: {{namespaces: [pay]}}}}]}}]}}"
+            ))
+        };
+        let (by_app, by_other, by_tier) = (
+            for_pay("{app: web}"),
+            for_pay("{app: db}"),
+            for_pay("{tier: gold}"),
+        );
+        let by_port = istio("{action: DENY, rules: [{to: [{operation: {ports: ['8080']}}]}]}");
+        let own = document(
+            "mesh.tombolo.io/v1alpha1",
+            "AccessPolicy",
+            "{targetRefs: [{name: web, sectionName: http}], rules: []}",
+        );
+        let route = "{parentRefs: [{group: '', kind: Service, name: web, sectionName: http}], rules: [{backendRefs: [{name: a, port: 80}]}]}";
+        let route = document("gateway.networking.k8s.io/v1", "HTTPRoute", route);
+        let by_caller =
+            "{hosts: [web], http: [{match: [{sourceLabels: {app: cart}}], directResponse: {status: 418}}]}";
+        let by_caller = document("networking.istio.io/v1", "VirtualService", by_caller);
+        let table: [(&[&str], &str, &str); 14] = [
+            (&[&service, &by_app], "as: other/a", "denied"),
+            (&[&service, &by_app], "as: pay/a", "passed"),
+            (&[&service, &by_other], "as: other/a", "passed"),
+            (&[&by_app], "as: other/a", "depends"),
+            (&[&by_app], "as: pay/a", "passed"),
+            (&[&service, &by_tier], "as: other/a", "depends"),
+            (&[&service, &by_tier, &gold], "as: other/a", "denied"),
+            (&[&service, &by_tier, &plain], "as: other/a", "passed"),
+            (&[&service, &by_port], "as: other/a", "denied"),
+            (&[&service, &own], "as: other/a", "denied"),
+            (&[&own], "as: other/a", "depends"),
+            (&[&service, &route], "as: other/a", "routed"),
+            (&[&route], "as: other/a", "depends"),
+            (&[&by_caller], "labels: {app: cart}", "answered"),
+        ];
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("a.yaml");
+        for (documents, caller, verdict) in table {
+            std::fs::write(&file, documents.concat()).expect("written");
+            let world = World::Files(Files::read(std::slice::from_ref(&file)).expect("valid"));
+            let case =
+                format!("{{request: 'GET http://web.shop/', {caller}, expect: {{verdict: {verdict}}}}}");
+            let differences = world.run(&serde_saphyr::from_str(&case).expect("valid"));
+            assert_eq!(differences.expect("valid"), [""; 0], "{caller} {documents:#?}");
         }
     }
 
@@ -269,7 +374,7 @@ mod tests {
              - request: GET http://checkout.shop:8080/cart\n  expect: { verdict: answered, status: 404 }\n\
              - request: GET http://other.shop/\n  expect: { verdict: routed }\n",
         );
-        let world = World::Files(objects(&[policies]).expect("valid"));
+        let world = World::Files(Files::read(&[policies]).expect("valid"));
         let differences: Vec<_> = read(&tests)
             .expect("valid")
             .iter()

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::policy::endpoints_use_mtls;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
+use tombolo_traffic::Policies;
 use tombolo_traffic::access::{self, Call, Identity, Peer, Verdict};
 use tombolo_traffic::mtls::Workload;
-use tombolo_traffic::{Object, Policies};
 
+use super::files::Files;
 use super::in_snapshot;
 use super::request::{Caller, Described};
 use super::verdict::{ExplainedBackend, ExplainedRequest};
@@ -21,7 +22,7 @@ pub(crate) struct Asked<'a> {
     pub(crate) from: &'a ClusterId,
     pub(crate) caller: &'a Caller,
     /// Policies that count instead of those of the clusters.
-    pub(crate) files: Option<&'a [Object]>,
+    pub(crate) files: Option<&'a Files>,
     /// The clusters on this machine.
     pub(crate) snapshots: Vec<&'a Snapshot>,
     pub(crate) now_unix: u64,
@@ -33,16 +34,19 @@ enum Obstacle {
     Denied(u16, String, String),
     /// The rule that asks an authorizer.
     Asked(String),
+    /// This object denies the request at some of the pods that the files allow for.
+    Possible(String),
 }
 
-/// Adds what access rules do. The verdict becomes `denied` if every backend denies the request.
+/// Adds what access rules do. The verdict becomes `denied` if every backend denies the request, and `depends` if the
+/// files do not say enough about the pods of one.
 pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &Asked<'_>) {
     let serving: Vec<&ExplainedBackend> = explained
         .backends
         .iter()
         .filter(|backend| backend.share > 0.0)
         .collect();
-    let mut denials = Vec::new();
+    let (mut denials, mut depends) = (Vec::new(), false);
     for backend in &serving {
         let place = backend
             .cluster
@@ -53,6 +57,13 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &Asked<'_>) {
             None => continue,
             Some(Obstacle::Asked(rule)) => {
                 format!("{}{place} asks an external authorizer ({rule})", backend.service)
+            }
+            Some(Obstacle::Possible(object)) => {
+                depends = true;
+                format!(
+                    "{object} denies the request at some pods, and those of {} may be among them; add the Service and its Deployment to the files",
+                    backend.service
+                )
             }
             Some(Obstacle::Denied(status, object, reason)) => {
                 denials.push((status, object));
@@ -66,6 +77,8 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &Asked<'_>) {
     if let Some((status, object)) = denials.first().filter(|_| denials.len() == serving.len()) {
         (explained.verdict, explained.status, explained.rule) = ("denied", Some(*status), None);
         explained.decided_by.insert(0, object.clone());
+    } else if depends {
+        explained.verdict = "depends";
     }
 }
 
@@ -78,19 +91,18 @@ impl Asked<'_> {
             .find(|one| Some(one.cluster.as_str()) == backend.cluster.as_deref());
         let objects = self
             .files
-            .map(<[Object]>::to_vec)
+            .map(|files| files.objects.clone())
             .or_else(|| snapshot.map(|one| in_snapshot(one)))?;
         let policies = Policies::new(&objects, service.namespace.clone());
+        let subset = backend.subset.as_ref().and_then(|name| {
+            policies
+                .settings(&service, backend.port)
+                .subsets
+                .remove(name.as_str())
+        });
         let Some(snapshot) = snapshot else {
-            // Nothing is known about the pods. They count as having a sidecar and no labels.
-            let (namespace, services) = (service.namespace.clone(), vec![(service, String::new())]);
-            let workload = Workload {
-                namespace,
-                labels: Some(Default::default()),
-                port: backend.port,
-                services,
-            };
-            return self.judge(&policies, &workload, true, "");
+            let labels = subset.map(|one| one.subset.labels).unwrap_or_default();
+            return self.at_any(&policies, &self.files?.workloads(&service, backend.port, &labels));
         };
         let export = snapshot.exports.get(&service)?;
         let port = export
@@ -98,12 +110,6 @@ impl Asked<'_> {
             .ports
             .iter()
             .find(|port| (port.protocol, port.port) == (Protocol::Tcp, backend.port))?;
-        let subset = backend.subset.as_ref().and_then(|name| {
-            policies
-                .settings(&service, backend.port)
-                .subsets
-                .remove(name.as_str())
-        });
         let endpoints = export
             .slices
             .iter()
@@ -125,6 +131,20 @@ impl Asked<'_> {
             self.judge(&policies, &workload, has_sidecar, &snapshot.trust_domain)
                 .filter(|_| is_checked && is_chosen)
         })
+    }
+
+    /// What happens at one of `workloads`, which count as having a sidecar.
+    fn at_any(&self, policies: &Policies, workloads: &[Workload]) -> Option<Obstacle> {
+        let judged = workloads
+            .iter()
+            .filter_map(|workload| self.judge(policies, workload, true, ""));
+        let (denials, others): (Vec<_>, Vec<_>) =
+            judged.partition(|obstacle| matches!(obstacle, Obstacle::Denied(..)));
+        let is_certain = denials.len() == workloads.len();
+        match denials.into_iter().next() {
+            Some(Obstacle::Denied(_, object, _)) if !is_certain => Some(Obstacle::Possible(object)),
+            denial => denial.or(others.into_iter().next()),
+        }
     }
 
     /// Without a sidecar, the gateway decides, and reads no request.

@@ -16,6 +16,8 @@ use tombolo_traffic::{Policies, Request};
 pub(crate) struct Caller {
     pub(crate) namespace: Namespace,
     pub(crate) account: String,
+    /// The labels of its pod.
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 impl Caller {
@@ -34,6 +36,7 @@ impl Default for Caller {
             #[expect(clippy::expect_used, reason = "the text is a valid name")]
             namespace: Namespace::parse("default").expect("a valid name"),
             account: "default".to_owned(),
+            labels: BTreeMap::new(),
         }
     }
 }
@@ -53,6 +56,7 @@ impl FromStr for Caller {
         Ok(Self {
             namespace: Namespace::parse(namespace).map_err(|error| error.to_string())?,
             account: account.to_owned(),
+            labels: BTreeMap::new(),
         })
     }
 }
@@ -148,6 +152,13 @@ impl Described {
         })
     }
 
+    /// Whether the client called the name of an import.
+    pub(crate) fn is_of_clusterset(&self) -> bool {
+        host_of(&self.authority)
+            .trim_end_matches('.')
+            .ends_with(".clusterset.local")
+    }
+
     /// The service that is called. None for a host outside the clusterset that no ServiceEntry describes.
     pub(crate) fn service(&self, policies: &Policies) -> Option<ServiceKey> {
         let host = &self.host;
@@ -192,6 +203,14 @@ pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
         .split_once(':')
         .ok_or_else(|| format!("'{text}' is not a header; use, for example, 'x-canary: true'"))?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+/// Reads `name=value`.
+pub(crate) fn parse_label(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text
+        .split_once('=')
+        .ok_or_else(|| format!("'{text}' is not a label; use, for example, app=web"))?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 #[cfg(test)]

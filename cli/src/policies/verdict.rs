@@ -7,17 +7,20 @@ use rand::rngs::StdRng;
 use serde::Serialize;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::select::{Plan, Rank, SHARE_ALL, Signals, plan};
+use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{Locality, ServiceKey, Snapshot};
-use tombolo_traffic::decide::{Availability, Call, shares};
+use tombolo_traffic::decide::{Availability, shares};
 use tombolo_traffic::model::{Action, Backend, Subset};
+use tombolo_traffic::policies::Frontend;
 use tombolo_traffic::{Policies, Verdict, decide};
 
+use super::files::Files;
 use super::request::Described;
 
 /// What happens to a request. JSON kind `request`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct ExplainedRequest {
-    /// `routed`, `denied`, `redirected`, `answered` or `passed`.
+    /// `routed`, `denied`, `redirected`, `answered`, `passed`, or `depends` if the files do not say enough.
     pub(crate) verdict: &'static str,
     /// The objects that decided, as `KIND/NAMESPACE/NAME`.
     pub(crate) decided_by: Vec<String>,
@@ -81,21 +84,27 @@ pub(crate) struct Known<'k> {
 pub(crate) fn explain(
     policies: &Policies,
     known: Option<Known<'_>>,
+    files: Option<&Files>,
     request: &Described,
 ) -> ExplainedRequest {
     let Some(service) = request.service(policies) else {
         return ExplainedRequest::unchanged();
     };
-    let routes = policies.routes(&service, request.port);
-    let call = Call {
-        caller: policies.caller(),
-        port: request.port,
-    };
+    let called = frontend(&service, known, files, request);
+    if called.port_name.is_none() && known.is_none() && policies.needs_port_name(&service) {
+        let missing = format!("a route names a port of {service} by its name; add the Service to the files");
+        return ExplainedRequest {
+            verdict: "depends",
+            conflicts: vec![missing],
+            ..ExplainedRequest::unchanged()
+        };
+    }
+    let routes = policies.routes(called);
     let endpoints = |backend: &Backend| Endpoints::of(policies, known, backend, request.port);
     let availability = |backend: &Backend| endpoints(backend).availability();
     // Chance only picks one of several backends, and all of them are listed below.
     let mut rng = StdRng::seed_from_u64(0);
-    let decision = decide(&routes, call, request, availability, &mut rng);
+    let decision = decide(&routes, request, availability, &mut rng);
     let whole = Backend::of_service(service);
     let backends = match decision.rule.map(|rule| &rule.action) {
         Some(Action::Forward(backends)) => backends.as_slice(),
@@ -129,6 +138,10 @@ pub(crate) fn explain(
     let settings = policies.settings(&target.service, target.port.unwrap_or(request.port));
     let of_subset = target.subset.as_ref().and_then(|name| settings.subsets.get(name));
     let policy = of_subset.map_or(&settings.policy, |subset| &subset.policy);
+    let (verdict, status) = match policy.refusal.is_some() && backends.len() == 1 && status.is_none() {
+        true => ("answered", Some(503)),
+        false => (verdict, status),
+    };
     let timeouts = decision
         .rule
         .map(|rule| rule.timeouts)
@@ -157,7 +170,37 @@ pub(crate) fn explain(
         access: Vec::new(),
         conflicts: conflicts
             .map(|conflict| format!("{} {}", conflict.loser, conflict.sentence()))
+            .chain(policy.refusal.as_deref().map(str::to_owned))
             .collect(),
+    }
+}
+
+/// The service port that `request` calls. Where the cluster has no Service of that name, every name means the import.
+fn frontend<'a>(
+    service: &'a ServiceKey,
+    known: Option<Known<'a>>,
+    files: Option<&'a Files>,
+    request: &Described,
+) -> Frontend<'a> {
+    let snapshot = known.map(|known| known.snapshot);
+    let is_import = request.is_of_clusterset()
+        || snapshot.is_some_and(|snapshot| !snapshot.services.contains_key(service));
+    let scope = if is_import {
+        Scope::Clusterset
+    } else {
+        Scope::Cluster
+    };
+    let port = snapshot.and_then(|snapshot| {
+        snapshot
+            .service(scope, service)?
+            .port(Protocol::Tcp, request.port)
+    });
+    let in_files = files.and_then(|files| files.port_name(service, request.port));
+    Frontend {
+        service,
+        scope,
+        port: request.port,
+        port_name: in_files.or(port.map(|port| port.name.as_str())),
     }
 }
 
@@ -258,6 +301,7 @@ fn plan_of(snapshot: &Snapshot, signals: &Signals, service: &ServiceKey, port: u
 /// The explanation as text.
 pub(crate) fn text(explained: &ExplainedRequest) -> String {
     let mut lines = vec![match (explained.verdict, explained.status) {
+        ("depends", _) => "The files do not say enough to decide.".to_owned(),
         ("routed", _) => "The request is sent to a backend of this rule.".to_owned(),
         ("passed", _) if explained.backends.is_empty() => {
             "No ServiceEntry has this host and port. The request passes unchanged.".to_owned()

@@ -10,6 +10,7 @@ pub mod dns;
 pub mod error;
 mod events;
 mod installed_namespace;
+pub mod istio_objects;
 pub mod join;
 pub mod leave;
 mod list;

@@ -1,5 +1,6 @@
 //! Traffic policies: routes of Gateway API, Istio's kinds and TrafficPolicy.
 
+use tombolo_traffic::foreign::{self, Loss};
 use tombolo_traffic::object::OBJECT_BYTES_MAX;
 use tombolo_traffic::{Finding, Kind, Object, Severity};
 
@@ -20,6 +21,8 @@ pub struct PolicyManifest {
     pub object: Object,
     /// Parts of the object that have no effect, each as a sentence.
     pub warnings: Vec<String>,
+    /// Restrictions that Tombolo cannot apply, each as a sentence. The rest of the object applies.
+    pub unmet: Vec<String>,
     /// The problems of an access policy. Sidecars get it nevertheless, and allow nothing because of the parts with problems.
     pub problem: Option<String>,
 }
@@ -50,11 +53,13 @@ impl PolicyManifest {
             line,
             object,
             warnings: of(Severity::Warning),
+            unmet: of(Severity::Unmet),
             problem: None,
         };
         if problems.is_empty() {
             return Ok(manifest);
         }
+        problems.append(&mut manifest.unmet);
         let readable = match is_too_large {
             true => Object::unreadable(&manifest.object.name.to_string()),
             false => manifest.object.with_problems(findings),
@@ -86,4 +91,11 @@ pub(super) fn read(document: &Document<'_>, kind: Kind, file: &str) -> Result<Po
     let name = object.name.clone();
     let policy = PolicyManifest::new(object, findings.all(), file, document.first_line());
     with_first_line(document, policy.map_err(|problems| format!("{name}: {problems}")))
+}
+
+/// What is lost because a document of another mesh is not read. A document with invalid values counts by its kind alone.
+pub(super) fn loss(document: &Document<'_>, version: &str, kind: &str) -> Option<Loss> {
+    let value: serde_json::Value =
+        foreign::is_of_a_mesh(version).then(|| document.parse().unwrap_or_default())?;
+    foreign::loss(version, kind, &value["spec"])
 }

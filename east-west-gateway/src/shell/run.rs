@@ -265,6 +265,7 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
         own: None,
         pod: Vec::new(),
         requests_of: None,
+        labels: Default::default(),
     });
     let context = Arc::new(Context {
         site,

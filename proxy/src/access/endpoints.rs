@@ -42,7 +42,7 @@ impl Default for EndpointRules {
         #[expect(clippy::expect_used, reason = "the text is a valid name")]
         let any = Namespace::parse("default").expect("a valid name");
         Self {
-            policies: CurrentPolicies::new(any),
+            policies: CurrentPolicies::new(any, Default::default()),
             known: Mutex::default(),
         }
     }

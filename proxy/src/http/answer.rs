@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::Request;
-use tombolo_traffic::model::{Cors, DirectResponse, Redirect};
+use tombolo_traffic::model::{Abort, Cors, DirectResponse, Redirect};
 
 use super::message::{Headers, Length, RequestHead, ResponseHead};
 
@@ -125,6 +125,16 @@ pub(crate) fn direct(response: &DirectResponse) -> LocalAnswer {
     plain(response.status, Bytes::copy_from_slice(response.body.as_bytes()))
 }
 
+/// The error that a rule injects.
+pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalAnswer {
+    const REASON: &str = "a rule injects this error";
+    let answer = match abort {
+        Abort::Http(status) => error_of(request, status, REASON),
+        Abort::Grpc(code) => grpc_status(code, REASON),
+    };
+    answer.because(Cause::Injected)
+}
+
 /// The answer to a preflight request that `cors` covers. Others are for the application.
 pub(crate) fn preflight(cors: &Cors, request: &RequestHead) -> Option<LocalAnswer> {
     let origin = allowed_origin(cors, request)?;
@@ -132,14 +142,12 @@ pub(crate) fn preflight(cors: &Cors, request: &RequestHead) -> Option<LocalAnswe
     if !request.is("OPTIONS") {
         return None;
     }
-    let mut answer = plain(204, Bytes::new());
+    let mut answer = plain(cors.preflight_status, Bytes::new());
     let headers = &mut answer.head.headers;
-    headers.remove("content-length");
-    headers.set("access-control-allow-origin", &origin);
-    headers.set("vary", "Origin");
-    if cors.credentials {
-        headers.set("access-control-allow-credentials", "true");
+    if cors.preflight_status == 204 {
+        headers.remove("content-length");
     }
+    expose(cors, &origin, headers);
     // `*` does not cover requests with credentials, so what the browser asked for is allowed.
     let allowed = |list: &[Arc<str>], asked: Option<&[u8]>| match list {
         [any] if &**any == "*" => asked.map(<[u8]>::to_vec),

@@ -292,7 +292,7 @@ fn with_policies(
     old: Option<&Port>,
     now: Instant,
 ) -> Result<Port, NoRoute> {
-    let new = |old| Port::new(id, Arc::clone(backends), Arc::clone(compiled), old, now);
+    let new = |old| Port::new(id, None, Arc::clone(backends), Arc::clone(compiled), old, now);
     let mut port = new(old);
     let tls = port.settings.policy.tls.as_ref();
     let tls = tls.map(|tls| server_name(tls, &id.service)).transpose()?;

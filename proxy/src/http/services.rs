@@ -18,7 +18,7 @@ use tombolo_clusterset::{Namespace, ServiceKey, Snapshot};
 use tombolo_traffic::budget::Spent;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Backend, ServicePolicy};
-use tombolo_traffic::policies::{RouteTable, ServiceSettings};
+use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 
 use super::downstream::Downstream;
 use super::endpoints::{Endpoints, Known};
@@ -113,9 +113,9 @@ impl Counts {
 }
 
 impl Services {
-    pub(crate) fn new(caller: Namespace) -> Self {
+    pub(crate) fn new(caller: Namespace, labels: BTreeMap<String, String>) -> Self {
         Self {
-            policies: CurrentPolicies::new(caller),
+            policies: CurrentPolicies::new(caller, labels),
             ports: ArcSwap::default(),
             computing: Mutex::new(()),
             external: External::default(),
@@ -162,8 +162,11 @@ impl Services {
             return Ok(port);
         }
         let old = ports.get(id).map(AsRef::as_ref);
+        let service = snapshot.service(id.scope, &id.service);
+        let named = service.and_then(|service| service.port(id.protocol, id.port));
         let port = Arc::new(Port::new(
             id,
+            named.map(|port| port.name.as_str()),
             Arc::clone(&backends),
             Arc::clone(&compiled),
             old,
@@ -226,12 +229,18 @@ impl Port {
 
     pub(super) fn new(
         id: &PortId,
+        port_name: Option<&str>,
         backends: Arc<Backends>,
         compiled: Arc<Compiled>,
         old: Option<&Self>,
         now: Instant,
     ) -> Self {
-        let routes = compiled.policies.routes(&id.service, id.port);
+        let routes = compiled.policies.routes(Frontend {
+            service: &id.service,
+            scope: id.scope,
+            port: id.port,
+            port_name,
+        });
         let settings = compiled.policies.settings(&id.service, id.port);
         let mut known = old.map(|old| old.known.clone()).unwrap_or_default();
         let all = Endpoints::new(&backends, None, &mut known);
@@ -328,8 +337,7 @@ pub(super) fn unknown(port: u16) -> PortId {
     }
 }
 
-/// The port that a backend of a rule means. `called` is the port that the client called. A call to a Service of this cluster stays in
-/// the cluster if the backend has a Service here.
+/// The port that a backend of a rule means. `called` is the port that the client called.
 pub(crate) fn port_of(proxy: &Proxy, backend: &Backend, called: &PortId) -> PortId {
     // `*.payments.example` means the host that was called.
     let domain = backend.service.name.as_str().strip_prefix('*');
@@ -340,9 +348,13 @@ pub(crate) fn port_of(proxy: &Proxy, backend: &Backend, called: &PortId) -> Port
         };
     }
     let snapshot = proxy.snapshots.current();
-    let is_here = snapshot.is_some_and(|snapshot| snapshot.services.contains_key(&backend.service));
+    let exists = |scope| {
+        snapshot
+            .as_ref()
+            .is_some_and(|snapshot| snapshot.service(scope, &backend.service).is_some())
+    };
     PortId {
-        scope: if is_here { called.scope } else { Scope::Clusterset },
+        scope: backend.scope(called.scope, exists),
         service: backend.service.clone(),
         protocol: called.protocol,
         port: backend.port.unwrap_or(called.port),

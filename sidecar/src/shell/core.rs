@@ -1,5 +1,6 @@
 //! The parts that every sidecar has: identity, tunnels, proxy, links, health and the admin server.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
@@ -58,6 +59,8 @@ pub(super) struct Setup {
     /// Namespace of the workload.
     pub(super) namespace: Namespace,
     pub(super) workload: Workload,
+    /// Labels of the pod. Empty outside pods.
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) admin: SocketAddr,
     /// How other clusters are reached.
     pub(super) way: Way,
@@ -176,6 +179,7 @@ impl Core {
             own: setup.own,
             pod: setup.pod,
             requests_of: Some(setup.namespace),
+            labels: setup.labels,
         });
         let link_task = links::LinkTask {
             snapshots: feeds.snapshots.clone(),

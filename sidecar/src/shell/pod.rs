@@ -96,6 +96,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         subject: config.subject(),
         namespace: config.namespace.clone(),
         workload: Workload::of_pod(&config.pod, config.service_account.as_str(), &labels),
+        labels,
         admin: SocketAddr::new(any, SIDECAR_ADMIN_PORT),
         way: Way::OwnGateways {
             cluster: site.cluster.clone(),

@@ -113,6 +113,7 @@ pub(super) async fn serve(
         subject: config.subject(),
         namespace: config.section.namespace.clone(),
         workload: Workload::of_account(config.section.service_account.0.as_str()),
+        labels: Default::default(),
         admin: config.section.admin,
         way: Way::Direct,
         profile: config.profile,

@@ -11,10 +11,10 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::budget::Spent;
-use tombolo_traffic::decide::{Availability, Call};
+use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Action, Backend, Budget, Retry};
 use tombolo_traffic::object::{Kind, Object};
-use tombolo_traffic::policies::RouteTable;
+use tombolo_traffic::policies::{Frontend, RouteTable};
 use tombolo_traffic::retry::{self, Again, Facts, Outcome};
 use tombolo_traffic::{Policies, Request, Verdict, decide};
 
@@ -53,14 +53,13 @@ pub fn run(seed: u64) -> Result<Summary, String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let objects = objects(&mut rng);
     let caller = Namespace::parse("shop").map_err(|error| error.to_string())?;
-    let policies = Policies::new(&objects, caller.clone());
+    let policies = Policies::new(&objects, caller);
     let called = key("checkout");
     order_does_not_matter(&policies, &objects, &mut rng)?;
     let mut run = Run {
-        routes: Arc::new(policies.routes(&called, PORT)),
+        routes: Arc::new(policies.routes(Frontend::of_service(&called, PORT))),
         policies,
         called,
-        caller,
         states: BTreeMap::new(),
         now: Instant::now(),
         spent: BTreeMap::new(),
@@ -93,7 +92,10 @@ fn order_does_not_matter(policies: &Policies, objects: &[Object], rng: &mut StdR
     let other = Policies::new(&shuffled, policies.caller().clone());
     for service in SERVICES.map(key) {
         let text = |policies: &Policies| {
-            let (routes, settings) = (policies.routes(&service, PORT), policies.settings(&service, PORT));
+            let (routes, settings) = (
+                policies.routes(Frontend::of_service(&service, PORT)),
+                policies.settings(&service, PORT),
+            );
             format!("{routes:?} {settings:?}")
         };
         if text(policies) != text(&other) {
@@ -223,7 +225,6 @@ struct Run {
     policies: Policies,
     routes: Arc<RouteTable>,
     called: ServiceKey,
-    caller: Namespace,
     /// Places that are down. The others are ready.
     states: BTreeMap<Place, ()>,
     now: Instant,
@@ -264,12 +265,8 @@ impl Run {
             method: if rng.random_bool(0.5) { "GET" } else { "POST" },
             path: ["/", "/cart", "/pay/card"][rng.random_range(0..3)],
         };
-        let call = Call {
-            caller: &self.caller,
-            port: PORT,
-        };
         let routes = Arc::clone(&self.routes);
-        let decision = decide(&routes, call, &sent, |backend| self.availability(backend), rng);
+        let decision = decide(&routes, &sent, |backend| self.availability(backend), rng);
         let backend = match decision.verdict {
             Verdict::Forward(backend) => backend.clone(),
             Verdict::Passed => Backend::of_service(self.called.clone()),

@@ -28,7 +28,11 @@ pub(crate) enum On {
     /// The workload that calls. A caller without an identity may be any of them.
     Workload(Vec<Workload>),
     /// The identity, as Istio writes it. A caller without an identity is none of them.
-    Principal(Vec<Pattern>),
+    Principal {
+        own: Vec<Pattern>,
+        /// Those of other trust domains, written with `cluster.local`. Such a domain may be that of a mesh which Tombolo has replaced.
+        foreign: Vec<Pattern>,
+    },
     Namespace(Vec<Pattern>),
     ServiceAccount(Vec<(Namespace, Box<str>)>),
     TrustDomain(Vec<Pattern>),
@@ -105,7 +109,7 @@ impl On {
             Self::Header(..) => Some("header"),
             Self::TokenSubject(_) | Self::Claim(..) => Some("token"),
             Self::Workload(_)
-            | Self::Principal(_)
+            | Self::Principal { .. }
             | Self::Namespace(_)
             | Self::ServiceAccount(_)
             | Self::TrustDomain(_)
@@ -120,10 +124,14 @@ impl On {
         match self {
             Self::Workload(_) if matches!(facts.caller.peer, Peer::Nobody) => Holds::Unknown,
             Self::Workload(wanted) => identity(facts, |id| wanted.iter().any(|wanted| wanted.is(id))),
-            Self::Principal(patterns) => identity(facts, |id| {
-                let mut names = id.principals.iter();
-                names.any(|name| any(patterns, name.as_bytes()))
-            }),
+            Self::Principal { own, foreign } => {
+                let is = |patterns| {
+                    identity(facts, |id| {
+                        id.principals.iter().any(|name| any(patterns, name.as_bytes()))
+                    })
+                };
+                is(own).max(is(foreign).min(Holds::Unknown))
+            }
             Self::Namespace(patterns) => {
                 identity(facts, |id| any(patterns, id.namespace.as_str().as_bytes()))
             }

@@ -106,9 +106,10 @@ fn accounts(on: &On) -> Option<u64> {
             .map(|one| one.service_account.as_deref())
             .try_fold(0, add),
         On::ServiceAccount(wanted) => wanted.iter().map(|(_, name)| Some(&**name)).try_fold(0, add),
-        On::Principal(patterns) => {
-            let mut names = patterns
+        On::Principal { own, foreign } => {
+            let mut names = own
                 .iter()
+                .chain(foreign)
                 .map(|one| matches!(one, Pattern::Exact(_)).then(|| one.text()));
             names.try_fold(0, add)
         }
@@ -152,9 +153,10 @@ mod tests {
         };
         let paths = paths.iter().map(|path| PathPattern::new(path).unwrap());
         Rule {
-            from: only(On::Principal(
-                principals.iter().map(|name| Pattern::new(name)).collect(),
-            )),
+            from: only(On::Principal {
+                own: principals.iter().map(|name| Pattern::new(name)).collect(),
+                foreign: Vec::new(),
+            }),
             to: only(On::Path(paths.collect())),
             ..Rule::default()
         }

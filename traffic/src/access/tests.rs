@@ -180,6 +180,21 @@ fn a_principal_covers_all_clusters_or_one() {
     check_each(&table, "GET /", |source| from(&source));
 }
 
+/// Another trust domain may be that of the mesh which Tombolo has replaced.
+#[test]
+fn a_principal_of_another_trust_domain_is_denied_but_never_allowed() {
+    let rules =
+        from(&json!({ "principals": ["old.example/ns/orders/sa/api", "cluster.local/ns/pay/sa/api"] }));
+    for (caller, is_allowed, is_denied) in [
+        ("orders/api", false, true),
+        ("orders/job", false, false),
+        ("pay/api", true, true),
+    ] {
+        check(&allow(&rules), &format!("{caller} GET /"), is_allowed);
+        check(&deny(&rules), &format!("{caller} GET /"), !is_denied);
+    }
+}
+
 /// What a rule says about the request.
 #[test]
 fn operations_as_in_istio() {

@@ -4,11 +4,11 @@ use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::{Namespace, ServiceKey};
 
 use super::*;
 use crate::object::{Kind, Object};
-use crate::policies::Policies;
+use crate::policies::{Frontend, Policies};
 
 #[derive(Debug)]
 struct Get {
@@ -68,14 +68,10 @@ fn parent() -> Value {
 /// What happens to a request of the namespace `caller`: a service with its subset, or the verdict.
 fn verdict(objects: &[Object], caller: &str, request: &Get) -> String {
     let caller = Namespace::parse(caller).unwrap();
-    let policies = Policies::new(objects, caller.clone());
-    let routes = policies.routes(&checkout(), 8080);
-    let call = Call {
-        caller: &caller,
-        port: 8080,
-    };
+    let policies = Policies::new(objects, caller);
+    let routes = policies.routes(Frontend::of_service(&checkout(), 8080));
     let mut rng = StdRng::seed_from_u64(1);
-    let decision = decide(&routes, call, request, |_| Availability::Ready, &mut rng);
+    let decision = decide(&routes, request, |_| Availability::Ready, &mut rng);
     match decision.verdict {
         Verdict::Forward(backend) => match &backend.subset {
             Some(subset) => format!("{}/{subset}", backend.service),
@@ -162,7 +158,7 @@ fn rules_of_a_virtual_service_count_in_their_order() {
     let jason = [("end-user", "jason")];
     assert_eq!(
         verdict(&objects, "web", &get("/x?q=1", &jason)),
-        "http://other:8080/new?q=1"
+        "http://other/new?q=1"
     );
     assert_eq!(verdict(&objects, "web", &get("/x", &[])), "prod/reviews");
     assert_eq!(verdict(&objects, "pay", &get("/x", &[])), "NoMatch");
@@ -185,7 +181,7 @@ fn of_two_kinds_for_one_service_one_counts_and_the_conflict_names_both() {
         "the older one"
     );
     let policies = Policies::new(&objects, Namespace::parse("web").unwrap());
-    let conflicts = policies.routes(&checkout(), 8080).conflicts;
+    let conflicts = policies.routes(Frontend::of_service(&checkout(), 8080)).conflicts;
     assert_eq!(conflicts.len(), 1);
     assert_eq!(conflicts[0].loser.to_string(), "HTTPRoute/shop/a");
     assert_eq!(conflicts[0].winner.to_string(), "VirtualService/shop/b");
@@ -222,35 +218,11 @@ fn a_redirect_keeps_what_it_does_not_name() {
     }
 }
 
-#[test]
-fn a_new_path_has_no_double_slash() {
-    let prefix = |from: &str, to: &str| PathChange::Prefix {
-        from: from.into(),
-        to: to.into(),
-    };
-    let table = [
-        ("/foo", "/", "/foo/bar", "/bar"),
-        ("/foo", "/", "/foo", "/"),
-        ("/foo", "/x", "/foo/bar", "/x/bar"),
-        ("/foo/", "/x/", "/foo/bar", "/x/bar"),
-        ("/", "/x", "/bar", "/x/bar"),
-        ("/foo", "", "/foo/bar", "/bar"),
-        ("/foo", "/x", "/foobar", "/xbar"),
-        ("/foo/", "/x", "/foo", "/x"),
-    ];
-    for (from, to, path, expected) in table {
-        assert_eq!(prefix(from, to).applied(path), expected, "{from} → {to}: {path}");
-    }
-}
-
 fn backend(weight: u32) -> Backend {
     Backend {
-        service: checkout(),
-        port: None,
         subset: Some(weight.to_string().into()),
         weight,
-        request: Default::default(),
-        response: Default::default(),
+        ..Backend::of_service(checkout())
     }
 }
 

@@ -12,7 +12,7 @@ use tombolo_clusterset::Namespace;
 
 use super::{access_policy, authorization_policy};
 use crate::access::{Action, Authorizer, Policy, Rule};
-use crate::finding::{Findings, Severity};
+use crate::finding::{Findings, Severity, is_of};
 use crate::mtls::Covers;
 use crate::object::{Kind, Object, PROBLEMS_ANNOTATION};
 use crate::schema;
@@ -106,13 +106,6 @@ pub(super) fn problems(object: &Object, findings: &Findings) -> BTreeSet<String>
     let noted = object.annotations.get(PROBLEMS_ANNOTATION).into_iter();
     let noted = noted.flat_map(|lines| lines.lines()).map(str::to_owned);
     found.map(|finding| finding.path.clone()).chain(noted).collect()
-}
-
-/// Whether a problem concerns `field` or a part of it.
-pub(super) fn is_of(problem: &str, field: &str) -> bool {
-    problem
-        .strip_prefix(field)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
 /// The workloads that an object with these problems may mean.

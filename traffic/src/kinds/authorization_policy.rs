@@ -128,7 +128,18 @@ fn rule(value: &Value, path: &str, namespace: &Namespace, findings: &mut Finding
             let path = format!("{path}.{list}[{at}].{item}");
             let value = value.get(item).unwrap_or(&Value::Null);
             let conditions = conditions(value, fields, &path, namespace, findings);
-            if conditions.is_empty() {
+            let is_set = |field: &str| has_values(value, field);
+            if ["serviceAccounts", "notServiceAccounts"].into_iter().any(is_set)
+                && ["principals", "notPrincipals", "namespaces", "notNamespaces"]
+                    .into_iter()
+                    .any(is_set)
+            {
+                findings.warning(
+                    &path,
+                    "has service accounts beside principals or namespaces, and all of them must match",
+                );
+            }
+            if has_none(value, fields) {
                 findings.problem(
                     &path,
                     format!("is empty; leave `{list}` out if it does not matter"),
@@ -155,7 +166,7 @@ fn rule(value: &Value, path: &str, namespace: &Namespace, findings: &mut Finding
         };
         let fields = [("values", "notValues", attribute)];
         let conditions = conditions(value, &fields, &path, namespace, findings);
-        if conditions.is_empty() {
+        if has_none(value, &fields) {
             findings.problem(&path, "needs `values` or `notValues`");
         }
         conditions
@@ -179,11 +190,13 @@ fn conditions(
     let mut conditions = Vec::new();
     for (field, opposite, attribute) in fields {
         for (field, is_inverted) in [(field, false), (opposite, true)] {
-            let is_set = value.get(*field).and_then(Value::as_array);
-            if is_set.is_none_or(Vec::is_empty) {
+            if !has_values(value, field) {
                 continue;
             }
             let values = texts(value, field, path, findings).unwrap_or_default();
+            for text in values.iter().filter_map(|value| attribute.warning(value)) {
+                findings.warning(&format!("{path}.{field}"), text);
+            }
             match attribute.on(&values, namespace) {
                 Ok(on) => conditions.push(Condition { on, is_inverted }),
                 Err(error) => findings.problem(&format!("{path}.{field}"), error),
@@ -191,4 +204,15 @@ fn conditions(
         }
     }
     conditions
+}
+
+fn has_values(value: &Value, field: &str) -> bool {
+    value[field].as_array().is_some_and(|values| !values.is_empty())
+}
+
+/// Whether none of `fields` has values.
+fn has_none(value: &Value, fields: &[Compared<'_>]) -> bool {
+    !fields
+        .iter()
+        .any(|(field, opposite, _)| has_values(value, field) || has_values(value, opposite))
 }

@@ -1,199 +1,27 @@
 //! `networking.istio.io` DestinationRule.
 
+mod schema;
+mod tls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
 use tombolo_clusterset::ClusterId;
 
+pub(crate) use self::schema::FIELDS;
+use self::tls::{Scope, Tls};
+use super::callers::Callers;
 use super::spec;
 use crate::duration::protobuf as duration;
 use crate::finding::Findings;
-use crate::hosts::{Host, external_name};
-use crate::model::{
-    Balancing, Budget, Ejection, HashOn, Limits, ServicePolicy, Share, Subset, Timeouts, Tls as Origination,
-};
+use crate::hosts::Host;
+use crate::model::{Balancing, Budget, Ejection, HashOn, Limits, ServicePolicy, Share, Subset, Timeouts};
 use crate::object::Object;
-use crate::policies::Settings;
-use crate::schema::{Field, Shape, applied, ignored, refused};
+use crate::policies::{Overrides, Settings, SubsetRule};
 
 /// The label that selects a cluster.
 const CLUSTER_LABEL: &str = "topology.istio.io/cluster";
-
-const LOAD_BALANCER: Field = applied(
-    "loadBalancer",
-    Shape::One(&[
-        applied(
-            "simple",
-            Shape::Word(&[
-                "UNSPECIFIED",
-                "LEAST_REQUEST",
-                "LEAST_CONN",
-                "ROUND_ROBIN",
-                "RANDOM",
-                "PASSTHROUGH",
-            ]),
-        ),
-        applied(
-            "consistentHash",
-            Shape::One(&[
-                applied("httpHeaderName", Shape::Name),
-                applied(
-                    "httpCookie",
-                    Shape::One(&[
-                        applied("name", Shape::Name),
-                        applied("path", Shape::Text),
-                        applied("ttl", Shape::Seconds),
-                        refused("attributes", "use `path` and `ttl`"),
-                    ]),
-                ),
-                applied("useSourceIp", Shape::Flag),
-                applied("httpQueryParameterName", Shape::Name),
-                ignored("ringHash", "the hash needs no ring"),
-                ignored("maglev", "the hash needs no table"),
-                ignored("minimumRingSize", "the hash needs no ring"),
-            ]),
-        ),
-        ignored(
-            "localityLbSetting",
-            "near endpoints come first and failover is always on",
-        ),
-        ignored("warmup", "endpoints get requests by their measured latency"),
-        ignored(
-            "warmupDurationSecs",
-            "endpoints get requests by their measured latency",
-        ),
-    ]),
-);
-
-const CONNECTION_POOL: Field = applied(
-    "connectionPool",
-    Shape::One(&[
-        applied(
-            "tcp",
-            Shape::One(&[
-                applied("maxConnections", Shape::Count),
-                applied("connectTimeout", Shape::Seconds),
-                applied("idleTimeout", Shape::Seconds),
-                ignored("tcpKeepalive", "connections are checked in any case"),
-                ignored("maxConnectionDuration", "connections have no age limit"),
-            ]),
-        ),
-        applied(
-            "http",
-            Shape::One(&[
-                applied("http1MaxPendingRequests", Shape::Count),
-                applied("http2MaxRequests", Shape::Count),
-                applied("idleTimeout", Shape::Seconds),
-                ignored(
-                    "maxRequestsPerConnection",
-                    "connections have no limit of requests",
-                ),
-                ignored("maxRetries", "the retry budget limits retries"),
-                ignored("h2UpgradePolicy", "requests keep the protocol of the client"),
-                ignored(
-                    "useClientProtocol",
-                    "requests keep the protocol of the client in any case",
-                ),
-                ignored("maxConcurrentStreams", "the server sets this limit"),
-            ]),
-        ),
-    ]),
-);
-
-const OUTLIER_DETECTION: Field = applied(
-    "outlierDetection",
-    Shape::One(&[
-        applied("consecutive5xxErrors", Shape::Count).not(&["consecutiveErrors"]),
-        applied("consecutiveGatewayErrors", Shape::Count).not(&["consecutiveGatewayFailure"]),
-        applied("baseEjectionTime", Shape::Seconds),
-        applied("maxEjectionPercent", Shape::Count),
-        ignored("interval", "an endpoint is ejected at its last failure"),
-        ignored(
-            "minHealthPercent",
-            "at most `maxEjectionPercent` of the endpoints are ejected",
-        ),
-        ignored(
-            "splitExternalLocalOriginErrors",
-            "failed connections always count",
-        ),
-        ignored(
-            "consecutiveLocalOriginFailures",
-            "failed connections count like other failures",
-        ),
-    ]),
-);
-
-const TLS: Field = applied(
-    "tls",
-    Shape::One(&[
-        applied(
-            "mode",
-            Shape::Word(&["DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL"]),
-        ),
-        ignored("clientCertificate", "sidecars have their own certificates"),
-        ignored("privateKey", "sidecars have their own certificates"),
-        ignored("caCertificates", "sidecars trust the authorities of their image"),
-        ignored("credentialName", "sidecars have their own certificates"),
-        ignored(
-            "subjectAltNames",
-            "sidecars check the identity of the workload, or the name of the host",
-        ),
-        applied("sni", Shape::Name),
-        ignored("insecureSkipVerify", "sidecars always check the certificate"),
-        ignored("caCrl", "sidecars trust the authorities of their image"),
-    ]),
-);
-
-const RETRY_BUDGET: Field = applied(
-    "retryBudget",
-    Shape::One(&[
-        applied("percent", Shape::One(&[applied("value", Shape::Number)])),
-        applied("minRetryConcurrency", Shape::Count),
-    ]),
-);
-
-const POLICY: &[Field] = &[
-    LOAD_BALANCER,
-    CONNECTION_POOL,
-    OUTLIER_DETECTION,
-    TLS,
-    RETRY_BUDGET,
-    applied(
-        "portLevelSettings",
-        Shape::Many(&[
-            applied("port", Shape::One(&[applied("number", Shape::Count)])),
-            LOAD_BALANCER,
-            CONNECTION_POOL,
-            OUTLIER_DETECTION,
-            TLS,
-        ]),
-    ),
-    refused("tunnel", "only Istio's gateways have tunnels"),
-    refused("proxyProtocol", "applications get no PROXY header"),
-];
-
-/// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("host", Shape::Name).not(&["hosts"]),
-    applied("trafficPolicy", Shape::One(POLICY)),
-    applied(
-        "subsets",
-        Shape::Many(&[
-            applied("name", Shape::Name),
-            applied("labels", Shape::Map),
-            applied("trafficPolicy", Shape::One(POLICY)),
-        ]),
-    ),
-    ignored(
-        "exportTo",
-        "a rule of the caller's namespace comes first, then one of the service's",
-    ),
-    refused(
-        "workloadSelector",
-        "the rule applies to all callers of a namespace",
-    ),
-];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -201,6 +29,14 @@ struct Spec {
     host: String,
     traffic_policy: Option<Policy>,
     subsets: Vec<SubsetSpec>,
+    export_to: Vec<String>,
+    workload_selector: Option<Selector>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Selector {
+    match_labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -215,8 +51,8 @@ struct SubsetSpec {
 #[serde(rename_all = "camelCase", default)]
 struct Policy {
     port: Option<PortSelector>,
-    load_balancer: LoadBalancer,
-    connection_pool: ConnectionPool,
+    load_balancer: Option<LoadBalancer>,
+    connection_pool: Option<ConnectionPool>,
     outlier_detection: Option<OutlierDetection>,
     tls: Option<Tls>,
     retry_budget: Option<RetryBudget>,
@@ -233,6 +69,13 @@ struct PortSelector {
 struct LoadBalancer {
     simple: Option<String>,
     consistent_hash: Option<ConsistentHash>,
+    locality_lb_setting: Locality,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Locality {
+    enabled: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -286,22 +129,17 @@ struct OutlierDetection {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Tls {
-    mode: Option<String>,
-    sni: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RetryBudget {
     percent: Option<Percent>,
     min_retry_concurrency: Option<u32>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Percent {
-    value: f64,
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(untagged)]
+enum Percent {
+    Plain(f64),
+    Wrapped { value: f64 },
 }
 
 /// The settings of the object. None if it cannot be read.
@@ -314,39 +152,58 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         let text = format!("has no effect: '{}' is neither a service nor a host", spec.host);
         findings.warning("spec.host", text);
     }
-    let scope = match (&host, external_name(&spec.host)) {
-        (Host::External(_), _) => Scope::External,
-        (_, Some(_)) => Scope::Either,
-        (_, None) => Scope::Service,
+    let scope = Scope::of(&host, &spec.host);
+    let namespace = &object.name.namespace;
+    let exported = Callers::exported_to(&spec.export_to, namespace, findings);
+    let callers = match spec.workload_selector {
+        // A selector never reaches into other namespaces.
+        Some(selector) => Callers {
+            namespaces: Some([namespace.clone()].into()),
+            labels: selector.match_labels,
+        },
+        None => exported,
     };
     let policy = spec.traffic_policy.unwrap_or_default();
-    let ports = policy.port_level_settings.iter().enumerate();
-    let ports = ports.filter_map(|(at, settings)| {
-        let path = format!("spec.trafficPolicy.portLevelSettings[{at}]");
-        let Some(port) = &settings.port else {
-            findings.problem(&path, "has no `port.number`");
-            return None;
-        };
-        Some((port.number, settings.parse(object, &path, scope, findings)))
-    });
-    let ports = ports.collect();
-    let subsets = spec.subsets.iter().enumerate().filter_map(|(at, subset)| {
+    let mut subsets: Vec<SubsetRule> = Vec::new();
+    for (at, subset) in spec.subsets.iter().enumerate() {
         let path = format!("spec.subsets[{at}]");
-        let own = subset.traffic_policy.as_ref();
-        let own = own.map(|own| own.parse(object, &format!("{path}.trafficPolicy"), Scope::Subset, findings));
-        let selected = subset.select(&path, findings)?;
-        Some((Arc::from(subset.name.as_str()), selected, own))
-    });
-    let subsets = subsets.collect();
+        if subsets.iter().any(|known| *known.name == subset.name) {
+            findings.warning(
+                &path,
+                format!(
+                    "has no effect, because an earlier subset has the name {}",
+                    subset.name
+                ),
+            );
+        }
+        subsets.extend(subset.parse(object, &path, findings));
+    }
     Some(Settings {
         hosts: vec![host],
+        callers,
         policy: policy.parse(object, "spec.trafficPolicy", scope, findings),
-        ports,
+        ports: policy.ports(object, "spec.trafficPolicy", scope, findings),
         subsets,
     })
 }
 
 impl SubsetSpec {
+    fn parse(&self, object: &Object, path: &str, findings: &mut Findings) -> Option<SubsetRule> {
+        let mut rule = SubsetRule::new(Arc::from(self.name.as_str()), self.select(path, findings)?);
+        if let Some(own) = &self.traffic_policy {
+            let path = format!("{path}.trafficPolicy");
+            rule.policy = own.parse(object, &path, Scope::Subset, findings);
+            rule.ports = own.ports(object, &path, Scope::Subset, findings);
+            rule.overrides = Overrides {
+                balancing: own.load_balancer.is_some(),
+                pool: own.connection_pool.is_some(),
+                ejection: own.outlier_detection.is_some(),
+                budget: own.retry_budget.is_some(),
+            };
+        }
+        Some(rule)
+    }
+
     fn select(&self, path: &str, findings: &mut Findings) -> Option<Subset> {
         let mut labels = self.labels.clone();
         let cluster = labels.remove(CLUSTER_LABEL);
@@ -363,110 +220,113 @@ impl SubsetSpec {
 }
 
 impl Policy {
-    fn parse(&self, object: &Object, path: &str, scope: Scope, findings: &mut Findings) -> ServicePolicy {
-        let time = |text: &Option<String>| text.as_deref().and_then(|text| duration(text).ok());
-        let ConnectionPool { tcp, http } = &self.connection_pool;
-        let mut budget = Budget::default();
-        if let Some(spec) = &self.retry_budget {
-            budget.per_second_min = spec.min_retry_concurrency.unwrap_or(3);
-            match spec
-                .percent
-                .as_ref()
-                .map(|percent| Share::of_percent(percent.value))
-            {
-                Some(Ok(share)) => budget.share = share,
-                Some(Err(error)) => findings.problem(&format!("{path}.retryBudget.percent"), error),
-                None => {}
+    /// The settings of single ports. They inherit nothing.
+    fn ports(
+        &self,
+        object: &Object,
+        path: &str,
+        scope: Scope,
+        findings: &mut Findings,
+    ) -> BTreeMap<u16, ServicePolicy> {
+        let mut ports = BTreeMap::new();
+        for (at, settings) in self.port_level_settings.iter().enumerate() {
+            let path = format!("{path}.portLevelSettings[{at}]");
+            let policy = settings.parse(object, &path, scope, findings);
+            match settings.port.as_ref().map(|port| port.number) {
+                None => findings.problem(&path, "has no `port.number`"),
+                Some(0) => findings.warning(&path, "has no effect, because no service has the port 0"),
+                Some(port) if ports.contains_key(&port) => {
+                    findings.warning(
+                        &path,
+                        format!("has no effect, because earlier settings name the port {port}"),
+                    );
+                }
+                Some(port) => drop(ports.insert(port, policy)),
             }
         }
-        ServicePolicy {
+        ports
+    }
+
+    fn parse(&self, object: &Object, path: &str, scope: Scope, findings: &mut Findings) -> ServicePolicy {
+        let mut policy = ServicePolicy {
             objects: vec![object.name.clone()],
-            balancing: self.load_balancer.parse(path, findings),
-            timeouts: Timeouts {
-                idle: time(&http.idle_timeout).or(time(&tcp.idle_timeout)),
-                connect: time(&tcp.connect_timeout),
-                ..Timeouts::default()
-            },
-            retry: None,
-            budget,
-            limits: Limits {
-                connections: tcp.max_connections,
-                pending: http.http1_max_pending_requests,
-                requests: http.http2_max_requests,
-            },
-            ejection: self
-                .outlier_detection
-                .as_ref()
-                .map(OutlierDetection::parse)
-                .unwrap_or_default(),
-            rate_limits: Vec::new(),
-            tls: self
-                .tls
-                .as_ref()
-                .and_then(|tls| tls.parse(&format!("{path}.tls"), scope, findings)),
+            ..ServicePolicy::default()
+        };
+        if let Some(balancer) = &self.load_balancer {
+            policy.balancing = balancer.parse(path, findings);
         }
+        if let Some(pool) = &self.connection_pool {
+            (policy.timeouts, policy.limits) = pool.parse();
+        }
+        if let Some(detection) = &self.outlier_detection {
+            policy.ejection = detection.parse();
+        }
+        if let Some(budget) = &self.retry_budget {
+            policy.budget = budget.parse(path, findings);
+        }
+        match self
+            .tls
+            .as_ref()
+            .map(|tls| tls.parse(&format!("{path}.tls"), scope, findings))
+        {
+            None => {}
+            Some(Ok(tls)) => policy.tls = tls,
+            Some(Err(field)) => {
+                policy.refusal = Some(
+                    format!(
+                        "{} asks for TLS that sidecars cannot give, in {field}",
+                        object.name
+                    )
+                    .into(),
+                );
+            }
+        }
+        policy
     }
 }
 
-/// What a policy is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scope {
-    /// Services of a cluster.
-    Service,
-    /// A host outside the clusterset.
-    External,
-    /// `NAME.NAMESPACE`, which is one or the other.
-    Either,
-    Subset,
+impl ConnectionPool {
+    /// In Istio, the limit 0 is none.
+    fn parse(&self) -> (Timeouts, Limits) {
+        let Self { tcp, http } = self;
+        let time = |text: &Option<String>| text.as_deref().and_then(|text| duration(text).ok());
+        let limit = |count: Option<u32>| count.filter(|count| *count > 0);
+        let timeouts = Timeouts {
+            idle: time(&http.idle_timeout).or(time(&tcp.idle_timeout)),
+            connect: time(&tcp.connect_timeout),
+            ..Timeouts::default()
+        };
+        let limits = Limits {
+            connections: limit(tcp.max_connections),
+            pending: limit(http.http1_max_pending_requests),
+            requests: limit(http.http2_max_requests),
+        };
+        (timeouts, limits)
+    }
 }
 
-impl Tls {
-    /// TLS to a host outside the clusterset.
-    fn parse(&self, path: &str, scope: Scope, findings: &mut Findings) -> Option<Origination> {
-        let mode = self.mode.as_deref().unwrap_or("DISABLE");
-        let at_mode = format!("{path}.mode");
-        if mode != "SIMPLE" && self.sni.is_some() {
-            findings.warning(&format!("{path}.sni"), "has no effect without `mode: SIMPLE`");
-        }
-        match (mode, scope) {
-            ("SIMPLE", Scope::External | Scope::Either) => {
-                let name = self.sni.as_deref();
-                if name.is_some_and(|name| external_name(name).is_none()) {
-                    findings.problem(&format!("{path}.sni"), "is not the name of a host");
-                }
-                return Some(Origination {
-                    name: name.map(Into::into),
-                });
+impl RetryBudget {
+    fn parse(&self, path: &str, findings: &mut Findings) -> Budget {
+        let mut budget = Budget {
+            per_second_min: self.min_retry_concurrency.filter(|count| *count > 0).unwrap_or(3),
+            ..Budget::default()
+        };
+        if let Some(Percent::Plain(value) | Percent::Wrapped { value }) = self.percent {
+            match Share::of_percent(value) {
+                Ok(share) => budget.share = share,
+                Err(error) => findings.problem(&format!("{path}.retryBudget.percent"), error),
             }
-            ("SIMPLE" | "MUTUAL", Scope::Service) => findings.problem(
-                &at_mode,
-                "is not supported for services of a cluster; use ISTIO_MUTUAL, or remove `tls`",
-            ),
-            ("SIMPLE", Scope::Subset) => findings.problem(
-                &at_mode,
-                "is not supported for a subset; set it in `spec.trafficPolicy`",
-            ),
-            ("ISTIO_MUTUAL", Scope::External) => findings.problem(
-                &at_mode,
-                "is not supported for hosts outside the clusterset, which have no sidecar; use SIMPLE",
-            ),
-            ("MUTUAL", _) => findings.problem(
-                &at_mode,
-                "is not supported, because sidecars have no certificate for other hosts; use SIMPLE",
-            ),
-            ("DISABLE", Scope::Service | Scope::Either | Scope::Subset) if self.mode.is_some() => findings
-                .warning(
-                    &at_mode,
-                    "has no effect: endpoints with a sidecar are always called over mTLS",
-                ),
-            _ => {}
         }
-        None
+        budget
     }
 }
 
 impl LoadBalancer {
     fn parse(&self, path: &str, findings: &mut Findings) -> Balancing {
+        if self.locality_lb_setting.enabled == Some(false) {
+            let text = "is false, but near endpoints of an import come first in any case";
+            findings.warning(&format!("{path}.loadBalancer.localityLbSetting.enabled"), text);
+        }
         let Some(hash) = &self.consistent_hash else {
             return match self.simple.as_deref() {
                 Some("ROUND_ROBIN") => Balancing::RoundRobin,
@@ -528,7 +388,11 @@ impl OutlierDetection {
             .and_then(|text| duration(text).ok())
             .unwrap_or(std::time::Duration::from_secs(30));
         policy.ejection_max = policy.ejection_max.max(policy.ejection * 10);
-        policy.ejected_percent_max = self.max_ejection_percent.unwrap_or(10).min(100);
+        policy.ejected_percent_max = self
+            .max_ejection_percent
+            .filter(|percent| *percent > 0)
+            .unwrap_or(10)
+            .min(100);
         ejection
     }
 }

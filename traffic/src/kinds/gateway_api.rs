@@ -4,18 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_json::Value;
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 use super::Parent;
 use crate::finding::Findings;
 use crate::hosts::Host;
-use crate::model::{Backend, HeaderChanges, Mirror, Retry, RetryOn, Share};
+use crate::model::{Backend, BackendKind, HeaderChanges, Mirror, Retry, RetryOn, Share};
 use crate::object::Object;
 use crate::request::HeaderMatch;
 use crate::schema::{Field, Shape, applied, ignored, refused};
 
 /// The group of our own kinds. A backend of kind `Subset` in it is a part of a service.
 pub(crate) const OWN_GROUP: &str = "mesh.tombolo.io";
+
+/// Stands for the name of a backend of an unknown kind, which need not be valid for a service.
+const UNKNOWN_BACKEND: &str = "unknown";
 
 /// The group of ServiceImport.
 const MCS_GROUP: &str = "multicluster.x-k8s.io";
@@ -27,7 +31,7 @@ pub(crate) const PARENT_REFS: Field = applied(
         applied("kind", Shape::Text),
         applied("namespace", Shape::Name),
         applied("name", Shape::Name),
-        refused("sectionName", "name the port by its number in `port`"),
+        applied("sectionName", Shape::Name).since_release_3(),
         applied("port", Shape::Count),
     ]),
 );
@@ -36,6 +40,9 @@ pub(crate) const HOSTNAMES: Field = ignored(
     "hostnames",
     "a route of a mesh applies to all calls to its parent; match the header Host instead",
 );
+
+pub(crate) const DEFAULT_GATEWAYS: Field =
+    ignored("useDefaultGateways", "it is for the controllers of Gateways");
 
 pub(crate) const HEADER_MATCHES: Field = applied(
     "headers",
@@ -83,8 +90,20 @@ pub(crate) const FILTERS_OF_BACKEND: Field = applied(
         ),
         applied("requestHeaderModifier", HEADER_CHANGES),
         applied("responseHeaderModifier", HEADER_CHANGES),
+        refused("requestMirror", OF_RULE),
+        refused("requestRedirect", OF_RULE),
+        refused("urlRewrite", OF_RULE),
+        refused("cors", OF_RULE),
+        EXTERNAL_AUTH,
+        EXTENSION_REF,
     ]),
 );
+
+const OF_RULE: &str = "a backend can only change headers; use a filter of the rule";
+
+pub(crate) const EXTERNAL_AUTH: Field = refused("externalAuth", "use an AccessPolicy with `action: Ask`");
+
+pub(crate) const EXTENSION_REF: Field = refused("extensionRef", "Tombolo has no extensions for filters");
 
 pub(crate) const BACKEND_REFS: Field = {
     const FIELDS: [Field; 7] = {
@@ -116,6 +135,7 @@ pub(crate) struct ParentRef {
     kind: String,
     namespace: Option<String>,
     name: String,
+    section_name: Option<String>,
     port: Option<u16>,
 }
 
@@ -232,8 +252,7 @@ pub(crate) fn check_headers(
     ];
     let names = set.iter().chain(add).map(|(name, _)| name).chain(remove);
     for name in names {
-        let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-        if name.is_empty() || !name.bytes().all(is_token) {
+        if !is_header_name(name) {
             findings.problem(
                 path,
                 format!("names the header '{name}', which is not a valid name"),
@@ -255,32 +274,63 @@ pub(crate) fn check_headers(
     }
 }
 
+/// Whether `name` is a token (RFC 9110 §5.1).
+fn is_header_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}
+
+/// Whether an item of `parentRefs` belongs to another controller, as a Gateway does.
+pub(crate) fn is_parent_of_others(parent: &Value) -> bool {
+    ParentRef::deserialize(parent).is_ok_and(|parent| parent.is_of_others())
+}
+
+/// The services whose calls a route concerns.
+pub(crate) fn parents(refs: Vec<ParentRef>, object: &Object, findings: &mut Findings) -> Vec<Parent> {
+    if refs.is_empty() {
+        findings.warning(
+            "spec.parentRefs",
+            "is empty, so the route has no effect; name the Service whose calls the route concerns",
+        );
+    }
+    let own = refs
+        .into_iter()
+        .enumerate()
+        .filter(|(_, parent)| !parent.is_of_others());
+    own.filter_map(|(at, parent)| parent.parent(at, object, findings))
+        .collect()
+}
+
 impl ParentRef {
-    /// The service whose calls the route concerns. None for parents without an effect.
-    pub(crate) fn parent(self, object: &Object, path: &str, findings: &mut Findings) -> Option<Parent> {
-        let is_service = match (self.group.as_str(), self.kind.as_str()) {
-            ("" | "core", "Service") | (MCS_GROUP, "ServiceImport") => true,
-            (_, "Service") => {
-                findings.problem(path, "has no `group`, so it is not a Service; add `group: \"\"`");
-                false
-            }
-            (_, "Gateway") => {
-                findings.warning(
-                    path,
-                    "has no effect: Tombolo has no Gateways; for calls in the mesh, use `group: \"\"` and `kind: Service`",
-                );
-                false
-            }
-            (_, kind) => {
-                findings.problem(path, format!("is a {kind}; use a Service or a ServiceImport"));
-                false
-            }
+    fn is_of_others(&self) -> bool {
+        let is_own_kind = ["Service", "ServiceImport"]
+            .iter()
+            .any(|kind| self.kind.eq_ignore_ascii_case(kind));
+        self.kind == "Gateway" || !is_own_kind && !matches!(self.group.as_str(), "" | "core" | MCS_GROUP)
+    }
+
+    fn parent(self, position: usize, object: &Object, findings: &mut Findings) -> Option<Parent> {
+        let path = format!("spec.parentRefs[{position}]");
+        let is_import = match (self.group.as_str(), self.kind.as_str()) {
+            ("" | "core", "Service") => Ok(false),
+            (MCS_GROUP, "ServiceImport") => Ok(true),
+            (_, "Service") => Err("needs `group: \"\"` to name a Service".to_owned()),
+            (_, "ServiceImport") => Err(format!("needs `group: {MCS_GROUP}` to name a ServiceImport")),
+            (_, kind) => Err(format!("is a {kind}; use a Service or a ServiceImport")),
         };
+        if self.port == Some(0) {
+            findings.warning(&format!("{path}.port"), "is 0, so the route concerns no call");
+        }
+        let is_import = is_import.map_err(|error| findings.problem(&path, error));
         let service = service(self.namespace.as_deref(), &self.name, object);
-        let service = service.map_err(|error| findings.problem(path, error)).ok()?;
-        is_service.then_some(Parent {
-            host: Host::Service(service),
+        Some(Parent {
+            host: Host::Service(service.map_err(|error| findings.problem(&path, error)).ok()?),
+            is_import: is_import.ok()?,
             port: self.port,
+            port_name: self.section_name.map(Into::into),
+            position,
         })
     }
 }
@@ -299,6 +349,7 @@ fn service(namespace: Option<&str>, name: &str, object: &Object) -> Result<Servi
 impl BackendRef {
     /// The backend. A reference that cannot be used stays in the list, because its share of the requests fails.
     pub(crate) fn backend(self, object: &Object, path: &str, findings: &mut Findings) -> Option<Backend> {
+        let mut kind = BackendKind::Service;
         let (name, subset) = match (self.group.as_str(), self.kind.as_str()) {
             ("" | "core", "Service") => {
                 if self.port.is_none() {
@@ -306,7 +357,10 @@ impl BackendRef {
                 }
                 (self.name.as_str(), None)
             }
-            (MCS_GROUP, "ServiceImport") => (self.name.as_str(), None),
+            (MCS_GROUP, "ServiceImport") => {
+                kind = BackendKind::Import;
+                (self.name.as_str(), None)
+            }
             (OWN_GROUP, "Subset") => match self.name.split_once('/') {
                 Some((name, subset)) if !subset.is_empty() => (name, Some(Arc::from(subset))),
                 _ => {
@@ -317,12 +371,13 @@ impl BackendRef {
                     return None;
                 }
             },
-            (group, kind) => {
+            (group, other) => {
                 let text = format!(
-                    "is a {kind} of group '{group}'; use a Service, a ServiceImport of {MCS_GROUP} or a Subset of {OWN_GROUP}"
+                    "is a {other} of group '{group}', so its requests fail; use a Service, a ServiceImport of {MCS_GROUP} or a Subset of {OWN_GROUP}"
                 );
-                findings.problem(path, text);
-                return None;
+                findings.warning(path, text);
+                kind = BackendKind::Unknown;
+                (UNKNOWN_BACKEND, None)
             }
         };
         let service = service(self.namespace.as_deref(), name, object);
@@ -338,12 +393,13 @@ impl BackendRef {
                 .add_to(&mut response, &path, findings);
         }
         Some(Backend {
-            service,
+            kind,
             port: self.port,
             subset,
             weight: self.weight,
             request,
             response,
+            ..Backend::of_service(service)
         })
     }
 }
@@ -363,24 +419,44 @@ impl MirrorFilter {
             .backend_ref
             .backend(object, &format!("{path}.backendRef"), findings)?;
         let share = share.map_err(|error| findings.problem(path, error)).ok()?;
-        Some(Mirror {
-            backend,
-            share,
-            host_suffix: None,
-        })
+        (backend.kind != BackendKind::Unknown).then_some(Mirror { backend, share })
     }
 }
 
-impl HeaderCondition {
-    pub(crate) fn condition(self, path: &str, findings: &mut Findings) -> Option<HeaderMatch> {
-        let value = super::text_match(self.kind.as_deref(), &self.value);
-        let value = value.map_err(|error| findings.problem(path, error)).ok()?;
-        Some(HeaderMatch {
-            name: self.name.to_ascii_lowercase().into(),
-            value,
-            inverted: false,
-        })
+/// The conditions on headers in the match at `path`. Of a header that is named twice, only the first condition counts.
+pub(crate) fn header_matches(
+    conditions: Vec<HeaderCondition>,
+    path: &str,
+    findings: &mut Findings,
+) -> Vec<HeaderMatch> {
+    let mut matches: Vec<HeaderMatch> = Vec::new();
+    for (at, condition) in conditions.into_iter().enumerate() {
+        let (path, name) = (
+            format!("{path}.headers[{at}]"),
+            condition.name.to_ascii_lowercase(),
+        );
+        if !is_header_name(name.strip_prefix(':').unwrap_or(&name)) {
+            findings.warning(
+                &path,
+                format!("names the header '{name}', which no request can have"),
+            );
+        }
+        match super::text_match(condition.kind.as_deref(), &condition.value) {
+            Err(error) => findings.problem(&path, error),
+            Ok(_) if matches.iter().any(|known| *known.name == name) => {
+                findings.warning(
+                    &path,
+                    format!("has no effect, because an earlier condition names {name}"),
+                );
+            }
+            Ok(value) => matches.push(HeaderMatch {
+                name: name.into(),
+                value,
+                inverted: false,
+            }),
+        }
     }
+    matches
 }
 
 /// Pause before the first retry where a route sets none: Envoy's default.
@@ -389,16 +465,19 @@ pub(crate) const BACKOFF: Duration = Duration::from_millis(25);
 /// The longest pause is ten times the first one, as in Envoy.
 pub(crate) const BACKOFF_GROWTH: u32 = 10;
 
-/// The retries of Gateway API: after these codes, and after failed connections.
+/// The retries of Gateway API: after these codes, failed connections and timeouts. `backoff` is the shortest pause.
 pub(crate) fn retry(codes: Vec<u16>, attempts: u32, backoff: Option<Duration>) -> Retry {
     let backoff = backoff.unwrap_or(BACKOFF);
     Retry {
         attempts,
         on: RetryOn {
             codes: codes.into_iter().map(|code| code..=code).collect(),
+            reset: true,
+            timeout: true,
             ..RetryOn::default()
         },
         backoff,
+        backoff_min: backoff,
         backoff_max: backoff * BACKOFF_GROWTH,
     }
 }

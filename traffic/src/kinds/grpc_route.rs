@@ -4,22 +4,24 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::callers::Callers;
 use super::gateway_api::{
-    BACKEND_REFS, BackendRef, Changes, HEADER_CHANGES, HEADER_MATCHES, HOSTNAMES, HeaderCondition, MIRROR,
-    MirrorFilter, PARENT_REFS, ParentRef, SESSION_PERSISTENCE,
+    BACKEND_REFS, BackendRef, Changes, DEFAULT_GATEWAYS, EXTENSION_REF, HEADER_CHANGES, HEADER_MATCHES,
+    HOSTNAMES, HeaderCondition, MIRROR, MirrorFilter, PARENT_REFS, ParentRef, SESSION_PERSISTENCE,
+    header_matches, parents,
 };
-use super::{Entry, Routes, spec};
+use super::{Entry, Precedence, Routes, spec};
 use crate::finding::Findings;
 use crate::model::{Action, Rule, TextMatch, Timeouts};
 use crate::object::Object;
 use crate::request::{PathMatch, RequestMatch};
-use crate::schema::{Field, Shape, applied, refused};
+use crate::schema::{Field, Shape, applied};
 
 /// The fields of `spec`.
 pub(crate) const FIELDS: &[Field] = &[
     PARENT_REFS,
     HOSTNAMES,
-    refused("useDefaultGateways", "Tombolo has no Gateways"),
+    DEFAULT_GATEWAYS,
     applied(
         "rules",
         Shape::Many(&[
@@ -48,7 +50,7 @@ pub(crate) const FIELDS: &[Field] = &[
                     applied("requestHeaderModifier", HEADER_CHANGES),
                     applied("responseHeaderModifier", HEADER_CHANGES),
                     applied("requestMirror", MIRROR),
-                    refused("extensionRef", "Tombolo has no extensions for filters"),
+                    EXTENSION_REF,
                 ]),
             ),
             BACKEND_REFS,
@@ -99,21 +101,16 @@ struct Filter {
 
 pub(crate) fn routes(object: &Object, findings: &mut Findings) -> Option<Routes> {
     let spec: Spec = spec(object, findings)?;
-    if spec.parent_refs.is_empty() {
-        findings.problem(
-            "spec.parentRefs",
-            "is empty; name the Service whose calls the route concerns",
-        );
-    }
-    let parents = spec.parent_refs.into_iter().enumerate();
-    let parents =
-        parents.filter_map(|(at, parent)| parent.parent(object, &format!("spec.parentRefs[{at}]"), findings));
-    let parents = parents.collect();
+    let parents = parents(spec.parent_refs, object, findings);
     let mut entries = Vec::new();
     for (at, spec) in spec.rules.into_iter().enumerate() {
         rule(object, at, spec, &mut entries, findings);
     }
-    Some(Routes { parents, entries })
+    Some(Routes {
+        parents,
+        callers: Callers::default(),
+        entries,
+    })
 }
 
 fn rule(object: &Object, at: usize, spec: RuleSpec, entries: &mut Vec<Entry>, findings: &mut Findings) {
@@ -160,37 +157,42 @@ fn rule(object: &Object, at: usize, spec: RuleSpec, entries: &mut Vec<Entry>, fi
     rule.action = Action::Forward(backends);
     let rule = Arc::new(rule);
     let conditions = if spec.matches.is_empty() {
-        vec![RequestMatch::default()]
+        vec![Default::default()]
     } else {
         let matches = spec.matches.into_iter().enumerate();
         matches
             .filter_map(|(at, condition)| condition.parse(&format!("{path}.matches[{at}]"), findings))
             .collect()
     };
-    entries.extend(conditions.into_iter().map(|when| Entry {
-        when,
-        rule: Arc::clone(&rule),
-    }));
+    entries.extend(
+        conditions
+            .into_iter()
+            .map(|(when, precedence)| Entry::ranked(when, precedence, &rule)),
+    );
 }
 
 impl Condition {
-    fn parse(self, path: &str, findings: &mut Findings) -> Option<RequestMatch> {
-        let mut when = RequestMatch::default();
-        if let Some(method) = self.method {
-            let place = format!("{path}.method");
-            let condition = method
-                .parse()
-                .map_err(|error| findings.problem(&place, error))
-                .ok()?;
-            when.path = Some(condition);
-        }
-        for (at, header) in self.headers.into_iter().enumerate() {
-            let condition = header.condition(&format!("{path}.headers[{at}]"), findings)?;
-            if !when.headers.iter().any(|known| known.name == condition.name) {
-                when.headers.push(condition);
-            }
-        }
-        Some(when)
+    /// The longest service comes first, then the longest method, then the number of headers.
+    fn parse(self, path: &str, findings: &mut Findings) -> Option<(RequestMatch, Precedence)> {
+        let headers = header_matches(self.headers, path, findings);
+        let lengths = self
+            .method
+            .as_ref()
+            .map(|named| [&named.service, &named.method].map(|name| name.as_ref().map_or(0, String::len)));
+        let [service, method] = lengths.unwrap_or_default();
+        let precedence = [service, method, headers.len(), 0, 0];
+        let called = self.method.map(MethodCondition::parse).transpose();
+        let called = called
+            .map_err(|error| findings.problem(&format!("{path}.method"), error))
+            .ok()?;
+        Some((
+            RequestMatch {
+                path: called,
+                headers,
+                ..RequestMatch::default()
+            },
+            precedence,
+        ))
     }
 }
 

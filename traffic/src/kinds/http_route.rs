@@ -1,134 +1,24 @@
 //! `gateway.networking.k8s.io` HTTPRoute.
 
+mod filters;
+mod schema;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::gateway_api::{
-    BACKEND_REFS, BackendRef, Changes, HEADER_CHANGES, HEADER_MATCHES, HOSTNAMES, HeaderCondition, MIRROR,
-    MirrorFilter, PARENT_REFS, ParentRef, SESSION_PERSISTENCE, retry,
-};
-use super::{Entry, Routes, spec, text_match};
+use self::filters::Filter;
+pub(crate) use self::schema::FIELDS;
+use super::callers::Callers;
+use super::gateway_api::{BackendRef, HeaderCondition, ParentRef, header_matches, parents, retry};
+use super::{Entry, Precedence, Routes, spec, text_match};
 use crate::duration::gateway_api as duration;
 use crate::finding::Findings;
-use crate::model::{Action, Cors, PathChange, Redirect, Rewrite, Rule, TextMatch, Timeouts};
+use crate::model::{Action, Rule, TextMatch, Timeouts};
 use crate::object::Object;
-use crate::request::{PathMatch, RequestMatch};
-use crate::schema::{Field, Shape, applied, refused};
-
-const PATH_CHANGE: Field = applied(
-    "path",
-    Shape::One(&[
-        applied("type", Shape::Word(&["ReplaceFullPath", "ReplacePrefixMatch"])),
-        applied("replaceFullPath", Shape::Text),
-        applied("replacePrefixMatch", Shape::Text),
-    ]),
-);
-
-const METHODS: &[&str] = &[
-    "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",
-];
-
-/// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    PARENT_REFS,
-    HOSTNAMES,
-    refused("useDefaultGateways", "Tombolo has no Gateways"),
-    applied(
-        "rules",
-        Shape::Many(&[
-            applied("name", Shape::Name),
-            applied(
-                "matches",
-                Shape::Many(&[
-                    applied(
-                        "path",
-                        Shape::One(&[
-                            applied("type", Shape::Word(&["Exact", "PathPrefix", "RegularExpression"])),
-                            applied("value", Shape::Text),
-                        ]),
-                    ),
-                    HEADER_MATCHES,
-                    applied(
-                        "queryParams",
-                        Shape::Many(&[
-                            applied("type", Shape::Word(&["Exact", "RegularExpression"])),
-                            applied("name", Shape::Name),
-                            applied("value", Shape::Text),
-                        ]),
-                    ),
-                    applied("method", Shape::Word(METHODS)),
-                ]),
-            )
-            .not(&["match"]),
-            applied(
-                "filters",
-                Shape::Many(&[
-                    applied(
-                        "type",
-                        Shape::Word(&[
-                            "RequestHeaderModifier",
-                            "ResponseHeaderModifier",
-                            "RequestMirror",
-                            "RequestRedirect",
-                            "URLRewrite",
-                            "CORS",
-                        ]),
-                    ),
-                    applied("requestHeaderModifier", HEADER_CHANGES),
-                    applied("responseHeaderModifier", HEADER_CHANGES),
-                    applied("requestMirror", MIRROR),
-                    applied(
-                        "requestRedirect",
-                        Shape::One(&[
-                            applied("scheme", Shape::Word(&["http", "https"])),
-                            applied("hostname", Shape::Name),
-                            PATH_CHANGE,
-                            applied("port", Shape::Count),
-                            applied("statusCode", Shape::Count),
-                        ]),
-                    ),
-                    applied(
-                        "urlRewrite",
-                        Shape::One(&[applied("hostname", Shape::Name), PATH_CHANGE]),
-                    ),
-                    applied(
-                        "cors",
-                        Shape::One(&[
-                            applied("allowOrigins", Shape::Texts),
-                            applied("allowCredentials", Shape::Flag),
-                            applied("allowMethods", Shape::Texts),
-                            applied("allowHeaders", Shape::Texts),
-                            applied("exposeHeaders", Shape::Texts),
-                            applied("maxAge", Shape::Count),
-                        ]),
-                    ),
-                    refused("extensionRef", "Tombolo has no extensions for filters"),
-                    refused("externalAuth", "Tombolo does not ask external authorizers"),
-                ]),
-            ),
-            BACKEND_REFS,
-            applied(
-                "timeouts",
-                Shape::One(&[
-                    applied("request", Shape::Duration),
-                    applied("backendRequest", Shape::Duration),
-                ]),
-            )
-            .not(&["timeout"]),
-            applied(
-                "retry",
-                Shape::One(&[
-                    applied("codes", Shape::Counts),
-                    applied("attempts", Shape::Count),
-                    applied("backoff", Shape::Duration),
-                ]),
-            )
-            .not(&["retries"]),
-            SESSION_PERSISTENCE,
-        ]),
-    ),
-];
+use crate::path::normalized;
+use crate::request::{PathMatch, QueryMatch, RequestMatch};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -167,54 +57,6 @@ struct PathCondition {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Filter {
-    #[serde(rename = "type")]
-    kind: String,
-    request_header_modifier: Option<Changes>,
-    response_header_modifier: Option<Changes>,
-    request_mirror: Option<MirrorFilter>,
-    request_redirect: Option<RedirectFilter>,
-    url_rewrite: Option<RewriteFilter>,
-    cors: Option<CorsFilter>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RedirectFilter {
-    scheme: Option<String>,
-    hostname: Option<String>,
-    path: Option<PathChangeSpec>,
-    port: Option<u16>,
-    status_code: Option<u16>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RewriteFilter {
-    hostname: Option<String>,
-    path: Option<PathChangeSpec>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct PathChangeSpec {
-    replace_full_path: Option<String>,
-    replace_prefix_match: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct CorsFilter {
-    allow_origins: Vec<String>,
-    allow_credentials: bool,
-    allow_methods: Vec<String>,
-    allow_headers: Vec<String>,
-    expose_headers: Vec<String>,
-    max_age: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
 struct TimeoutSpec {
     request: Option<String>,
     backend_request: Option<String>,
@@ -230,21 +72,16 @@ struct RetrySpec {
 
 pub(crate) fn routes(object: &Object, findings: &mut Findings) -> Option<Routes> {
     let spec: Spec = spec(object, findings)?;
-    if spec.parent_refs.is_empty() {
-        findings.problem(
-            "spec.parentRefs",
-            "is empty; name the Service whose calls the route concerns",
-        );
-    }
-    let parents = spec.parent_refs.into_iter().enumerate();
-    let parents =
-        parents.filter_map(|(at, parent)| parent.parent(object, &format!("spec.parentRefs[{at}]"), findings));
-    let parents = parents.collect();
+    let parents = parents(spec.parent_refs, object, findings);
     let mut entries = Vec::new();
     for (at, spec) in spec.rules.into_iter().enumerate() {
         rule(object, at, spec, &mut entries, findings);
     }
-    Some(Routes { parents, entries })
+    Some(Routes {
+        parents,
+        callers: Callers::default(),
+        entries,
+    })
 }
 
 fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>, findings: &mut Findings) {
@@ -259,7 +96,7 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
         matches => {
             let matches = matches.into_iter().enumerate();
             matches
-                .filter_map(|(at, condition)| condition.parse(&format!("{path}.matches[{at}]"), findings))
+                .map(|(at, condition)| condition.parse(&format!("{path}.matches[{at}]"), findings))
                 .collect()
         }
     };
@@ -289,8 +126,15 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
         rule.retry = Some(retry(wanted.codes, wanted.attempts.unwrap_or(1), backoff));
     }
     let mut redirect = None;
+    let mut kinds = BTreeSet::new();
     for (at, filter) in spec.filters.into_iter().enumerate() {
         let path = format!("{path}.filters[{at}]");
+        if !kinds.insert(filter.kind.clone()) && filter.kind != "RequestMirror" {
+            findings.warning(
+                &path,
+                format!("repeats the type {}, which Gateway API allows once", filter.kind),
+            );
+        }
         filter.apply(
             object,
             prefix.as_deref(),
@@ -323,10 +167,28 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
         }
     };
     let rule = Arc::new(rule);
-    entries.extend(conditions.into_iter().map(|when| Entry {
-        when,
-        rule: Arc::clone(&rule),
+    entries.extend(conditions.into_iter().map(|when| {
+        let precedence = precedence(&when);
+        Entry::ranked(when, precedence, &rule)
     }));
+}
+
+/// Exact path, pattern, longest prefix, method, number of headers, number of query parameters. Gateway API leaves the place of patterns
+/// open.
+fn precedence(when: &RequestMatch) -> Precedence {
+    let (kind, length) = match &when.path {
+        None => (0, 0),
+        Some(PathMatch::Elements(prefix)) => (1, prefix.trim_end_matches('/').len()),
+        Some(PathMatch::Text(TextMatch::Pattern(pattern))) => (2, pattern.as_str().len()),
+        Some(PathMatch::Text(_)) => (3, 0),
+    };
+    [
+        kind,
+        length,
+        when.method.is_some().into(),
+        when.headers.len(),
+        when.query.len(),
+    ]
 }
 
 fn timeouts(spec: &TimeoutSpec, path: &str, findings: &mut Findings) -> Timeouts {
@@ -353,13 +215,15 @@ impl Condition {
         match &self.path {
             None => Some("/".to_owned()),
             Some(path) => match path.kind.as_deref() {
-                None | Some("PathPrefix") => Some(path.value.clone().unwrap_or_else(|| "/".to_owned())),
+                None | Some("PathPrefix") => {
+                    Some(normalized(path.value.as_deref().unwrap_or("/")).into_owned())
+                }
                 _ => None,
             },
         }
     }
 
-    fn parse(self, path: &str, findings: &mut Findings) -> Option<RequestMatch> {
+    fn parse(self, path: &str, findings: &mut Findings) -> RequestMatch {
         let mut when = RequestMatch::default();
         if let Some(PathCondition { kind, value }) = self.path {
             let value = value.unwrap_or_else(|| "/".to_owned());
@@ -368,143 +232,37 @@ impl Condition {
             if !is_pattern && !value.starts_with('/') {
                 findings.problem(&place, format!("must begin with '/'; write '/{value}'"));
             }
+            let is_encoded =
+                |byte: u8| byte.is_ascii_alphanumeric() || b"-/._~!$&'()*+,;=:@%".contains(&byte);
+            if !is_pattern && !value.bytes().all(is_encoded) {
+                findings.warning(&place, "has characters that clients usually percent-encode");
+            }
             when.path = match kind.as_deref() {
-                Some("Exact") => Some(PathMatch::Text(TextMatch::Exact(value.into()))),
+                Some("Exact") => Some(PathMatch::Text(TextMatch::Exact(normalized(&value).into()))),
                 Some("RegularExpression") => match TextMatch::pattern(&value) {
                     Ok(pattern) => Some(PathMatch::Text(pattern)),
                     Err(error) => {
                         findings.problem(&place, error);
-                        return None;
+                        None
                     }
                 },
                 _ if value == "/" => None,
-                _ => Some(PathMatch::Elements(value.into())),
+                _ => Some(PathMatch::Elements(normalized(&value).into())),
             };
         }
         when.method = self.method.map(|method| TextMatch::Exact(method.into()));
-        for (at, header) in self.headers.into_iter().enumerate() {
-            let condition = header.condition(&format!("{path}.headers[{at}]"), findings)?;
-            // Of a header that is named twice, only the first condition counts.
-            if !when.headers.iter().any(|known| known.name == condition.name) {
-                when.headers.push(condition);
-            }
-        }
+        when.headers = header_matches(self.headers, path, findings);
         for (at, parameter) in self.query_params.into_iter().enumerate() {
-            let value = text_match(parameter.kind.as_deref(), &parameter.value);
-            let place = format!("{path}.queryParams[{at}]");
-            let value = value.map_err(|error| findings.problem(&place, error)).ok()?;
-            if !when.query.iter().any(|(name, _)| **name == *parameter.name) {
-                when.query.push((parameter.name.into(), value));
+            match text_match(parameter.kind.as_deref(), &parameter.value) {
+                Err(error) => findings.problem(&format!("{path}.queryParams[{at}]"), error),
+                Ok(_) if when.query.iter().any(|known| *known.name == parameter.name) => {}
+                Ok(value) => when.query.push(QueryMatch {
+                    name: parameter.name.into(),
+                    value,
+                    is_decoded: true,
+                }),
             }
         }
-        Some(when)
-    }
-}
-
-impl Filter {
-    fn apply(
-        self,
-        object: &Object,
-        prefix: Option<&str>,
-        rule: &mut Rule,
-        redirect: &mut Option<Redirect>,
-        path: &str,
-        findings: &mut Findings,
-    ) {
-        let content = match self.kind.as_str() {
-            "RequestHeaderModifier" => self.request_header_modifier.is_some(),
-            "ResponseHeaderModifier" => self.response_header_modifier.is_some(),
-            "RequestMirror" => self.request_mirror.is_some(),
-            "RequestRedirect" => self.request_redirect.is_some(),
-            "URLRewrite" => self.url_rewrite.is_some(),
-            "CORS" => self.cors.is_some(),
-            _ => false,
-        };
-        if !content {
-            let text = format!("has the type '{}', but not its content", self.kind);
-            return findings.problem(path, text);
-        }
-        if let Some(changes) = self.request_header_modifier {
-            changes.add_to(&mut rule.request, path, findings);
-        }
-        if let Some(changes) = self.response_header_modifier {
-            changes.add_to(&mut rule.response, path, findings);
-        }
-        if let Some(mirror) = self.request_mirror {
-            rule.mirrors.extend(mirror.mirror(object, path, findings));
-        }
-        if let Some(spec) = self.url_rewrite {
-            rule.rewrite = Some(Rewrite {
-                path: spec.path.and_then(|change| change.parse(prefix, path, findings)),
-                authority: spec.hostname.map(Into::into),
-            });
-        }
-        if let Some(spec) = self.request_redirect {
-            let status = spec.status_code.unwrap_or(302);
-            if !matches!(status, 301 | 302 | 303 | 307 | 308) {
-                findings.problem(
-                    path,
-                    format!("redirects with {status}; use 301, 302, 303, 307 or 308"),
-                );
-            }
-            *redirect = Some(Redirect {
-                scheme: spec.scheme.map(Into::into),
-                host: spec.hostname.map(Into::into),
-                port: spec.port,
-                path: spec.path.and_then(|change| change.parse(prefix, path, findings)),
-                status,
-            });
-        }
-        if let Some(spec) = self.cors {
-            let texts = |texts: Vec<String>| texts.into_iter().map(Arc::from).collect();
-            rule.cors = Some(Cors {
-                origins: spec
-                    .allow_origins
-                    .iter()
-                    .map(|origin| origin_match(origin))
-                    .collect(),
-                credentials: spec.allow_credentials,
-                methods: texts(spec.allow_methods),
-                headers: texts(spec.allow_headers),
-                exposed: texts(spec.expose_headers),
-                max_age_seconds: Some(spec.max_age.unwrap_or(5)),
-            });
-        }
-    }
-}
-
-/// `https://*.example.com` matches all hosts below example.com.
-fn origin_match(origin: &str) -> TextMatch {
-    if origin == "*" {
-        return TextMatch::Present;
-    }
-    if !origin.contains('*') {
-        return TextMatch::ExactIgnoringCase(origin.into());
-    }
-    let parts: Vec<String> = origin.split('*').map(regex::escape).collect();
-    TextMatch::pattern(&format!("(?i:{})", parts.join(".+")))
-        .unwrap_or_else(|_| TextMatch::Exact(origin.into()))
-}
-
-impl PathChangeSpec {
-    fn parse(self, prefix: Option<&str>, path: &str, findings: &mut Findings) -> Option<PathChange> {
-        match (self.replace_full_path, self.replace_prefix_match, prefix) {
-            (Some(full), None, _) => Some(PathChange::Full(full.into())),
-            (None, Some(to), Some(from)) => Some(PathChange::Prefix {
-                from: from.into(),
-                to: to.into(),
-            }),
-            (None, Some(_), None) => {
-                findings.problem(
-                    path,
-                    "replaces a prefix, so the rule needs exactly one match, of type PathPrefix",
-                );
-                None
-            }
-            _ => {
-                findings.problem(path, "needs either replaceFullPath or replacePrefixMatch");
-                None
-            }
-        }
+        when
     }
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::Deserialize;
-use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
+use tombolo_clusterset::{ServiceKey, ServiceName};
 
+use super::callers::Callers;
 use super::spec;
 use crate::external::{Address, Endpoint, ExternalPort};
 use crate::finding::Findings;
@@ -52,10 +53,7 @@ pub(crate) const FIELDS: &[Field] = &[
     ),
     refused("workloadSelector", "create a Service that selects the pods"),
     applied("exportTo", Shape::Texts),
-    ignored(
-        "subjectAltNames",
-        "the certificate must have the name of the host, or `tls.sni` of the DestinationRule",
-    ),
+    applied("subjectAltNames", Shape::Texts),
 ];
 
 #[derive(Debug, Default, Deserialize)]
@@ -68,6 +66,7 @@ struct Spec {
     resolution: Option<String>,
     endpoints: Vec<EndpointSpec>,
     export_to: Vec<String>,
+    subject_alt_names: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -94,16 +93,7 @@ pub(crate) struct Entry {
     pub(crate) ports: Vec<ExternalPort>,
     /// Addresses that mean the first host.
     pub(crate) addresses: Vec<IpNet>,
-    export_to: Vec<String>,
-}
-
-impl Entry {
-    /// Whether the entry of `own`, its namespace, applies to callers in `caller`.
-    pub(crate) fn is_exported(&self, own: &Namespace, caller: &Namespace) -> bool {
-        let mut wanted = self.export_to.iter().map(String::as_str);
-        self.export_to.is_empty()
-            || wanted.any(|to| to == "*" || to == caller.as_str() || (to == "." && own == caller))
-    }
+    pub(crate) callers: Callers,
 }
 
 /// The hosts of the object. None if it cannot be read.
@@ -148,6 +138,16 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
     if spec.ports.is_empty() {
         findings.problem("spec.ports", "is empty; name the ports that applications call");
     }
+    let subject_alt_names: Arc<[String]> = spec.subject_alt_names.into();
+    if let Some(host) = hosts
+        .iter()
+        .find(|host| !accepts_name(&subject_alt_names, host.as_str()))
+    {
+        let text = format!(
+            "does not contain {host}, and sidecars check only that name or `tls.sni`; requests with `tls.mode: SIMPLE` fail unless `sni` is in the list"
+        );
+        findings.unmet("spec.subjectAltNames", text);
+    }
     let mut ports = Vec::new();
     for (at, port) in spec.ports.iter().enumerate() {
         if !port.carries_requests(&format!("spec.ports[{at}]"), findings) {
@@ -166,13 +166,22 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             port: port.number,
             target_port: target,
             endpoints: Arc::clone(&endpoints),
+            subject_alt_names: Arc::clone(&subject_alt_names),
         }));
     }
     Some(Entry {
         ports,
         addresses,
-        export_to: spec.export_to,
+        callers: Callers::exported_to(&spec.export_to, &object.name.namespace, findings),
     })
+}
+
+/// Whether a certificate for `name` fulfils `subjectAltNames`.
+pub(crate) fn accepts_name(subject_alt_names: &[String], name: &str) -> bool {
+    subject_alt_names.is_empty()
+        || subject_alt_names
+            .iter()
+            .any(|wanted| wanted.eq_ignore_ascii_case(name))
 }
 
 fn hosts(hosts: &[String], findings: &mut Findings) -> Vec<ServiceName> {

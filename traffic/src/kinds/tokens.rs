@@ -1,14 +1,15 @@
 //! `security.istio.io` RequestAuthentication, and the tokens of an AccessPolicy.
 //!
-//! An issuer with a problem has no keys. So no token of it is valid, but requests without a token are not concerned.
+//! An issuer with a problem has no keys. So no token of it is valid, but requests without a token are only concerned if it
+//! requires one.
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::access::{is_of, is_trial, possibly_meant, problems};
+use super::access::{is_trial, possibly_meant, problems};
 use super::selection::{SELECTOR, Selection, TARGET};
 use super::{access_policy, spec};
-use crate::finding::Findings;
+use crate::finding::{Findings, is_of};
 use crate::mtls::Covers;
 use crate::object::{Kind, Object};
 use crate::schema::{Field, Shape, applied, ignored};
@@ -26,7 +27,7 @@ pub(crate) const FIELDS: &[Field] = &[
             applied("issuer", Shape::Name),
             applied("audiences", Shape::Texts),
             applied("jwks", Shape::Name),
-            applied("jwksUri", Shape::Name),
+            applied("jwksUri", Shape::Name).or("jwks_uri"),
             applied(
                 "fromHeaders",
                 Shape::Many(&[applied("name", Shape::Name), applied("prefix", Shape::Text)]),
@@ -40,6 +41,7 @@ pub(crate) const FIELDS: &[Field] = &[
                 Shape::Many(&[applied("header", Shape::Name), applied("claim", Shape::Name)]),
             ),
             applied("spaceDelimitedClaims", Shape::Texts),
+            applied("presence", Shape::Word(&["OPTIONAL", "REQUIRED"])),
             ignored("timeout", "the agent waits 5 s for keys"),
         ]),
     ),
@@ -102,7 +104,11 @@ pub(crate) fn policy(object: &Object) -> Option<TokenPolicy> {
             Some(issuer) => issuer.keys = None,
             None => {
                 policy.covers = possibly_meant(object, &problems);
-                policy.issuers = vec![Issuer::default()];
+                let is_required = policy.issuers.iter().any(|issuer| issuer.is_required);
+                policy.issuers = vec![Issuer {
+                    is_required,
+                    ..Issuer::default()
+                }];
                 break;
             }
         }
@@ -138,15 +144,24 @@ pub(crate) fn read(object: &Object, findings: &mut Findings) -> Option<TokenPoli
 }
 
 fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -> Issuer {
+    // A misspelt value may mean that a token is required.
+    let is_required = value
+        .get("presence")
+        .is_some_and(|presence| presence != "OPTIONAL");
     let rule = match Rule::deserialize(value) {
         Ok(rule) => rule,
         Err(error) => {
             findings.problem(path, format!("cannot be read: {error}"));
-            return Issuer::default();
+            return Issuer {
+                is_required,
+                ..Issuer::default()
+            };
         }
     };
-    if rule.issuer.is_none() {
-        findings.problem(path, "needs an `issuer`");
+    match (object.name.kind, &rule.issuer, value.get("jwksUri")) {
+        (_, Some(_), _) | (Kind::RequestAuthentication, None, Some(_)) => {}
+        (Kind::RequestAuthentication, ..) => findings.problem(path, "needs an `issuer` or a `jwksUri`"),
+        _ => findings.problem(path, "needs an `issuer`"),
     }
     let keys = match (&rule.jwks, url_of(value)) {
         (Some(_), _) if value.get("jwksUri").is_some() => {
@@ -180,6 +195,7 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
     let claims = rule.output_claim_to_headers.into_iter();
     Issuer {
         name: rule.issuer,
+        is_required,
         audiences: rule.audiences,
         keys: keys.ok(),
         places: places

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 
+use super::callers::Callers;
 use super::gateway_api::{BACKOFF, BACKOFF_GROWTH};
 use super::spec;
 use crate::duration::gateway_api as duration;
@@ -17,7 +18,7 @@ use crate::model::{
     Timeouts,
 };
 use crate::object::Object;
-use crate::policies::Settings;
+use crate::policies::{Settings, SubsetRule};
 use crate::schema::{Field, Shape, applied, instead};
 
 const ALGORITHMS: &[&str] = &[
@@ -285,6 +286,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         ejection: spec.ejection.parse(findings),
         rate_limits: rate_limits(spec.rate_limits, findings),
         tls: None,
+        refusal: None,
     };
     let subsets = spec.subsets.into_iter().enumerate();
     let subsets = subsets.filter_map(|(at, subset)| {
@@ -304,11 +306,15 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
             })
             .ok()?;
         let labels = subset.labels;
-        Some((Arc::from(subset.name), Subset { labels, clusters }, None))
+        Some(SubsetRule::new(
+            Arc::from(subset.name),
+            Subset { labels, clusters },
+        ))
     });
     let subsets = subsets.collect();
     Some(Settings {
         hosts,
+        callers: Callers::default(),
         policy,
         ports: BTreeMap::new(),
         subsets,
@@ -410,6 +416,7 @@ impl RetrySpec {
             attempts: self.attempts.unwrap_or(1),
             on,
             backoff,
+            backoff_min: Duration::ZERO,
             backoff_max: backoff * BACKOFF_GROWTH,
         };
         let mut budget = Budget::default();

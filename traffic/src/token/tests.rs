@@ -273,3 +273,33 @@ fn keys_come_from_the_url_of_the_policy_or_of_the_issuer() {
         );
     }
 }
+
+#[test]
+fn a_required_token_is_needed_beside_any_other() {
+    let optional = json!({ "issuer": "https://id.example", "jwks": jwks() });
+    let required = json!({ "issuer": "second", "jwks": jwks(), "presence": "REQUIRED", "fromHeaders": [{ "name": "x-second" }] });
+    let tokens = tokens(
+        Kind::RequestAuthentication,
+        &json!({ "jwtRules": [optional, required] }),
+    );
+    let first = ("authorization", format!("Bearer {}", token(&claims(json!({})))));
+    let second = |issuer: &str| ("x-second", token(&claims(json!({ "iss": issuer }))));
+    let table = [
+        (vec![], Some(Invalid::Missing)),
+        (vec![first.clone()], Some(Invalid::Missing)),
+        (vec![first.clone(), second("other")], Some(Invalid::Issuer)),
+        (vec![first, second("second")], None),
+        (vec![second("second")], None),
+    ];
+    for (headers, expected) in table {
+        let request = Get {
+            query: String::new(),
+            headers: headers.into_iter().collect(),
+        };
+        assert_eq!(
+            tokens.check(&request, NOW).err().map(|(invalid, _)| invalid),
+            expected,
+            "{request:?}"
+        );
+    }
+}

@@ -5,14 +5,10 @@ use std::path::Path;
 
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::unserved::unserved;
-use tombolo_clusterset::{ServiceKey, ServiceName};
-use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
+use tombolo_discovery::manifest::{Manifests, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
-use tombolo_traffic::object::reason_without_effect;
-use tombolo_traffic::review::review;
-use tombolo_traffic::{Kind, Object};
 
-use super::Findings;
+use super::{Findings, policies};
 
 pub(super) fn check(cluster: &ClusterId, folder: &Path, findings: &mut Findings) {
     findings.record_check(format!("manifests of {cluster}"));
@@ -46,31 +42,9 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
             "put manifests into .yaml, .yml or .json files directly in the folder, and other files elsewhere",
         );
     }
-    // `kubectl` prints lists with thousands of objects.
-    let mut ignored: BTreeMap<(&str, &str), (u32, usize)> = BTreeMap::new();
-    for (file, line, what) in &manifests.ignored {
-        ignored.entry((file, what)).or_insert((*line, 0)).1 += 1;
-    }
-    for ((file, what), (line, count)) in ignored {
-        let more = match count {
-            1 => String::new(),
-            count => format!(" (and {} more in this file)", count - 1),
-        };
-        let reason = what
-            .split_once(' ')
-            .and_then(|(version, kind)| reason_without_effect(version, kind));
-        let advice = match reason {
-            Some(reason) => format!("it has no effect: {reason}"),
-            None => "remove it, or keep it: it has no effect".to_owned(),
-        };
-        findings.warning(
-            location(file, line),
-            format!("{what}{more} is not used by Tombolo"),
-            advice,
-        );
-    }
+    policies::check_ignored(manifests, &location, findings);
     check_endpoints(folder, manifests, findings);
-    check_policies(folder, manifests, findings);
+    policies::check(manifests, &location, findings);
     for key in manifests
         .exports
         .keys()
@@ -110,58 +84,6 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
         let slices: Vec<_> = slices.map(|slice| &slice.slice).collect();
         for reason in unserved(&service.ports, &slices) {
             findings.warning(folder.display().to_string(), reason.message(key), reason.advice());
-        }
-    }
-}
-
-/// The Services and ports that an AccessPolicy names and the cluster does not have.
-fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
-    let targets = object.spec["targetRefs"]
-        .as_array()
-        .filter(|_| object.name.kind == Kind::AccessPolicy);
-    let missing = targets.into_iter().flatten().filter_map(|target| {
-        let key = ServiceKey::new(
-            object.name.namespace.clone(),
-            ServiceName::parse(target["name"].as_str()?).ok()?,
-        );
-        let Some(service) = manifests.services.get(&key) else {
-            return Some(format!("there is no Service {key}"));
-        };
-        let name = target["sectionName"].as_str()?;
-        let has_port = service.ports.iter().any(|port| port.name == name);
-        (!has_port).then(|| format!("the Service {key} has no port with the name {name:?}"))
-    });
-    missing.collect()
-}
-
-/// Parts of traffic policies without an effect, and policies that do not work together.
-fn check_policies(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
-    const ADVICE: &str = "correct it, or remove it";
-    let place = |policy: &PolicyManifest| format!("{}:{}", folder.join(&policy.file).display(), policy.line);
-    for policy in manifests.policies.values() {
-        for warning in &policy.warnings {
-            findings.warning(
-                place(policy),
-                format!("{}: {warning}", policy.object.name),
-                ADVICE,
-            );
-        }
-    }
-    // If the files contain no Service, the Services are defined elsewhere, so the targets cannot be checked.
-    for policy in manifests
-        .policies
-        .values()
-        .filter(|_| !manifests.services.is_empty())
-    {
-        for missing in missing_targets(&policy.object, manifests) {
-            let message = format!("{} protects nothing there: {missing}", policy.object.name);
-            findings.warning(place(policy), message, ADVICE);
-        }
-    }
-    let objects = manifests.policies.values().map(|policy| &policy.object);
-    for (name, finding) in review(objects) {
-        if let Some(policy) = manifests.policies.get(&name) {
-            findings.warning(place(policy), format!("{name} {}", finding.sentence()), ADVICE);
         }
     }
 }

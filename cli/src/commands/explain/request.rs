@@ -6,16 +6,17 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, Result};
 use tombolo_clusterset::ClusterId;
 use tombolo_observability::entry::Entry;
-use tombolo_traffic::{Object, Policies};
+use tombolo_traffic::Policies;
 
 use crate::args::{ExplainRequest, Target};
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{print, warn};
 use crate::policies::admission::{Asked, add_access};
+use crate::policies::files::Files;
+use crate::policies::in_snapshot;
 use crate::policies::request::{Caller, Described};
 use crate::policies::verdict::{ExplainedRequest, Known, explain, text};
-use crate::policies::{in_snapshot, objects};
 
 /// Longest line of a log, bytes.
 const LINE_MAX: u64 = 64 << 10;
@@ -36,6 +37,10 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
             )
         })
         .unwrap_or_default();
+    let caller = Caller {
+        labels: args.labels.into_iter().collect(),
+        ..caller
+    };
     let headers: BTreeMap<String, String> = args.headers.into_iter().collect();
     let request = match &logged {
         Some(entry) => Described::logged(entry, &headers, &caller)?,
@@ -47,7 +52,7 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
         )?,
     };
     let files = (!args.files.is_empty())
-        .then(|| objects(&args.files))
+        .then(|| Files::read(&args.files))
         .transpose()?;
     let view = match View::gather(target).await {
         Err(error) if files.is_some() => {
@@ -58,7 +63,7 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
         }
         view => Some(view?),
     };
-    let explained = explained(view.as_ref(), files.as_deref(), (&from, &caller), &request)?;
+    let explained = explained(view.as_ref(), files.as_ref(), (&from, &caller), &request)?;
     if let Some(entry) = logged.filter(|entry| entry.direction == "outbound") {
         let now = explained
             .decided_by
@@ -78,21 +83,22 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
 /// What happens to the request of a caller in a cluster. `files` count instead of the policies of the clusters.
 pub(crate) fn explained(
     view: Option<&View>,
-    files: Option<&[Object]>,
+    files: Option<&Files>,
     (from, caller): (&ClusterId, &Caller),
     request: &Described,
 ) -> Result<ExplainedRequest> {
     let observed = view.map(|view| view.of_cluster(from)).transpose()?;
     let objects = files
-        .map(<[Object]>::to_vec)
+        .map(|files| files.objects.clone())
         .or_else(|| observed.map(|one| in_snapshot(&one.snapshot)));
-    let policies = Policies::new(&objects.unwrap_or_default(), caller.namespace.clone());
+    let policies =
+        Policies::new(&objects.unwrap_or_default(), caller.namespace.clone()).for_pod(caller.labels.clone());
     let signals = observed.map(ObservedCluster::signals);
     let known = observed.zip(signals.as_ref()).map(|(observed, signals)| Known {
         snapshot: &observed.snapshot,
         signals,
     });
-    let mut explained = explain(&policies, known, request);
+    let mut explained = explain(&policies, known, files, request);
     let snapshots = view
         .iter()
         .flat_map(|view| &view.observed)

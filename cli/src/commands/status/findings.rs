@@ -73,7 +73,12 @@ impl Finding {
             Severity::Problem => paint(Tone::Bad, "problem"),
             Severity::Warning => paint(Tone::Warn, "warning"),
         };
-        format!("{word}: {}: {}; {}", self.about, self.message, self.advice).replace('\n', " ")
+        let separator = if self.advice.is_empty() { "" } else { "; " };
+        format!(
+            "{word}: {}: {}{separator}{}",
+            self.about, self.message, self.advice
+        )
+        .replace('\n', " ")
     }
 }
 

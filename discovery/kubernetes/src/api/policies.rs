@@ -60,7 +60,7 @@ fn content(shape: Shape) -> Value {
         Shape::Text | Shape::Duration | Shape::Seconds => json!({ "type": "string" }),
         Shape::Name => json!({ "type": "string", "minLength": 1 }),
         Shape::Count => json!({ "type": "integer", "minimum": 0 }),
-        Shape::Number => json!({ "type": "number" }),
+        Shape::Number | Shape::WrappedNumber => json!({ "type": "number" }),
         Shape::Flag => json!({ "type": "boolean" }),
         Shape::Word(words) => json!({ "type": "string", "enum": words }),
         Shape::Texts => json!({ "type": "array", "items": { "type": "string" } }),

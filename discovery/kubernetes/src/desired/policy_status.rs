@@ -3,7 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
-use tombolo_traffic::Kind;
+use tombolo_traffic::review::parent_path;
+use tombolo_traffic::{Finding, Kind};
 
 /// Names Tombolo in the status of routes.
 pub const CONTROLLER: &str = "tombolo.io/mesh";
@@ -45,6 +46,8 @@ pub struct Review<'a> {
     pub problem: Option<&'a str>,
     /// What has no effect although the policy applies.
     pub warnings: &'a [String],
+    /// What is wrong between the policy and others.
+    pub findings: &'a [Finding],
     /// None if the policy protects no pods.
     pub enforcement: Option<Enforcement>,
 }
@@ -98,13 +101,14 @@ impl PolicyState {
         all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
     }
 
-    /// The status that the policy should have. None if it has it. `exists` tells whether there is a service with this port.
+    /// The status that the policy should have. None if it has it. `exists` tells whether there is a service with a port of this
+    /// number and name.
     #[must_use]
     pub fn next_status(
         &self,
         kind: Kind,
         review: Review<'_>,
-        exists: impl Fn(&ServiceKey, Option<u16>) -> bool,
+        exists: impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool,
         now: jiff::Timestamp,
     ) -> Option<Value> {
         let (field, next) = if is_route(kind) {
@@ -123,25 +127,34 @@ impl PolicyState {
     fn parents(
         &self,
         review: Review<'_>,
-        exists: impl Fn(&ServiceKey, Option<u16>) -> bool,
+        exists: impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool,
         now: jiff::Timestamp,
     ) -> Vec<Value> {
         let before = self.status["parents"].as_array().cloned().unwrap_or_default();
         let is_own = |entry: &Value| entry["controllerName"] == CONTROLLER;
         let resolved = self.resolved_refs(&exists);
         let mut wanted = Vec::new();
-        for parent in &self.parents {
+        for (position, parent) in self.parents.iter().enumerate() {
             let Some((service, port)) = &parent.target else {
                 continue;
             };
-            let accepted = match exists(service, *port) {
-                true => accepted(review),
-                false => {
+            let name = parent.written["sectionName"].as_str();
+            let lost = review
+                .findings
+                .iter()
+                .find(|finding| finding.path == parent_path(position));
+            let accepted = match (exists(service, *port, name), lost) {
+                (true, None) => accepted(review),
+                (true, Some(lost)) => (false, "Conflicted", format!("the route {}", lost.text)),
+                (false, _) => {
                     let port = port.map(|port| format!(" with port {port}")).unwrap_or_default();
+                    let name = name
+                        .map(|name| format!(" with the port name {name}"))
+                        .unwrap_or_default();
                     (
                         false,
                         "NoMatchingParent",
-                        format!("there is no service {service}{port}"),
+                        format!("there is no service {service}{port}{name}"),
                     )
                 }
             };
@@ -172,7 +185,7 @@ impl PolicyState {
         parents
     }
 
-    fn resolved_refs(&self, exists: &impl Fn(&ServiceKey, Option<u16>) -> bool) -> Verdict {
+    fn resolved_refs(&self, exists: &impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool) -> Verdict {
         for backend in &self.backends {
             match &backend.target {
                 None => {
@@ -180,7 +193,7 @@ impl PolicyState {
                     let message = format!("a backend is a {kind}; use a Service or a ServiceImport");
                     return (false, "InvalidKind", message);
                 }
-                Some((service, _)) if !exists(service, None) => {
+                Some((service, _)) if !exists(service, None, None) => {
                     return (false, "BackendNotFound", format!("there is no service {service}"));
                 }
                 Some(_) => {}
@@ -218,7 +231,11 @@ impl PolicyState {
 fn accepted(review: Review<'_>) -> Verdict {
     match review.problem {
         Some(problem) => (false, "UnsupportedValue", problem.to_owned()),
-        None => (true, ACCEPTED, review.warnings.join("; ")),
+        None => {
+            let between = review.findings.iter().map(Finding::sentence);
+            let all: Vec<String> = review.warnings.iter().cloned().chain(between).collect();
+            (true, ACCEPTED, all.join("; "))
+        }
     }
 }
 
@@ -275,6 +292,7 @@ mod tests {
     const OK: Review<'_> = Review {
         problem: None,
         warnings: &[],
+        findings: &[],
         enforcement: None,
     };
 
@@ -294,8 +312,10 @@ mod tests {
     }
 
     fn next(route: &PolicyState, review: Review<'_>, second: i64) -> Option<Value> {
-        let exists = |service: &ServiceKey, port: Option<u16>| {
-            service.to_string() == "shop/web" && port.is_none_or(|port| port == 80)
+        let exists = |service: &ServiceKey, port: Option<u16>, name: Option<&str>| {
+            service.to_string() == "shop/web"
+                && port.is_none_or(|port| port == 80)
+                && name.is_none_or(|name| name == "http")
         };
         let now = jiff::Timestamp::from_second(second).unwrap();
         route.next_status(Kind::HttpRoute, review, exists, now)
@@ -320,9 +340,30 @@ mod tests {
         let refused = Review {
             problem: Some("spec.rules is wrong"),
             warnings: &[],
+            findings: &[],
             enforcement: None,
         };
+        let named =
+            |name: &str| json!([{"group": "", "kind": "Service", "name": "web", "sectionName": name}]);
+        let (http, other_name) = (named("http"), named("grpc"));
+        let lost = [Finding {
+            severity: tombolo_traffic::Severity::Warning,
+            path: parent_path(0),
+            text: "has no effect".to_owned(),
+        }];
+        let conflicted = Review {
+            findings: &lost,
+            ..OK
+        };
         let table = [
+            (&http, &web, OK, ["True Accepted", "True ResolvedRefs"]),
+            (
+                &other_name,
+                &web,
+                OK,
+                ["False NoMatchingParent", "True ResolvedRefs"],
+            ),
+            (&web, &web, conflicted, ["False Conflicted", "True ResolvedRefs"]),
             (&web, &web, OK, ["True Accepted", "True ResolvedRefs"]),
             (&web, &gone, OK, ["True Accepted", "False BackendNotFound"]),
             (
@@ -370,6 +411,7 @@ mod tests {
         let review = Review {
             problem: None,
             warnings: &warnings,
+            findings: &[],
             enforcement: None,
         };
         let second = next(&route(&web, &web, &status), review, 2).unwrap();
@@ -397,9 +439,10 @@ mod tests {
         let refused = Review {
             problem: Some("spec.retry is not a field here"),
             warnings: &[],
+            findings: &[],
             enforcement: None,
         };
-        let next = |state: &PolicyState| state.next_status(Kind::TrafficPolicy, refused, |_, _| true, now);
+        let next = |state: &PolicyState| state.next_status(Kind::TrafficPolicy, refused, |_, _, _| true, now);
         let status = next(&read(&Value::Null)).unwrap();
         assert_eq!(status["conditions"][0]["reason"], "UnsupportedValue");
         assert_eq!(next(&read(&status)), None);

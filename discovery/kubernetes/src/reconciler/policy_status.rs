@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::{ServiceKey, ServicePort};
 use tombolo_traffic::{Finding, Object, ObjectName};
 
 use super::Reconciler;
@@ -18,7 +18,7 @@ pub(super) const RECOUNT_AFTER: Duration = Duration::from_secs(5);
 /// What is wrong between policies, for example that two of them set the same.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    by_policy: BTreeMap<ObjectName, Vec<String>>,
+    by_policy: BTreeMap<ObjectName, Vec<Finding>>,
     /// Whether policies have changed since the last review.
     pub(super) is_outdated: bool,
 }
@@ -33,7 +33,6 @@ impl Reconciler {
         let problem = match &policy.manifest {
             Ok(manifest) => {
                 warnings.extend(manifest.warnings.iter().cloned());
-                warnings.extend(self.findings.by_policy.get(name).into_iter().flatten().cloned());
                 manifest.problem.as_deref()
             }
             Err(invalid) => Some(invalid.reason.as_str()),
@@ -41,13 +40,14 @@ impl Reconciler {
         let review = Review {
             problem,
             warnings: &warnings,
+            findings: self.findings.by_policy.get(name).map_or(&[], Vec::as_slice),
             enforcement: policy
                 .manifest
                 .as_ref()
                 .ok()
                 .and_then(|manifest| self.cache.enforcement(&manifest.object)),
         };
-        let exists = |service: &ServiceKey, port: Option<u16>| self.has_service(service, port);
+        let exists = |service: &ServiceKey, port, name: Option<&str>| self.has_service(service, port, name);
         let status = state.next_status(name.kind, review, exists, wall)?;
         Some(Action::ApplyPolicyStatus {
             name: name.clone(),
@@ -56,14 +56,15 @@ impl Reconciler {
         })
     }
 
-    /// Whether callers in this cluster know a service with this port.
-    fn has_service(&self, service: &ServiceKey, port: Option<u16>) -> bool {
+    /// Whether callers in this cluster know a service with a port of this number and name.
+    fn has_service(&self, service: &ServiceKey, port: Option<u16>, name: Option<&str>) -> bool {
         let import = self.view.as_ref().and_then(|view| view.imports.get(service));
         let imported = import.map(|state| &state.import.spec.ports);
-        let ports = self.cache.service_ports(service).into_iter().chain(imported);
-        let mut ports =
-            ports.map(|ports| port.is_none_or(|port| ports.iter().any(|known| known.port == port)));
-        ports.any(|has_port| has_port)
+        let mut all = self.cache.service_ports(service).into_iter().chain(imported);
+        let is_meant = |known: &ServicePort| {
+            port.is_none_or(|port| known.port == port) && name.is_none_or(|name| known.name == name)
+        };
+        all.any(|ports| (port, name) == (None, None) || ports.iter().any(is_meant))
     }
 
     /// The policies to review together, if they have changed since the last review. Reviewing takes long, so it must not run in the
@@ -79,9 +80,9 @@ impl Reconciler {
 
     /// Applies the result of a review.
     pub fn set_policy_findings(&mut self, findings: Vec<(ObjectName, Finding)>, now: Instant) {
-        let mut by_policy: BTreeMap<ObjectName, Vec<String>> = BTreeMap::new();
+        let mut by_policy: BTreeMap<ObjectName, Vec<Finding>> = BTreeMap::new();
         for (name, finding) in findings {
-            by_policy.entry(name).or_default().push(finding.sentence());
+            by_policy.entry(name).or_default().push(finding);
         }
         let before = std::mem::replace(&mut self.findings.by_policy, by_policy);
         let after = &self.findings.by_policy;

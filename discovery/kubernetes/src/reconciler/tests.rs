@@ -649,7 +649,7 @@ fn status_of_a_policy_names_problems_and_conflicts() {
     let mut test = Test::idle();
     let spec = json!({"targetRefs": [{"name": "web"}], "timeouts": {"request": "5s"}});
     test.apply_policy("a", &spec);
-    test.apply_policy("b", &json!({"retry": {}}));
+    test.apply_policy("b", &json!({"targetRefs": [{"name": "web"}], "retry": {}}));
     test.run_until_idle(0);
     assert_eq!(
         test.policy_statuses(),

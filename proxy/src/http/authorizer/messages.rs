@@ -4,15 +4,16 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
+use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use tombolo_traffic::Request;
-use tombolo_traffic::model::HeaderChanges;
 use tombolo_wire::authorizer as wire;
+use tombolo_wire::authorizer::AppendAction;
 use tombolo_wire::authorizer::check_response::HttpResponse;
 
 use crate::access::Incoming;
 use crate::http::answer::{self, LocalAnswer};
-use crate::http::message::{Length, RequestHead};
+use crate::http::message::{Headers, Length, RequestHead};
 
 /// Headers that frame a message. An authorizer cannot change them.
 const FRAMING: [&str; 6] = [
@@ -35,15 +36,43 @@ pub(super) enum Decision {
 /// What an authorizer changes of a request that it allows, and of the response.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    request: HeaderChanges,
+    removed: Vec<String>,
+    request: Vec<HeaderChange>,
     /// Query parameters, each with its new value.
     parameters: Vec<(String, Option<String>)>,
-    pub(crate) response: HeaderChanges,
+    response: Vec<HeaderChange>,
+}
+
+/// A value for a header.
+#[derive(Debug)]
+struct HeaderChange {
+    name: String,
+    value: Bytes,
+    action: AppendAction,
+}
+
+impl HeaderChange {
+    fn apply(&self, headers: &mut Headers) {
+        match (self.action, headers.get(&self.name).is_some()) {
+            (AppendAction::AddIfAbsent, true) | (AppendAction::OverwriteIfExists, false) => {}
+            (AppendAction::AppendIfExistsOrAdd, _) => {
+                headers.push(self.name.clone().into(), self.value.clone())
+            }
+            _ => headers.set(&self.name, &self.value),
+        }
+    }
 }
 
 impl Changes {
+    pub(crate) fn apply_to_response(&self, headers: &mut Headers) {
+        self.response.iter().for_each(|change| change.apply(headers));
+    }
+
     pub(crate) fn apply(&self, head: &mut RequestHead) {
-        head.headers.apply(&self.request);
+        self.removed.iter().for_each(|name| head.headers.remove(name));
+        self.request
+            .iter()
+            .for_each(|change| change.apply(&mut head.headers));
         for (name, value) in &self.parameters {
             head.remove_parameter(name);
             if let Some(value) = value {
@@ -152,9 +181,11 @@ pub(super) fn decision(response: wire::CheckResponse) -> Result<Decision, String
 }
 
 fn changes(allowed: wire::Allowed) -> Result<Changes, String> {
-    let mut request = header_changes(&allowed.headers, false)?;
-    let removed = allowed.headers_to_remove.iter().filter(|name| !is_framing(name));
-    request.remove = removed.map(|name| name.as_str().into()).collect();
+    let request = header_changes(&allowed.headers, AppendAction::OverwriteIfExistsOrAdd)?;
+    let removed = allowed
+        .headers_to_remove
+        .into_iter()
+        .filter(|name| !is_framing(name));
     let set = allowed
         .query_parameters_to_set
         .into_iter()
@@ -178,9 +209,13 @@ fn changes(allowed: wire::Allowed) -> Result<Changes, String> {
         return Err("it sets a query parameter that is not percent-encoded".to_owned());
     }
     Ok(Changes {
+        removed: removed.collect(),
         request,
         parameters,
-        response: header_changes(&allowed.response_headers_to_add, true)?,
+        response: header_changes(
+            &allowed.response_headers_to_add,
+            AppendAction::AppendIfExistsOrAdd,
+        )?,
     })
 }
 
@@ -203,17 +238,19 @@ fn denial(denied: wire::Denied) -> Option<LocalAnswer> {
             Default::default()
         },
     );
-    let mut headers = header_changes(&denied.headers, false).ok()?;
+    let changes = header_changes(&denied.headers, AppendAction::AppendIfExistsOrAdd).ok()?;
+    let headers = &mut answer.head.headers;
     // Several values of one header, such as cookies, all reach the client.
-    headers.remove = headers.set.iter().map(|(name, _)| name.clone()).collect();
-    headers.add.append(&mut headers.set);
-    answer.head.headers.apply(&headers);
+    changes.iter().for_each(|change| headers.remove(&change.name));
+    for change in changes {
+        headers.push(change.name.into(), change.value);
+    }
     Some(answer)
 }
 
-/// `appends`: whether a header is added to those of its name, unless the authorizer says otherwise.
-fn header_changes(all: &[wire::HeaderChange], appends: bool) -> Result<HeaderChanges, String> {
-    let mut changes = HeaderChanges::default();
+/// `usual` is what happens to a header about which the authorizer says nothing.
+fn header_changes(all: &[wire::HeaderChange], usual: AppendAction) -> Result<Vec<HeaderChange>, String> {
+    let mut changes = Vec::new();
     for change in all {
         let Some(header) = change.header.as_ref().filter(|header| !is_framing(&header.key)) else {
             continue;
@@ -226,12 +263,18 @@ fn header_changes(all: &[wire::HeaderChange], appends: bool) -> Result<HeaderCha
         if HeaderName::try_from(&header.key).is_err() || HeaderValue::from_bytes(value.as_bytes()).is_err() {
             return Err("it sets a header that is not valid".to_owned());
         }
-        let list = if change.append.map_or(appends, |append| append.value) {
-            &mut changes.add
-        } else {
-            &mut changes.set
+        let action = match (change.append, AppendAction::try_from(change.append_action)) {
+            (Some(wire::Flag { value: true }), _) => AppendAction::AppendIfExistsOrAdd,
+            (Some(wire::Flag { value: false }), _) => AppendAction::OverwriteIfExistsOrAdd,
+            (None, Ok(AppendAction::AppendIfExistsOrAdd)) => usual,
+            (None, Ok(action)) => action,
+            (None, Err(_)) => return Err("it sets a header with an unknown append_action".to_owned()),
         };
-        list.push((header.key.as_str().into(), value.into()));
+        changes.push(HeaderChange {
+            name: header.key.clone(),
+            value: value.into_owned().into(),
+            action,
+        });
     }
     Ok(changes)
 }
@@ -255,7 +298,7 @@ mod tests {
         };
         wire::HeaderChange {
             header: Some(header),
-            append: None,
+            ..Default::default()
         }
     }
 
@@ -293,6 +336,36 @@ mod tests {
             [Some("ann".into()), None, Some("2".into()), Some("web".into())]
         );
         assert_eq!(head.path, "/a?b=3");
+    }
+
+    #[test]
+    fn append_action_decides_about_a_header_that_exists() {
+        let table = [
+            (AppendAction::AppendIfExistsOrAdd, [Some("old,new"), Some("new")]),
+            (AppendAction::AddIfAbsent, [Some("old"), Some("new")]),
+            (AppendAction::OverwriteIfExistsOrAdd, [Some("new"), Some("new")]),
+            (AppendAction::OverwriteIfExists, [Some("new"), None]),
+        ];
+        for (action, expected) in table {
+            let names = ["x-present", "x-absent"];
+            let change = |name| wire::HeaderChange {
+                append_action: action.into(),
+                ..header(name, "new")
+            };
+            let allowed = wire::Allowed {
+                response_headers_to_add: names.map(change).into(),
+                ..Default::default()
+            };
+            let mut headers = Headers::default();
+            headers.set("x-present", "old");
+            changes(allowed).unwrap().apply_to_response(&mut headers);
+            let found = names.map(|name| headers.merged(name));
+            assert_eq!(
+                found,
+                expected.map(|value| value.map(|value| value.as_bytes().into())),
+                "{action:?}"
+            );
+        }
     }
 
     #[test]

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_daemon::seam::clock::at;
-use tombolo_observability::call::Cause;
-use tombolo_traffic::model::{Abort, Fault};
+use tombolo_traffic::model::Fault;
 use tombolo_traffic::retry::Outcome;
 
 use super::{Context, Exchange};
@@ -15,7 +14,6 @@ use crate::http::record::RequestRecord;
 
 /// Delays the request, and returns the error that a rule injects. As in Istio, timeouts and retries apply to neither.
 pub(super) async fn of_rule(context: &Context, fault: &Fault, head: &RequestHead) -> Option<LocalAnswer> {
-    const REASON: &str = "a rule injects this error";
     let (delay, abort) = context.proxy.with_rng(|rng| {
         let delay = fault.delay.filter(|(_, share)| share.draw(rng));
         (delay, fault.abort.filter(|(_, share)| share.draw(rng)))
@@ -23,11 +21,7 @@ pub(super) async fn of_rule(context: &Context, fault: &Fault, head: &RequestHead
     if let Some((delay, _)) = delay {
         tokio::time::sleep(delay).await;
     }
-    let answer = match abort?.0 {
-        Abort::Http(status) => answer::error(head, status, REASON),
-        Abort::Grpc(code) => answer::grpc_status(code, REASON),
-    };
-    Some(answer.because(Cause::Injected))
+    Some(answer::aborted(abort?.0, head))
 }
 
 /// Delays the try, and returns the error that a drill injects. Timeouts and retries treat it like one of the backend.

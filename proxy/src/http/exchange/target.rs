@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::Rng;
-use tombolo_traffic::decide::{Availability, Call};
-use tombolo_traffic::model::{Backend, Balancing, Cors, HashOn, Retry, Rule, ServicePolicy, Timeouts};
+use tombolo_traffic::decide::Availability;
+use tombolo_traffic::model::{
+    Backend, Balancing, Cors, HashOn, Retry, Rewrite, Rule, ServicePolicy, Timeouts,
+};
+use tombolo_traffic::path::normalized;
 use tombolo_traffic::request::parameter;
 use tombolo_traffic::{Request, Verdict, decide};
 
@@ -73,7 +76,15 @@ impl Target {
         };
         let port = services.resolved(&context.proxy, self.port).await;
         let port = port.map_err(|error| answer::error(head, 503, &error.to_string()))?;
-        Ok(Self { port, ..self })
+        Self { port, ..self }.unless_refused(head)
+    }
+
+    /// The target, unless its rule asks for TLS that cannot be given. Such requests must not go out in another way.
+    fn unless_refused(self, head: &RequestHead) -> Result<Self, Box<LocalAnswer>> {
+        match &self.policy().refusal {
+            Some(reason) => Err(answer::error(head, 503, reason).into()),
+            None => Ok(self),
+        }
     }
 
     pub(crate) fn policy(&self) -> &Arc<ServicePolicy> {
@@ -103,7 +114,7 @@ impl Target {
             headers.apply(&rule.response);
         }
         for changes in &self.of_authorizers {
-            headers.apply(&changes.response);
+            changes.apply_to_response(headers);
         }
     }
 
@@ -202,12 +213,8 @@ fn routed(
     let called = services.port(proxy, id, address);
     let called = called.map_err(|error| answer::error(head, 503, &error.to_string()))?;
     if !context.follows_routes {
-        return Ok(Target::new(context, head, None, called, None));
+        return Target::new(context, head, None, called, None).unless_refused(head);
     }
-    let call = Call {
-        caller: services.caller(),
-        port: id.port,
-    };
     // Most backends are the service that was called.
     let find = |backend: &Backend| match *id == port_of(proxy, backend, id) {
         true => Ok(Arc::clone(&called)),
@@ -215,21 +222,25 @@ fn routed(
     };
     let state =
         |backend: &Backend| find(backend).map_or(Availability::Missing, |port| port.availability(backend));
-    let decision = proxy.with_rng(|rng| decide(&called.routes, call, &*head, state, rng));
+    let decision = proxy.with_rng(|rng| decide(&called.routes, &*head, state, rng));
     let rule = decision.rule.cloned();
     record.labels.rule = rule
         .as_ref()
         .map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
-    if let Some(cors) = rule.as_ref().and_then(|rule| rule.cors.as_ref())
-        && let Some(answer) = answer::preflight(cors, head)
-    {
+    if let Some(answer) = rule.as_ref().and_then(|rule| preflight(context, rule, head)) {
         return Err(answer.into());
     }
+    let of_rule = |mut answer: LocalAnswer| {
+        if let Some(rule) = &rule {
+            answer.head.headers.apply(&rule.response);
+        }
+        Box::new(answer)
+    };
     let backend = match decision.verdict {
-        Verdict::Passed => return Ok(Target::new(context, head, rule, called, None)),
+        Verdict::Passed => return Target::new(context, head, rule, called, None).unless_refused(head),
         Verdict::Forward(backend) => backend.clone(),
-        Verdict::Redirect(redirect) => return Err(answer::redirect(redirect, head, id.port).into()),
-        Verdict::Respond(response) => return Err(answer::direct(response).into()),
+        Verdict::Redirect(redirect) => return Err(of_rule(answer::redirect(redirect, head, id.port))),
+        Verdict::Respond(response) => return Err(of_rule(answer::direct(response))),
         Verdict::NoMatch => {
             let text = format!("no rule for {} matches this request", id.service);
             return Err(answer::error(head, 404, &text).into());
@@ -241,31 +252,61 @@ fn routed(
     };
     let port = find(&backend).map_err(|error| answer::error(head, 503, &error.to_string()))?;
     if let Some(rule) = &rule {
-        head.headers.apply(&rule.request);
-        rewrite(rule, head);
+        change_request(rule, &backend, context.client, head);
     }
-    head.headers.apply(&backend.request);
-    Ok(Target::new(context, head, rule, port, Some(backend)))
+    Target::new(context, head, rule, port, Some(backend)).unless_refused(head)
 }
 
-fn rewrite(rule: &Rule, head: &mut RequestHead) {
-    let Some(rewrite) = &rule.rewrite else {
-        return;
-    };
-    if let Some(change) = &rewrite.path {
-        let mut path = change.applied(head.path());
-        if let Some(query) = head.query() {
-            path = format!("{path}?{query}");
+/// The answer to a preflight request that the rule covers. As in Istio, an injected error comes first.
+fn preflight(context: &Context, rule: &Rule, head: &RequestHead) -> Option<LocalAnswer> {
+    let answer = answer::preflight(rule.cors.as_ref()?, head)?;
+    let abort = rule.fault.as_ref().and_then(|fault| fault.abort);
+    let abort = abort.filter(|(_, share)| context.proxy.with_rng(|rng| share.draw(rng)));
+    Some(abort.map_or(answer, |(abort, _)| answer::aborted(abort, head)))
+}
+
+/// Changes a request of `client` as the rule and its backend want.
+fn change_request(rule: &Rule, backend: &Backend, client: SocketAddr, head: &mut RequestHead) {
+    let templates = backend.templates.iter();
+    let values: Vec<_> = templates
+        .filter_map(|template| Some((template, template.value(head, client)?)))
+        .collect();
+    head.headers.apply(&rule.request);
+    head.headers.apply(&backend.request);
+    for (template, value) in values {
+        if template.replaces {
+            head.headers.remove(&template.name);
         }
-        head.path = path.into();
+        head.headers
+            .push(Bytes::copy_from_slice(template.name.as_bytes()), value.into());
     }
-    if let Some(authority) = &rewrite.authority {
+    if let Some(rewrite) = &rule.rewrite {
+        rewrite_path(rewrite, head);
+    }
+    let of_rule = rule
+        .rewrite
+        .as_ref()
+        .and_then(|rewrite| rewrite.authority.as_ref());
+    if let Some(authority) = of_rule.or(backend.authority.as_ref()) {
         head.authority = Bytes::copy_from_slice(authority.as_bytes());
         head.prefix = Bytes::new();
         if head.headers.get("host").is_some() {
             head.headers.set("host", &**authority);
         }
     }
+}
+
+/// Every rewrite forwards the path that the route has matched. The query stays as it is.
+fn rewrite_path(rewrite: &Rewrite, head: &mut RequestHead) {
+    let matched = normalized(head.path());
+    let path = match &rewrite.path {
+        Some(change) => change.applied(&matched),
+        None if matched == head.path() => return,
+        None => matched.into_owned(),
+    };
+    let query = head.path.iter().position(|byte| *byte == b'?');
+    let query = query.map_or(&[][..], |at| &head.path[at..]);
+    head.path = [path.as_bytes(), query].concat().into();
 }
 
 /// The value of a cookie.

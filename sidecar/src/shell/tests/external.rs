@@ -69,6 +69,7 @@ impl Pod {
         let admin = SocketAddr::from(([127, 103, number, 1], 7442));
         let setup = Setup {
             workload: tombolo_observability::workload::Workload::of_account("client"),
+            labels: [("app".to_owned(), "client".to_owned())].into(),
             way: Way::Direct,
             site: ClusterSite {
                 cluster: cluster("home"),
@@ -306,4 +307,76 @@ async fn a_rule_can_begin_tls_and_never_falls_back_to_plain_text() {
         reason.starts_with("TLS to api.payments.example failed"),
         "{reason}"
     );
+}
+
+/// Sends a request for [`HOST`], and returns the whole response in lower case.
+async fn whole_response(pod: &Pod, head: &str) -> String {
+    let mut stream = in_time(TcpStream::connect(pod.listen)).await.unwrap();
+    let request = format!("{head}\r\nHost: {HOST}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    in_time(stream.read_to_string(&mut response)).await.unwrap();
+    response.to_lowercase()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_virtual_service_changes_requests_and_its_own_answers() {
+    let (api, _) = server("api", 0).await;
+    let route = json!([{ "destination": { "host": HOST } }]);
+    let at = |prefix: &str| json!([{ "uri": { "prefix": prefix } }]);
+    let marked = json!({ "response": { "set": { "x-marked": "yes" } } });
+    let cors = json!({ "allowOrigins": [{ "exact": "https://a.example" }], "exposeHeaders": ["x-total"] });
+    let routes = json!({ "hosts": [HOST], "http": [
+        { "match": [{ "sourceLabels": { "app": "other" } }], "directResponse": { "status": 500 } },
+        { "match": [{ "uri": { "prefix": "/direct" }, "sourceLabels": { "app": "client" } }], "directResponse": { "status": 418 }, "headers": marked },
+        { "match": at("/moved"), "redirect": { "authority": "to.example" }, "headers": marked },
+        { "match": at("/shared"), "corsPolicy": cors, "route": route },
+        { "match": at("/broken"), "corsPolicy": cors, "fault": { "abort": { "httpStatus": 555, "percentage": { "value": 100 } } }, "route": route },
+        { "match": at("/host"), "rewrite": { "authority": HOST }, "route": route },
+        { "match": at("/copy"), "headers": { "request": { "set": { "x-added": "%REQ(x-user)%" } } }, "route": route },
+    ] });
+    let pod = Pod::start(
+        api,
+        &[entry(api.port(), json!({})), (Kind::VirtualService, routes)],
+    )
+    .await;
+    let preflight = "HTTP/1.1\r\nOrigin: https://a.example\r\nAccess-Control-Request-Method: PUT";
+    let table = [
+        ("GET /direct HTTP/1.1", 418, "x-marked: yes"),
+        ("GET /moved HTTP/1.1", 301, "x-marked: yes"),
+        (
+            &format!("OPTIONS /shared {preflight}"),
+            200,
+            "access-control-expose-headers: x-total",
+        ),
+        (&format!("OPTIONS /broken {preflight}"), 555, ""),
+        // Only a rewrite forwards the path that the route has matched.
+        ("GET /a/../%68ost?q=%31 HTTP/1.1", 200, "api get /host?q=%31 "),
+        (
+            "GET /%63opy HTTP/1.1\r\nx-user: ann\r\nx-added: old",
+            200,
+            "api get /%63opy 0 ann",
+        ),
+    ];
+    for (request, status, part) in table {
+        let response = whole_response(&pod, request).await;
+        assert!(
+            response.starts_with(&format!("http/1.1 {status}")) && response.contains(part),
+            "{request}: {response}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_sent_if_a_rule_asks_for_tls_that_cannot_be_given() {
+    let (api, seen) = server("api", 0).await;
+    let rule = json!({ "host": HOST, "trafficPolicy": { "tls": { "mode": "MUTUAL" } } });
+    let pod = Pod::start(
+        api,
+        &[entry(api.port(), json!({})), (Kind::DestinationRule, rule)],
+    )
+    .await;
+    let (status, reason) = ask_host(pod.listen, HOST, "GET /secret HTTP/1.1", "").await;
+    assert!(status == 503 && reason.contains("tls.mode"), "{status} {reason}");
+    assert_eq!(seen.load(Ordering::SeqCst), 0);
 }

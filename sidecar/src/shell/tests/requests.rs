@@ -301,3 +301,26 @@ async fn requests_share_a_limited_number_of_connections() {
     }
     assert_eq!(most.load(Ordering::SeqCst), 2);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_for_a_named_port_of_an_import_reaches_a_service_that_is_not_exported() {
+    let mut site = Site::start(&World::new());
+    let (stable, _) = server("stable", 0).await;
+    let (primary, _) = server("primary", 0).await;
+    site.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[stable])]);
+    site.import("shop/primary", 2, Protocol::Tcp, &[("home", &[primary])]);
+    let key = tombolo_clusterset::ServiceKey::parse("shop/primary").unwrap();
+    let local = Arc::clone(site.snapshot.imports.get(&key).unwrap());
+    let port = local.spec.ports[0].name.clone();
+    site.snapshot.imports.remove(&key);
+    site.snapshot.exports.remove(&key);
+    site.snapshot.services.insert(key, local);
+    let mut spec = route(json!([{ "backendRefs": [{ "name": "primary", "port": 8080 }] }]));
+    spec["parentRefs"][0]["sectionName"] = port.into();
+    site.policy(Kind::HttpRoute, "a", spec);
+    site.publish().await;
+    assert_eq!(
+        ask(site.listener(1), "GET / HTTP/1.1", "").await,
+        (200, "primary GET / 0 ".to_owned())
+    );
+}

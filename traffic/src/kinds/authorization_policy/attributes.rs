@@ -81,6 +81,8 @@ impl<'k> Attribute<'k> {
             let names =
                 names.ok_or_else(|| format!("'{key}' needs a name in brackets, such as {name}[name]"))?;
             match (name, names.as_slice()) {
+                ("request.headers", [":method"]) => return Ok(Self::Method),
+                ("request.headers", [":authority"]) => return Ok(Self::Host),
                 ("request.headers", [name]) if name.starts_with(':') => {
                     return Err(format!(
                         "'{key}' is not a header; use `hosts`, `methods` or `paths`"
@@ -126,7 +128,14 @@ impl<'k> Attribute<'k> {
     pub(super) fn on(&self, values: &[&str], namespace: &Namespace) -> Result<On, String> {
         let patterns = || values.iter().copied().map(Pattern::new).collect();
         Ok(match self {
-            Self::Principal => On::Principal(each(values, principal)?),
+            Self::Principal => {
+                let (foreign, own): (Vec<_>, Vec<_>) =
+                    values.iter().partition(|value| foreign_domain(value).is_some());
+                On::Principal {
+                    own: each(&own, principal)?,
+                    foreign: each(&foreign, principal)?,
+                }
+            }
             Self::Namespace => On::Namespace(each(values, name)?),
             Self::TrustDomain => On::TrustDomain(each(values, name)?),
             Self::ServiceAccount => {
@@ -147,6 +156,23 @@ impl<'k> Attribute<'k> {
             Self::Claim(names) => On::Claim(names.iter().copied().map(Into::into).collect(), patterns()),
         })
     }
+
+    /// Why a valid value probably does not do what its author wants, as the rest of a sentence.
+    pub(super) fn warning(&self, value: &str) -> Option<String> {
+        match self {
+            Self::Principal => foreign_domain(value).map(|domain| {
+                format!(
+                    "names the trust domain {domain}, so it can deny that account of the clusterset, but never allows it; \
+                     cluster.local stands for the domain of the clusterset"
+                )
+            }),
+            Self::Method if value != value.to_ascii_uppercase() => {
+                Some(format!("contains '{value}', which allows no request for {}", value.to_ascii_uppercase()))
+            }
+            Self::Port if value == "0" => Some("contains 0, which no call has".to_owned()),
+            _ => None,
+        }
+    }
 }
 
 fn each<T>(values: &[&str], read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
@@ -165,14 +191,19 @@ fn principal(value: &str) -> Result<Pattern, String> {
     if value.starts_with("spiffe://") {
         return Err(format!("'{value}' must not begin with `spiffe://`"));
     }
-    // The trust domain of a clusterset has no dots.
-    let domain = value.split_once('/').map(|(domain, _)| domain);
-    if let Some(domain) = domain.filter(|domain| domain.contains('.') && *domain != "cluster.local") {
-        return Err(format!(
-            "'{value}' names the foreign trust domain {domain}; use cluster.local, which stands for that of the clusterset"
-        ));
-    }
-    name(value)
+    let pattern = name(value)?;
+    Ok(
+        match foreign_domain(value).and_then(|domain| value.strip_prefix(domain)) {
+            Some(account) => Pattern::new(&format!("cluster.local{account}")),
+            None => pattern,
+        },
+    )
+}
+
+/// The trust domain of a principal, if it cannot be that of a clusterset, which has no dots.
+fn foreign_domain(principal: &str) -> Option<&str> {
+    let (domain, _) = principal.split_once('/')?;
+    (domain.contains('.') && domain != "cluster.local").then_some(domain)
 }
 
 fn service_account(value: &str, namespace: &Namespace) -> Result<(Namespace, Box<str>), String> {
@@ -233,7 +264,6 @@ mod tests {
                 "spiffe://cluster.local/ns/a/sa/b",
                 "must not begin",
             ),
-            (Attribute::Principal, "old.example/ns/a/sa/b", "use cluster.local"),
             (Attribute::Namespace, "a*b", "one `*`"),
             (Attribute::ServiceAccount, "a/b/c", "use NAMESPACE/NAME"),
             (Attribute::ServiceAccount, "a/*", "use NAMESPACE/NAME"),

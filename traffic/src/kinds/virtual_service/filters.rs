@@ -4,27 +4,55 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::{Condition, StringMatch, retry};
+use super::conditions::StringMatch;
+use super::retry;
 use crate::duration::protobuf as duration;
 use crate::finding::Findings;
 use crate::kinds::is_status;
-use crate::model::{Abort, Cors, Fault, PathChange, Redirect, Rewrite, Share, TextMatch};
+use crate::model::{Abort, Cors, DirectResponse, Fault, Redirect, RedirectPort, Rewrite, Share, TextMatch};
+use crate::path::{PathChange, Substitution};
+use crate::redirect::default_port;
+use crate::request::regex;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct RedirectSpec {
-    uri: Option<String>,
+    uri: String,
+    prefix_rewrite: Option<String>,
     authority: Option<String>,
     port: Option<u16>,
+    derive_port: Option<String>,
     scheme: Option<String>,
-    redirect_code: Option<u16>,
+    redirect_code: u16,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
+pub(super) struct DirectSpec {
+    status: u16,
+    body: BodySpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct BodySpec {
+    string: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct RewriteSpec {
-    uri: Option<String>,
+    uri: String,
+    uri_regex_rewrite: Option<RegexRewrite>,
     authority: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct RegexRewrite {
+    #[serde(rename = "match")]
+    pattern: String,
+    rewrite: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -69,60 +97,130 @@ pub(super) struct CorsSpec {
 }
 
 impl RedirectSpec {
-    pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> Redirect {
-        let status = self.redirect_code.unwrap_or(301);
+    /// The redirect for requests of a condition that matches `prefix`.
+    pub(super) fn parse(&self, prefix: Option<&str>, path: &str, findings: &mut Findings) -> Redirect {
+        let path = format!("{path}.redirect");
+        let status = if self.redirect_code == 0 {
+            301
+        } else {
+            self.redirect_code
+        };
         if !matches!(status, 301 | 302 | 303 | 307 | 308) {
             findings.problem(
-                &format!("{path}.redirect.redirectCode"),
+                &format!("{path}.redirectCode"),
                 format!("is {status}; use 301, 302, 303, 307 or 308"),
             );
+        }
+        let change = match (self.uri.as_str(), &self.prefix_rewrite) {
+            ("", None) => None,
+            ("", Some(to)) => Some(replacing(prefix, to)),
+            (uri, None) => Some(PathChange::Full(uri.into())),
+            (_, Some(_)) => {
+                findings.problem(&path, "has `uri` and `prefixRewrite`; use one of them");
+                None
+            }
+        };
+        let default = default_port(self.scheme.as_deref().unwrap_or("http"));
+        // Istio treats the default port of the scheme like none.
+        let port = match (
+            self.port.filter(|port| ![0, default].contains(port)),
+            self.derive_port.as_deref(),
+        ) {
+            (Some(port), _) => RedirectPort::Number(port),
+            (None, Some("FROM_REQUEST_PORT")) => RedirectPort::Called,
+            (None, _) => RedirectPort::OfHost,
+        };
+        if change.is_none()
+            && self.authority.is_none()
+            && self.scheme.is_none()
+            && port == RedirectPort::OfHost
+        {
+            findings.warning(&path, "sends the client to the address that it called");
         }
         Redirect {
             scheme: self.scheme.as_deref().map(Into::into),
             host: self.authority.as_deref().map(Into::into),
-            port: self.port,
-            path: self.uri.as_deref().map(|uri| PathChange::Full(uri.into())),
+            port,
+            path: change,
             status,
         }
     }
 }
 
+impl DirectSpec {
+    pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> DirectResponse {
+        if !is_status(self.status) {
+            findings.problem(
+                &format!("{path}.directResponse.status"),
+                "must be from 200 to 599",
+            );
+        }
+        DirectResponse {
+            status: self.status,
+            body: self.body.string.as_str().into(),
+        }
+    }
+}
+
 impl RewriteSpec {
-    /// The rewrite for requests that `condition` selects.
-    pub(super) fn after(&self, condition: &Condition) -> Rewrite {
-        let matched = condition.uri.as_ref();
-        let path = self.uri.as_deref().map(|to| {
-            let prefix = match matched {
-                None => Some("/"),
-                Some(uri) => uri.prefix.as_deref(),
-            };
-            match prefix {
-                Some(from) => PathChange::Prefix {
-                    from: from.into(),
-                    to: to.into(),
-                },
-                None => PathChange::Full(to.into()),
+    /// The rewrite for requests of a condition that matches `prefix`.
+    pub(super) fn parse(&self, prefix: Option<&str>, path: &str, findings: &mut Findings) -> Rewrite {
+        let path = format!("{path}.rewrite");
+        let change = match (self.uri.as_str(), &self.uri_regex_rewrite) {
+            ("", None) => None,
+            ("", Some(spec)) => spec.parse(&format!("{path}.uriRegexRewrite"), findings),
+            (to, None) => Some(replacing(prefix, to)),
+            (_, Some(_)) => {
+                findings.problem(&path, "has `uri` and `uriRegexRewrite`; use one of them");
+                None
             }
-        });
+        };
         Rewrite {
-            path,
+            path: change,
             authority: self.authority.as_deref().map(Into::into),
         }
     }
 }
 
+impl RegexRewrite {
+    fn parse(&self, path: &str, findings: &mut Findings) -> Option<PathChange> {
+        let pattern = match self.pattern.is_empty() {
+            true => Err("must not be empty".to_owned()),
+            false => regex(&self.pattern),
+        };
+        let pattern = pattern
+            .map_err(|error| findings.problem(&format!("{path}.match"), error))
+            .ok()?;
+        let change = Substitution::new(pattern, &self.rewrite).map(PathChange::Substitution);
+        change
+            .map_err(|error| findings.problem(&format!("{path}.rewrite"), error))
+            .ok()
+    }
+}
+
+/// Replaces what a condition matched: `prefix`, or else the whole path.
+fn replacing(prefix: Option<&str>, to: &str) -> PathChange {
+    match prefix {
+        Some(prefix) => PathChange::Beginning {
+            length: prefix.len(),
+            to: to.into(),
+        },
+        None => PathChange::Full(to.into()),
+    }
+}
+
 impl FaultSpec {
-    pub(super) fn parse(self, path: &str, findings: &mut Findings) -> Fault {
+    pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> Fault {
         let path = format!("{path}.fault");
         Fault {
-            delay: self.delay.and_then(|delay| delay.parse(&path, findings)),
-            abort: self.abort.and_then(|abort| abort.parse(&path, findings)),
+            delay: self.delay.as_ref().and_then(|delay| delay.parse(&path, findings)),
+            abort: self.abort.as_ref().and_then(|abort| abort.parse(&path, findings)),
         }
     }
 }
 
 impl DelaySpec {
-    fn parse(self, path: &str, findings: &mut Findings) -> Option<(std::time::Duration, Share)> {
+    fn parse(&self, path: &str, findings: &mut Findings) -> Option<(std::time::Duration, Share)> {
         let percent = self.percent.map(|percent| Percentage {
             value: percent.into(),
         });
@@ -132,7 +230,7 @@ impl DelaySpec {
 }
 
 impl AbortSpec {
-    fn parse(self, path: &str, findings: &mut Findings) -> Option<(Abort, Share)> {
+    fn parse(&self, path: &str, findings: &mut Findings) -> Option<(Abort, Share)> {
         let path = format!("{path}.abort");
         let share = share(self.percentage, &path, findings)?;
         let status = match (self.http_status, self.grpc_status.as_deref()) {
@@ -160,13 +258,20 @@ fn share(percentage: Option<Percentage>, path: &str, findings: &mut Findings) ->
 }
 
 impl CorsSpec {
-    pub(super) fn parse(self, path: &str, findings: &mut Findings) -> Cors {
-        let texts = |texts: Vec<String>| texts.into_iter().map(Arc::from).collect();
-        let old = self.allow_origin.into_iter().map(|origin| match origin.as_str() {
+    pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> Cors {
+        let texts = |texts: &[String]| texts.iter().map(|text| Arc::from(text.as_str())).collect();
+        if !self.allow_origin.is_empty() && !self.allow_origins.is_empty() {
+            findings.warning(
+                &format!("{path}.corsPolicy.allowOrigin"),
+                "has no effect beside `allowOrigins`",
+            );
+        }
+        let old = self.allow_origin.iter().filter(|_| self.allow_origins.is_empty());
+        let old = old.map(|origin| match origin.as_str() {
             "*" => Ok(TextMatch::Present),
-            _ => Ok(TextMatch::Exact(origin.into())),
+            origin => Ok(TextMatch::Exact(origin.into())),
         });
-        let new = self.allow_origins.into_iter().map(|origin| match &origin.exact {
+        let new = self.allow_origins.iter().map(|origin| match &origin.exact {
             Some(any) if any == "*" => Ok(TextMatch::Present),
             _ => origin.parse(false),
         });
@@ -177,16 +282,15 @@ impl CorsSpec {
                 Err(error) => findings.problem(&format!("{path}.corsPolicy.allowOrigins"), error),
             }
         }
+        let max_age = self.max_age.as_deref().and_then(|text| duration(text).ok());
         Cors {
             origins,
             credentials: self.allow_credentials,
-            methods: texts(self.allow_methods),
-            headers: texts(self.allow_headers),
-            exposed: texts(self.expose_headers),
-            max_age_seconds: self
-                .max_age
-                .and_then(|text| duration(&text).ok())
-                .map(|age| age.as_secs()),
+            methods: texts(&self.allow_methods),
+            headers: texts(&self.allow_headers),
+            exposed: texts(&self.expose_headers),
+            max_age_seconds: max_age.map(|age| age.as_secs()),
+            preflight_status: 200,
         }
     }
 }

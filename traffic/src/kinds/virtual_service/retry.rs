@@ -13,7 +13,7 @@ use crate::schema::instead;
 /// Istio's default for `retryOn`.
 const DEFAULT: &str = "connect-failure,refused-stream,unavailable,cancelled";
 
-/// Tries after the first one where `attempts` is not set: Istio's default.
+/// Tries after the first one where other fields are set without `attempts`. Istio refuses that, and this is its usual number.
 const ATTEMPTS: u32 = 2;
 
 #[derive(Debug, Default, Deserialize)]
@@ -62,6 +62,13 @@ impl Spec {
     }
 
     pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> Retry {
+        let has_others = self.per_try_timeout.is_some() || self.retry_on.is_some() || self.backoff.is_some();
+        if has_others && self.attempts.is_none() {
+            findings.warning(
+                &format!("{path}.retries.attempts"),
+                format!("is not set, so it counts as {ATTEMPTS}"),
+            );
+        }
         let path = format!("{path}.retries.retryOn");
         let mut on = RetryOn::default();
         let words = self.retry_on.as_deref().filter(|words| !words.is_empty());
@@ -74,10 +81,9 @@ impl Spec {
                 "retriable-4xx" => on.codes.push(409..=409),
                 // Such requests were not processed, so they are always sent again.
                 "connect-failure" | "refused-stream" | "reset-before-request" | "" => {}
-                "retriable-status-codes"
-                | "retriable-headers"
-                | "envoy-ratelimited"
-                | "http3-post-connect-failure" => {
+                // It refers to the numbers in the list.
+                "retriable-status-codes" => {}
+                "retriable-headers" | "envoy-ratelimited" | "http3-post-connect-failure" => {
                     findings.warning(&path, format!("contains '{word}', which has no effect"));
                 }
                 word => match (GRPC.iter().find(|(name, _)| *name == word), word.parse::<u16>()) {
@@ -90,9 +96,10 @@ impl Spec {
         let backoff = self.backoff.as_deref().and_then(|text| duration(text).ok());
         let backoff = backoff.unwrap_or(BACKOFF);
         Retry {
-            attempts: self.attempts.unwrap_or(ATTEMPTS),
+            attempts: self.attempts.unwrap_or(if has_others { ATTEMPTS } else { 0 }),
             on,
             backoff,
+            backoff_min: Duration::ZERO,
             backoff_max: backoff * BACKOFF_GROWTH,
         }
     }

@@ -40,7 +40,7 @@ const CONDITION: &[Field] = &[
     applied("ignoreUriCase", Shape::Flag),
     applied("gateways", Shape::Texts),
     applied("sourceNamespace", Shape::Name),
-    refused("sourceLabels", "use `sourceNamespace`"),
+    applied("sourceLabels", Shape::Map).since_release_3(),
     ignored("statPrefix", "metrics have the name of the service"),
 ];
 
@@ -112,7 +112,14 @@ const HTTP: &[Field] = &[
             applied("uri", Shape::Text),
             applied("authority", Shape::Name),
             applied("port", Shape::Count),
-            refused("derivePort", "use `port`"),
+            applied(
+                "derivePort",
+                Shape::Word(&["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"]),
+            )
+            .since_release_3(),
+            applied("prefixRewrite", Shape::Name)
+                .or("prefix_rewrite")
+                .since_release_3(),
             applied("scheme", Shape::Word(&["http", "https"])),
             applied("redirectCode", Shape::Count),
         ]),
@@ -133,7 +140,11 @@ const HTTP: &[Field] = &[
         Shape::One(&[
             applied("uri", Shape::Text),
             applied("authority", Shape::Name),
-            refused("uriRegexRewrite", "use `uri`"),
+            applied(
+                "uriRegexRewrite",
+                Shape::One(&[applied("match", Shape::Name), applied("rewrite", Shape::Text)]),
+            )
+            .since_release_3(),
         ]),
     ),
     applied("timeout", Shape::Seconds).not(&["timeouts"]),
@@ -145,9 +156,10 @@ const HTTP: &[Field] = &[
         Shape::Many(&[applied("destination", Shape::One(DESTINATION)), PERCENTAGE]),
     ),
     applied("mirrorPercentage", Shape::One(&[applied("value", Shape::Number)])),
-    applied("mirrorPercent", Shape::Count).not(&["mirror_percent"]),
+    applied("mirrorPercent", Shape::Count).or("mirror_percent"),
     applied("corsPolicy", Shape::One(CORS)).not(&["cors"]),
     HEADERS,
+    ignored("websocketUpgrade", "upgrades pass in any case"),
 ];
 
 /// The fields of `spec`.
@@ -155,7 +167,13 @@ pub(crate) const FIELDS: &[Field] = &[
     applied("hosts", Shape::Texts).not(&["host"]),
     applied("gateways", Shape::Texts),
     applied("http", Shape::Many(HTTP)),
-    refused("tls", "only HTTP requests are routed"),
-    refused("tcp", "only HTTP requests are routed"),
+    ignored(
+        "tls",
+        "connections without HTTP go to the service that was called",
+    ),
+    ignored(
+        "tcp",
+        "connections without HTTP go to the service that was called",
+    ),
     applied("exportTo", Shape::Texts),
 ];

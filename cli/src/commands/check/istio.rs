@@ -1,0 +1,101 @@
+//! Says what would become of the Istio objects of a cluster if it joined with `--istio-kinds`.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use serde_json::Value;
+use tombolo_clusterset::Namespace;
+use tombolo_discovery::manifest::{ManifestFile, read};
+use tombolo_install::shell::istio_objects;
+
+use super::{Findings, policies};
+use crate::operator::counting::Reached;
+
+pub(super) async fn check(
+    reached: &Reached,
+    namespace: Option<&Namespace>,
+    findings: &mut Findings,
+) -> Result<()> {
+    if let Reached::Kubernetes(cluster, _) = reached {
+        check_objects(
+            cluster.context(),
+            &istio_objects::list(cluster, namespace).await?,
+            findings,
+        );
+    }
+    Ok(())
+}
+
+fn check_objects(context: &str, objects: &[Value], findings: &mut Findings) {
+    findings.record_check(format!("{} objects of Istio in {context}", objects.len()));
+    let file = |object: &Value| {
+        let parts = [
+            &object["kind"],
+            &object["metadata"]["namespace"],
+            &object["metadata"]["name"],
+        ];
+        ManifestFile {
+            name: parts.map(|part| part.as_str().unwrap_or_default()).join("/"),
+            content: Ok(object.to_string().into_bytes()),
+        }
+    };
+    let manifests = read(&objects.iter().map(file).collect::<Vec<_>>());
+    let location = |name: &str, _| format!("{name} in {context}");
+    let before = findings.found.len();
+    for error in &manifests.errors {
+        findings.problem(
+            location(&error.file, 0),
+            error.reason.as_str(),
+            "correct it before the cluster joins",
+        );
+    }
+    policies::check_ignored(&manifests, &location, findings);
+    policies::check(&manifests, &location, findings);
+    let mentioned: BTreeSet<&String> = findings.found[before..]
+        .iter()
+        .map(|finding| &finding.about)
+        .collect();
+    let places = manifests
+        .policies
+        .values()
+        .map(|policy| location(&policy.file, 0));
+    findings
+        .applying
+        .extend(places.filter(|place| !mentioned.contains(place)));
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_object_applies_differs_or_is_lost() {
+        let object = |kind: &str, name: &str, spec: Value| json!({ "apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": { "name": name, "namespace": "shop" }, "spec": spec, "status": {} });
+        let objects = [
+            object("DestinationRule", "whole", json!({ "host": "web" })),
+            object("VirtualService", "partly", json!({ "hosts": ["web"], "tcp": [] })),
+            object(
+                "VirtualService",
+                "wrong",
+                json!({ "hosts": ["web"], "http": [{}] }),
+            ),
+            object("EnvoyFilter", "lost", json!({})),
+        ];
+        let mut findings = Findings::default();
+        check_objects("east", &objects, &mut findings);
+        assert_eq!(findings.applying, ["DestinationRule/shop/whole in east"]);
+        let found: Vec<_> = findings
+            .found
+            .iter()
+            .map(|finding| (finding.about.as_str(), finding.is_problem()))
+            .collect();
+        let expected = [
+            ("VirtualService/shop/wrong in east", true),
+            ("EnvoyFilter/shop/lost in east", false),
+            ("VirtualService/shop/partly in east", false),
+        ];
+        assert_eq!(found, expected);
+    }
+}

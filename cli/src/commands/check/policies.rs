@@ -1,0 +1,202 @@
+//! Checks traffic policies, and says what is lost with the objects that Tombolo does not read.
+
+use std::collections::BTreeMap;
+
+use tombolo_clusterset::ServiceKey;
+use tombolo_discovery::manifest::{Manifests, PolicyManifest};
+use tombolo_traffic::review::review;
+use tombolo_traffic::{Kind, Object};
+
+use super::Findings;
+
+/// Names the place of a document by its file and line.
+pub(super) type Location<'a> = &'a dyn Fn(&str, u32) -> String;
+
+/// Documents of kinds that Tombolo does not read.
+pub(super) fn check_ignored(manifests: &Manifests, location: Location<'_>, findings: &mut Findings) {
+    // `kubectl` prints lists with thousands of objects.
+    let mut groups = BTreeMap::new();
+    for (at, (file, line, what)) in manifests.ignored.iter().enumerate() {
+        groups
+            .entry((file, what, manifests.losses.get(&at)))
+            .or_insert((*line, 0))
+            .1 += 1;
+    }
+    for ((file, what, loss), (line, count)) in groups {
+        let more = match count {
+            1 => String::new(),
+            count => format!(" (and {} more in this file)", count - 1),
+        };
+        let (about, message) = (
+            location(file, line),
+            format!("{what}{more} is not used by Tombolo"),
+        );
+        let Some(loss) = loss else {
+            findings.warning(about, message, "");
+            continue;
+        };
+        let report = if loss.is_restriction {
+            Findings::problem
+        } else {
+            Findings::warning
+        };
+        report(
+            findings,
+            about,
+            format!("{message}: {}", loss.consequence),
+            loss.advice,
+        );
+    }
+}
+
+/// Parts of traffic policies without an effect, and policies that do not work together.
+pub(super) fn check(manifests: &Manifests, location: Location<'_>, findings: &mut Findings) {
+    let place = |policy: &PolicyManifest| location(&policy.file, policy.line);
+    for policy in manifests.policies.values() {
+        let name = &policy.object.name;
+        for unmet in &policy.unmet {
+            let (message, advice) = split(unmet);
+            findings.problem(place(policy), format!("{name}: {message}"), advice);
+        }
+        for warning in &policy.warnings {
+            let (message, advice) = split(warning);
+            findings.warning(place(policy), format!("{name}: {message}"), advice);
+        }
+        for missing in missing_targets(&policy.object, manifests) {
+            findings.warning(place(policy), format!("{name} {missing}"), "correct the name");
+        }
+    }
+    for (name, finding) in review(manifests.policies.values().map(|policy| &policy.object)) {
+        if let Some(policy) = manifests.policies.get(&name) {
+            let sentence = finding.sentence();
+            let (message, advice) = split(&sentence);
+            findings.warning(place(policy), format!("{name} {message}"), advice);
+        }
+    }
+}
+
+/// What a finding says, and its advice if it has one.
+fn split(sentence: &str) -> (&str, &str) {
+    sentence.rsplit_once("; ").unwrap_or((sentence, ""))
+}
+
+/// The Services and port names that an object names and the files do not have, each as the rest of a sentence.
+fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
+    let (field, consequence) = match object.name.kind {
+        // If the files contain no Service, the Services are defined elsewhere.
+        _ if manifests.services.is_empty() => return Vec::new(),
+        Kind::AccessPolicy => ("targetRefs", "protects nothing there"),
+        Kind::HttpRoute | Kind::GrpcRoute => ("parentRefs", "routes nothing there"),
+        _ => return Vec::new(),
+    };
+    let is_route = object.name.kind != Kind::AccessPolicy;
+    let targets = object.spec[field].as_array().into_iter().flatten();
+    let missing = targets
+        .filter(|target| !is_route || target["kind"] == "Service")
+        .filter_map(|target| {
+            let namespace = target["namespace"]
+                .as_str()
+                .unwrap_or(object.name.namespace.as_str());
+            let key = ServiceKey::parse(&format!("{namespace}/{}", target["name"].as_str()?)).ok()?;
+            let Some(service) = manifests.services.get(&key) else {
+                // The parent of a route may run in another cluster.
+                return (!is_route).then(|| format!("there is no Service {key}"));
+            };
+            let name = target["sectionName"].as_str()?;
+            let has_port = service.ports.iter().any(|port| port.name == name);
+            (!has_port).then(|| format!("the Service {key} has no port with the name {name:?}"))
+        });
+    missing
+        .map(|missing| format!("{consequence}: {missing}"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tombolo_discovery::manifest::{ManifestFile, read};
+
+    use super::super::manifests::check_documents;
+    use super::*;
+
+    fn document(version: &str, kind: &str, spec: &str) -> String {
+        format!(
+            "{{apiVersion: {version}, kind: {kind}, metadata: {{name: web, namespace: shop}}, spec: {spec}}}\n"
+        )
+    }
+
+    #[test]
+    fn a_lost_restriction_is_a_problem_and_advice_fits() {
+        let istio = |kind: &str, spec: &str| document("networking.istio.io/v1", kind, spec);
+        let route = |parent: &str| {
+            let spec =
+                format!("{{parentRefs: [{parent}], rules: [{{backendRefs: [{{name: web, port: 80}}]}}]}}");
+            document("gateway.networking.k8s.io/v1", "HTTPRoute", &spec)
+        };
+        let service = document("v1", "Service", "{ports: [{name: http, port: 80}]}");
+        let table = [
+            (
+                istio("Sidecar", "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}}"),
+                true,
+                "restrict their egress with a NetworkPolicy",
+            ),
+            (
+                istio("EnvoyFilter", "{}"),
+                false,
+                "move it into a route or into the application",
+            ),
+            (
+                istio(
+                    "DestinationRule",
+                    "{host: api.pay.example, exportTo: [pay], trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /ca.pem}}}",
+                ),
+                true,
+                "sidecars trust the public authorities of their image",
+            ),
+            (
+                istio("VirtualService", "{hosts: ['*'], gateways: [door]}"),
+                false,
+                "so the rules have no effect on sidecars",
+            ),
+            (
+                document("security.istio.io/v1", "Authorizationpolicy", "{}"),
+                true,
+                "the agent ignores this document",
+            ),
+            (
+                document("linkerd.io/v1alpha2", "ServiceProfile", "{}"),
+                false,
+                "`tombolo convert` translates it",
+            ),
+            (document("v1", "ConfigMap", "{}"), false, "is not used by Tombolo"),
+            (
+                route("{name: door, sectionName: https}"),
+                false,
+                "so the route has no effect on sidecars",
+            ),
+            (
+                format!(
+                    "{service}---\n{}",
+                    route("{group: '', kind: Service, name: web, sectionName: htp}")
+                ),
+                false,
+                "has no port with the name \"htp\"; correct the name",
+            ),
+        ];
+        for (text, is_problem, end) in table {
+            let file = ManifestFile {
+                name: "a.yaml".to_owned(),
+                content: Ok(text.into_bytes()),
+            };
+            let mut findings = Findings::default();
+            check_documents(Path::new(""), &read(&[file]), &mut findings);
+            let first = findings.found.first().expect(end);
+            assert!(
+                first.is_problem() == is_problem && first.line().ends_with(end),
+                "{}",
+                first.line()
+            );
+        }
+    }
+}

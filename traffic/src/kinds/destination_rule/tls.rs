@@ -1,0 +1,143 @@
+//! The TLS settings of a DestinationRule. Requests fail if sidecars cannot give the trust that a rule asks for.
+
+use serde::Deserialize;
+
+use crate::finding::Findings;
+use crate::hosts::{Host, external_name};
+use crate::kinds::service_entry::accepts_name;
+use crate::model::Tls as Origination;
+
+/// Values of `caCertificates` that mean the public authorities, which sidecars trust.
+const PUBLIC_AUTHORITIES: [&str; 3] = ["", "system", "/etc/ssl/certs/ca-certificates.crt"];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Tls {
+    mode: Option<String>,
+    sni: Option<String>,
+    subject_alt_names: Vec<String>,
+    ca_certificates: String,
+    ca_crl: String,
+    credential_name: String,
+    ca_cert_credential_name: String,
+}
+
+/// What a policy is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope<'h> {
+    /// Services of a cluster.
+    Service,
+    /// This host outside the clusterset.
+    External(&'h str),
+    /// `NAME.NAMESPACE`, which is one or the other.
+    Either(&'h str),
+    Subset,
+}
+
+impl<'h> Scope<'h> {
+    /// `written` is the text of `host`.
+    pub(super) fn of(host: &Host, written: &'h str) -> Self {
+        match (host, external_name(written)) {
+            (Host::External(_), _) => Self::External(written),
+            (_, Some(_)) => Self::Either(written),
+            (_, None) => Self::Service,
+        }
+    }
+}
+
+impl Tls {
+    /// TLS to a host outside the clusterset.
+    ///
+    /// # Errors
+    /// The first field that sidecars cannot follow.
+    pub(super) fn parse(
+        &self,
+        path: &str,
+        scope: Scope<'_>,
+        findings: &mut Findings,
+    ) -> Result<Option<Origination>, String> {
+        let mode = self.mode.as_deref().unwrap_or("DISABLE");
+        if mode != "SIMPLE" && self.sni.is_some() {
+            findings.warning(&format!("{path}.sni"), "has no effect without `mode: SIMPLE`");
+        }
+        if mode == "DISABLE" {
+            if self.mode.is_some() && !matches!(scope, Scope::External(_)) {
+                findings.warning(
+                    &format!("{path}.mode"),
+                    "has no effect: endpoints with a sidecar are always called over mTLS",
+                );
+            }
+            return Ok(None);
+        }
+        let unmet = self.unmet(mode, scope);
+        for (field, reason) in &unmet {
+            findings.unmet(
+                &format!("{path}.{field}"),
+                format!("is not supported, so the requests fail: {reason}"),
+            );
+        }
+        match unmet.first() {
+            Some((field, _)) => Err(format!("{path}.{field}")),
+            None => Ok((mode == "SIMPLE").then(|| Origination {
+                name: self.sni.as_deref().map(Into::into),
+            })),
+        }
+    }
+
+    /// The fields that sidecars cannot follow, each with the reason.
+    fn unmet(&self, mode: &str, scope: Scope<'_>) -> Vec<(&'static str, &'static str)> {
+        let of_mode = match (mode, scope) {
+            ("SIMPLE" | "MUTUAL", Scope::Service) => Some("services of a cluster need ISTIO_MUTUAL"),
+            ("SIMPLE", Scope::Subset) => Some("only `spec.trafficPolicy` can begin TLS"),
+            ("ISTIO_MUTUAL", Scope::External(_)) => {
+                Some("hosts outside the clusterset have no sidecar, and need SIMPLE")
+            }
+            ("MUTUAL", _) => Some("sidecars have no certificate for other hosts"),
+            _ => None,
+        };
+        let has_name = match (mode, scope) {
+            ("SIMPLE", Scope::External(host) | Scope::Either(host)) => {
+                accepts_name(&self.subject_alt_names, self.sni.as_deref().unwrap_or(host))
+            }
+            _ => self.subject_alt_names.is_empty(),
+        };
+        let has_invalid_sni = mode == "SIMPLE"
+            && self
+                .sni
+                .as_deref()
+                .is_some_and(|name| external_name(name).is_none());
+        // With ISTIO_MUTUAL, Istio does not read the files and the secret.
+        let (is_own, public) = (
+            mode != "ISTIO_MUTUAL",
+            "sidecars trust the public authorities of their image",
+        );
+        let all = [
+            ("mode", of_mode),
+            ("sni", has_invalid_sni.then_some("it is not the name of a host")),
+            (
+                "subjectAltNames",
+                (!has_name).then_some("sidecars can only check the name of the host, or `sni`"),
+            ),
+            (
+                "caCertificates",
+                (is_own && !PUBLIC_AUTHORITIES.contains(&self.ca_certificates.as_str())).then_some(public),
+            ),
+            (
+                "credentialName",
+                (is_own && !self.credential_name.is_empty()).then_some(public),
+            ),
+            (
+                "caCertCredentialName",
+                (is_own && !self.ca_cert_credential_name.is_empty()).then_some(public),
+            ),
+            (
+                "caCrl",
+                (is_own && !self.ca_crl.is_empty())
+                    .then_some("sidecars read no list of revoked certificates"),
+            ),
+        ];
+        all.into_iter()
+            .filter_map(|(field, reason)| Some((field, reason?)))
+            .collect()
+    }
+}

@@ -1,0 +1,144 @@
+//! The changes of headers in a VirtualService.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use crate::finding::Findings;
+use crate::kinds::gateway_api::check_headers;
+use crate::model::HeaderChanges;
+use crate::template::{self, HeaderTemplate};
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct HeaderOperations {
+    request: Operations,
+    response: Operations,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Operations {
+    set: BTreeMap<String, String>,
+    add: BTreeMap<String, String>,
+    remove: Vec<String>,
+}
+
+/// The changes of a rule or of a destination.
+#[derive(Debug)]
+pub(super) struct Changes {
+    pub(super) request: HeaderChanges,
+    pub(super) templates: Vec<HeaderTemplate>,
+    pub(super) authority: Option<Arc<str>>,
+    pub(super) response: HeaderChanges,
+}
+
+impl HeaderOperations {
+    pub(super) fn parse(&self, path: &str, findings: &mut Findings) -> Changes {
+        let path = format!("{path}.headers");
+        let (request, templates) = self.request.parse(&path, findings);
+        let (response, of_response) = self.response.parse(&path, findings);
+        for HeaderTemplate { name, .. } in of_response {
+            findings.warning(
+                &path,
+                format!("does not set the response header {name}, because only requests can have variables"),
+            );
+        }
+        let mut written = self.request.set.iter().chain(&self.request.add);
+        let authority = written.find(|(name, value)| is_authority(name) && !value.is_empty());
+        let authority = authority.filter(|(_, value)| {
+            let is_valid = value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'%');
+            if !is_valid {
+                findings.warning(
+                    &path,
+                    "does not change the header Host, because the value is no host",
+                );
+            }
+            is_valid
+        });
+        Changes {
+            request,
+            templates,
+            authority: authority.map(|(_, value)| value.as_str().into()),
+            response,
+        }
+    }
+}
+
+impl Operations {
+    /// The changes with constant values, and those with variables. The authority is not among them.
+    fn parse(&self, path: &str, findings: &mut Findings) -> (HeaderChanges, Vec<HeaderTemplate>) {
+        let pairs = |map: &BTreeMap<String, String>| -> Vec<(Arc<str>, Arc<str>)> {
+            let headers = map.iter().filter(|(name, _)| !is_authority(name));
+            headers
+                .map(|(name, value)| (name.as_str().into(), value.as_str().into()))
+                .collect()
+        };
+        if self.remove.iter().any(|name| is_authority(name)) {
+            findings.warning(path, "cannot remove the header Host");
+        }
+        let remove = self.remove.iter().filter(|name| !is_authority(name));
+        let mut changes = HeaderChanges {
+            remove: remove.map(|name| name.as_str().into()).collect(),
+            ..HeaderChanges::default()
+        };
+        let (set, add) = (pairs(&self.set), pairs(&self.add));
+        check_headers(&set, &add, &changes.remove, path, findings);
+        let mut templates = Vec::new();
+        for (written, list, replaces) in [(set, &mut changes.set, true), (add, &mut changes.add, false)] {
+            // In Istio, an empty value changes nothing.
+            for (name, value) in written.into_iter().filter(|(_, value)| !value.is_empty()) {
+                match template::parts(&value).map(|parts| (template::constant(&parts), parts)) {
+                    Ok((Some(text), _)) => list.push((name, text.into())),
+                    Ok((None, parts)) => templates.push(HeaderTemplate {
+                        name,
+                        replaces,
+                        parts,
+                    }),
+                    Err(what) => {
+                        findings.warning(
+                            path,
+                            format!("sends the value of {name} as it is written, because it has {what}"),
+                        );
+                        list.push((name, value));
+                    }
+                }
+            }
+        }
+        (changes, templates)
+    }
+}
+
+fn is_authority(name: &str) -> bool {
+    name.eq_ignore_ascii_case("host") || name.eq_ignore_ascii_case(":authority")
+}
+
+impl Changes {
+    /// Gives a destination the authority and the templates of its rule. As in Istio, the rule's authority counts.
+    pub(super) fn follow(&mut self, rule: &Self) {
+        self.authority = rule.authority.clone().or(self.authority.take());
+        let kept = rule
+            .templates
+            .iter()
+            .filter(|template| !sets(&self.request, &template.name));
+        self.templates.splice(..0, kept.cloned());
+    }
+
+    /// Moves the constant changes of a single destination to its rule. Istio makes one list of both, in which all removals come first.
+    pub(super) fn merge_into(&mut self, rule: &mut Self) {
+        for (own, all) in [
+            (&mut self.request, &mut rule.request),
+            (&mut self.response, &mut rule.response),
+        ] {
+            all.add.retain(|(name, _)| !sets(own, name));
+            all.remove.append(&mut own.remove);
+            all.set.append(&mut own.set);
+            all.add.append(&mut own.add);
+        }
+    }
+}
+
+fn sets(changes: &HeaderChanges, name: &str) -> bool {
+    changes.set.iter().any(|(own, _)| own.eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,176 @@
+//! The settings of a service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tombolo_clusterset::health::OutlierPolicy;
+use tombolo_clusterset::{ClusterId, Endpoint};
+
+use super::{Retry, Share, Timeouts};
+use crate::object::ObjectName;
+
+/// The settings of a service, for all requests to it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ServicePolicy {
+    /// The objects that the settings come from.
+    pub objects: Vec<ObjectName>,
+    /// How endpoints are chosen.
+    pub balancing: Balancing,
+    /// Time limits.
+    pub timeouts: Timeouts,
+    /// Retries. None: only requests that provably were not processed are sent again.
+    pub retry: Option<Retry>,
+    /// How many requests may be tries after the first.
+    pub budget: Budget,
+    /// Limits of this sidecar for the service.
+    pub limits: Limits,
+    /// When an endpoint is left alone for a while. None: never.
+    pub ejection: Ejection,
+    /// Limits for the number of requests.
+    pub rate_limits: Vec<RateLimit>,
+    /// TLS to a host outside the clusterset. None: requests are sent in plain text.
+    pub tls: Option<Tls>,
+    /// Why all requests fail: a rule asks for TLS that sidecars cannot give.
+    pub refusal: Option<Arc<str>>,
+}
+
+/// TLS to a host outside the clusterset. The server must have a certificate from a public authority.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tls {
+    /// The name that the certificate must have. None: that of the host.
+    pub name: Option<Arc<str>>,
+}
+
+/// When an endpoint is left alone for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ejection {
+    /// False: endpoints are never ejected.
+    pub enabled: bool,
+    /// How many gateway errors eject, and how long any ejection lasts. Gateway errors are 502 to 504, lost connections and timeouts.
+    pub policy: OutlierPolicy,
+    /// So many 5xx responses and gateway errors in a row eject as well. None: a 5xx other than 502 to 504 does not count.
+    pub consecutive_5xx: Option<u32>,
+}
+
+impl Default for Ejection {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            policy: OutlierPolicy::default(),
+            consecutive_5xx: None,
+        }
+    }
+}
+
+/// How endpoints of one tier are chosen.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Balancing {
+    /// Of two random endpoints, the one with the lower product of latency and pending requests.
+    #[default]
+    LeastLatency,
+    /// Of two random endpoints, the one with fewer pending requests.
+    LeastRequests,
+    /// One after the other.
+    RoundRobin,
+    /// Any.
+    Random,
+    /// Always the same endpoint for the same value.
+    Hash(HashOn),
+}
+
+/// The value that selects an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HashOn {
+    /// A request header.
+    Header(Arc<str>),
+    /// A cookie.
+    Cookie {
+        /// Its name.
+        name: Arc<str>,
+        /// If the client has none, the sidecar sets one that lives so long. `Some(0)`: until the browser is closed.
+        lifetime: Option<Duration>,
+        /// Its path.
+        path: Option<Arc<str>>,
+    },
+    /// A query parameter.
+    Query(Arc<str>),
+    /// The client's address.
+    Address,
+}
+
+/// How many requests may be tries after the first.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Budget {
+    /// The share of all requests.
+    pub share: Share,
+    /// So many tries per second are always allowed.
+    pub per_second_min: u32,
+}
+
+impl Default for Budget {
+    /// Gateway API's default (GEP-3388).
+    fn default() -> Self {
+        Self {
+            share: Share(0.2),
+            per_second_min: 10,
+        }
+    }
+}
+
+/// Limits of one sidecar for one service. None: the sidecar's own limits count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Open connections.
+    pub connections: Option<u32>,
+    /// Requests that wait for a connection.
+    pub pending: Option<u32>,
+    /// Requests at the same time.
+    pub requests: Option<u32>,
+}
+
+/// A limit for the number of requests in a time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RateLimit {
+    /// So many requests …
+    pub requests: u32,
+    /// … in this time.
+    pub per: Duration,
+    /// So many requests may come at once.
+    pub burst: u32,
+    /// Requests with the same values share the limit. Empty: all requests share it.
+    pub by: Vec<RateKey>,
+    /// Whether the limit is for all endpoints of the service together. Each then enforces its part.
+    pub whole_service: bool,
+}
+
+/// A property of a request that rate limits distinguish.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RateKey {
+    /// The caller's identity, or its address if it has none.
+    Caller,
+    /// The client's address.
+    Address,
+    /// The path.
+    Path,
+    /// A request header.
+    Header(Arc<str>),
+}
+
+/// A part of a service's endpoints.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Subset {
+    /// Labels that an endpoint must have.
+    pub labels: BTreeMap<String, String>,
+    /// Clusters in which it may run. Empty: any.
+    pub clusters: BTreeSet<ClusterId>,
+}
+
+impl Subset {
+    /// Whether an endpoint of `cluster` belongs to the subset.
+    #[must_use]
+    pub fn contains(&self, cluster: &ClusterId, endpoint: &Endpoint) -> bool {
+        let has = |(name, value): (&String, &String)| endpoint.labels.get(name) == Some(value);
+        (self.clusters.is_empty() || self.clusters.contains(cluster)) && self.labels.iter().all(has)
+    }
+}

@@ -1,0 +1,209 @@
+//! The path that routes match, and changes of it.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use regex::Regex;
+
+/// A new path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PathChange {
+    /// The whole path.
+    Full(Arc<str>),
+    /// The elements that the route matched (Gateway API).
+    Prefix {
+        /// The matched prefix.
+        from: Arc<str>,
+        /// What replaces it.
+        to: Arc<str>,
+    },
+    /// The text that the route matched, which may end within an element (Istio).
+    Beginning {
+        /// The length of that text, bytes.
+        length: usize,
+        /// What replaces it.
+        to: Arc<str>,
+    },
+    /// Each part that a pattern matches.
+    Substitution(Substitution),
+}
+
+/// A pattern and what replaces its matches.
+#[derive(Debug, Clone)]
+pub struct Substitution {
+    pattern: Regex,
+    /// In the syntax of [`Regex::replace`].
+    replacement: Arc<str>,
+}
+
+impl PartialEq for Substitution {
+    fn eq(&self, other: &Self) -> bool {
+        self.pattern.as_str() == other.pattern.as_str() && self.replacement == other.replacement
+    }
+}
+
+impl Eq for Substitution {}
+
+impl Substitution {
+    /// `replacement` has the syntax of RE2: `\1` is the first group.
+    ///
+    /// # Errors
+    /// What is wrong with `replacement`.
+    pub(crate) fn new(pattern: Regex, replacement: &str) -> Result<Self, String> {
+        let (mut translated, mut characters) = (String::new(), replacement.chars());
+        while let Some(character) = characters.next() {
+            match character {
+                '$' => translated.push_str("$$"),
+                '\\' => match characters.next() {
+                    Some('\\') => translated.push('\\'),
+                    Some(group)
+                        if group
+                            .to_digit(10)
+                            .is_some_and(|group| (group as usize) < pattern.captures_len()) =>
+                    {
+                        translated.extend(['$', '{', group, '}']);
+                    }
+                    _ => {
+                        return Err(
+                            "has a backslash that is not followed by the number of a group".to_owned()
+                        );
+                    }
+                },
+                character if character.is_ascii_graphic() => translated.push(character),
+                _ => return Err("has a character that must be percent-encoded".to_owned()),
+            }
+        }
+        Ok(Self {
+            pattern,
+            replacement: translated.into(),
+        })
+    }
+}
+
+impl PathChange {
+    /// The new path for a request to `path`, which is [`normalized`].
+    #[must_use]
+    pub fn applied(&self, path: &str) -> String {
+        let changed = match self {
+            Self::Full(full) => full.to_string(),
+            Self::Prefix { from, to } => match path.strip_prefix(from.trim_end_matches('/')) {
+                None | Some("") => to.to_string(),
+                Some("/") if from.ends_with('/') => to.to_string(),
+                Some(rest) => joined(to, rest),
+            },
+            Self::Beginning { length, to } => joined(to, path.get(*length..).unwrap_or_default()),
+            Self::Substitution(change) => change
+                .pattern
+                .replace_all(path, &*change.replacement)
+                .into_owned(),
+        };
+        if changed.starts_with('/') {
+            changed
+        } else {
+            format!("/{changed}")
+        }
+    }
+}
+
+/// Joins two parts of a path without a doubled slash.
+fn joined(beginning: &str, rest: &str) -> String {
+    let shortened = beginning.strip_suffix('/').filter(|_| rest.starts_with('/'));
+    [shortened.unwrap_or(beginning), rest].concat()
+}
+
+/// The path that routes match: letters, digits and `-._~` are decoded, a backslash is a slash, and `.` and `..` are resolved (RFC 3986
+/// §6.2.2). Repeated and encoded slashes stay. This is Istio's default.
+#[must_use]
+pub fn normalized(path: &str) -> Cow<'_, str> {
+    if !path.starts_with('/') || !path.contains(['%', '\\']) && !path.contains("/.") {
+        return path.into();
+    }
+    let decoded = with_unreserved_decoded(path);
+    let mut names: Vec<&str> = Vec::new();
+    let mut written = decoded[1..].split(['/', '\\']).peekable();
+    while let Some(name) = written.next() {
+        if name == ".." {
+            names.pop();
+        }
+        match name {
+            "." | ".." if written.peek().is_some() => {}
+            "." | ".." => names.push(""),
+            name => names.push(name),
+        }
+    }
+    format!("/{}", names.join("/")).into()
+}
+
+fn with_unreserved_decoded(path: &str) -> String {
+    let mut parts = path.split('%');
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let digits = part
+            .get(..2)
+            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match byte.filter(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(byte)) {
+            Some(byte) => {
+                decoded.push(byte.into());
+                decoded.push_str(&part[2..]);
+            }
+            None => decoded.extend(["%", part]),
+        }
+    }
+    decoded
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_path_is_normalized() {
+        let table = [
+            ("/%61%7e", "/a~"),
+            ("/a/./b", "/a/b"),
+            ("/b/../a", "/a"),
+            ("/a/%2e%2E", "/"),
+            ("/../a/b/.", "/a/b/"),
+            ("/a\\b", "/a/b"),
+            ("/a%2Fb//c%20%zz%", "/a%2Fb//c%20%zz%"),
+            ("/.well-known/..a", "/.well-known/..a"),
+            ("*", "*"),
+        ];
+        for (path, expected) in table {
+            assert_eq!(normalized(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_new_path_has_no_double_slash() {
+        let table = [
+            ("/foo", "/", "/foo/bar", "/bar"),
+            ("/foo", "/", "/foo", "/"),
+            ("/foo", "/x", "/foo/bar", "/x/bar"),
+            ("/foo", "/x", "/foo/", "/x/"),
+            ("/foo/", "/x/", "/foo/bar", "/x/bar"),
+            ("/", "/x", "/bar", "/x/bar"),
+            ("/", "/x", "/", "/x"),
+            ("/foo", "", "/foo/bar", "/bar"),
+            ("/foo", "", "/foo", "/"),
+            ("/foo/", "/x", "/foo", "/x"),
+        ];
+        for (from, to, path, expected) in table {
+            let change = PathChange::Prefix {
+                from: from.into(),
+                to: to.into(),
+            };
+            assert_eq!(change.applied(path), expected, "{from} → {to}: {path}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_normalized_path_has_no_dots_as_names(path in "/[aé./%2eE\\\\]{0,12}") {
+            prop_assert!(normalized(&path).split('/').all(|name| name != "." && name != ".."));
+        }
+    }
+}

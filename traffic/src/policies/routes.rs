@@ -1,0 +1,219 @@
+//! Which routes count for a service port.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::{Namespace, ServiceKey};
+
+use super::{Conflict, Origin, Policies, conflicts};
+use crate::kinds::{Entry, Parent, Routes};
+use crate::model::Rule;
+use crate::object::Kind;
+
+/// A service port as a client calls it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Frontend<'a> {
+    /// The service.
+    pub service: &'a ServiceKey,
+    /// Whether the client calls the Service of its cluster or the import.
+    pub scope: Scope,
+    /// The number of the port.
+    pub port: u16,
+    /// Its name, if it is known.
+    pub port_name: Option<&'a str>,
+}
+
+impl<'a> Frontend<'a> {
+    /// A port without a name, of a Service of this cluster or of a host outside the clusterset.
+    #[must_use]
+    pub fn of_service(service: &'a ServiceKey, port: u16) -> Self {
+        Self {
+            service,
+            scope: Scope::Cluster,
+            port,
+            port_name: None,
+        }
+    }
+
+    /// What `parent` names. Port 0 stands for all ports that no object names.
+    fn of_parent(parent: &'a Parent) -> Option<Self> {
+        Some(Self {
+            service: parent.host.service()?,
+            scope: if parent.is_import {
+                Scope::Clusterset
+            } else {
+                Scope::Cluster
+            },
+            port: parent.port.unwrap_or(0),
+            port_name: parent.port_name.as_deref(),
+        })
+    }
+}
+
+/// The routes of a service port.
+#[derive(Debug, Clone, Default)]
+pub struct RouteTable {
+    /// The first entry that matches a request counts.
+    pub(crate) entries: Vec<Entry>,
+    /// Whether an object routes the port. Requests that match no entry are then answered with 404.
+    pub(crate) is_routed: bool,
+    /// Objects without an effect on this port.
+    pub conflicts: Vec<Conflict>,
+}
+
+/// An object that concerns a service port.
+struct Candidate<'a> {
+    origin: &'a Origin,
+    /// A lower number is more exact.
+    exactness: u8,
+    is_of_import: bool,
+    /// Those for this port and caller.
+    entries: Vec<&'a Entry>,
+}
+
+impl Candidate<'_> {
+    fn is(&self, kind: Kind) -> bool {
+        self.origin.name.kind == kind
+    }
+
+    fn is_in(&self, namespace: &Namespace) -> bool {
+        self.origin.name.namespace == *namespace
+    }
+}
+
+impl Policies {
+    /// The routes of a service port.
+    #[must_use]
+    pub fn routes(&self, called: Frontend<'_>) -> RouteTable {
+        let all = self
+            .routes
+            .iter()
+            .filter_map(|(origin, routes)| self.candidate(origin, routes, called));
+        let mut all: Vec<Candidate<'_>> = all.collect();
+        // The routes of a Service cover its import, unless that has its own.
+        if all.iter().any(|one| one.is_of_import) {
+            all.retain(|one| one.is_of_import);
+        }
+        let (mut istio, mut standard): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|one| one.is(Kind::VirtualService));
+        // The routes of the caller's namespace replace those of the service's namespace.
+        let is_own = standard.iter().any(|one| one.is_in(&self.caller));
+        standard.retain(|one| !is_own || one.is_in(&self.caller));
+        let has_grpc = standard.iter().any(|one| one.is(Kind::GrpcRoute));
+        let mut losers: Vec<_> = standard
+            .extract_if(.., |one| has_grpc && one.is(Kind::HttpRoute))
+            .collect();
+        // Of several VirtualServices only one counts: one of the caller's namespace, the most exact host, the oldest.
+        istio.sort_by_key(|one| (!one.is_in(&self.caller), one.exactness, one.origin));
+        losers.extend(istio.split_off(istio.len().min(1)));
+        let is_standard = match (standard.first(), istio.first()) {
+            (Some(first), Some(other)) => is_own || first.origin <= other.origin,
+            (first, _) => first.is_some(),
+        };
+        let (winners, others) = if is_standard {
+            (standard, istio)
+        } else {
+            (istio, standard)
+        };
+        let Some(winner) = winners.first() else {
+            return RouteTable::default();
+        };
+        let mut entries: Vec<Entry> = winners
+            .iter()
+            .flat_map(|one| &one.entries)
+            .map(|entry| Entry::clone(entry))
+            .collect();
+        // The sort is stable, so the oldest route and its first rule decide between equals.
+        entries.sort_by_key(|entry| Reverse(entry.precedence));
+        let losers: Vec<&Origin> = losers.iter().chain(&others).map(|one| one.origin).collect();
+        RouteTable {
+            entries,
+            is_routed: true,
+            conflicts: conflicts(called.service, winner.origin, &losers),
+        }
+    }
+
+    /// None if the object does not exist for this port and caller.
+    fn candidate<'a>(
+        &self,
+        origin: &'a Origin,
+        routes: &'a Routes,
+        called: Frontend<'_>,
+    ) -> Option<Candidate<'a>> {
+        let parents = routes
+            .parents
+            .iter()
+            .filter_map(|parent| Some((!parent.is_import, parent.covers(called)?)));
+        let (is_of_service, exactness) = parents.min()?;
+        let entries = routes.entries.iter().filter(|entry| {
+            entry.port.is_none_or(|port| port == called.port)
+                && entry.callers.contain(&self.caller, &self.labels)
+        });
+        let found = Candidate {
+            origin,
+            exactness,
+            is_of_import: !is_of_service,
+            entries: entries.collect(),
+        };
+        let exists = match origin.name.kind {
+            Kind::VirtualService => routes.callers.are_in(&self.caller) && !found.entries.is_empty(),
+            _ => found.is_in(&self.caller) || found.is_in(&called.service.namespace),
+        };
+        exists.then_some(found)
+    }
+
+    /// Whether a route for the callers names a port of `service` by its name.
+    #[must_use]
+    pub fn needs_port_name(&self, service: &ServiceKey) -> bool {
+        let mut routes = self
+            .routes
+            .iter()
+            .filter(|(origin, _)| [&self.caller, &service.namespace].contains(&&origin.name.namespace));
+        let needs = |parent: &Parent| parent.port_name.is_some() && parent.host.service() == Some(service);
+        routes.any(|(_, routes)| routes.parents.iter().any(needs))
+    }
+
+    /// The rules that exist for some pods of the callers' namespace.
+    pub(crate) fn visible_rules(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        let routes = self
+            .routes
+            .iter()
+            .filter(|(_, routes)| routes.callers.are_in(&self.caller));
+        let entries = routes.flat_map(|(_, routes)| &routes.entries);
+        entries
+            .filter(|entry| entry.callers.are_in(&self.caller))
+            .map(|entry| &entry.rule)
+    }
+
+    /// The service ports that routes and ServiceEntries name.
+    pub(super) fn named_frontends(&self) -> BTreeSet<Frontend<'_>> {
+        let external = self.externals.ports();
+        let mut named: BTreeSet<_> = external
+            .map(|port| Frontend::of_service(&port.service, port.port))
+            .collect();
+        for (_, routes) in &self.routes {
+            for called in routes.parents.iter().filter_map(Frontend::of_parent) {
+                let ports = routes.entries.iter().filter_map(|entry| entry.port);
+                named.extend(ports.chain([called.port]).map(|port| Frontend { port, ..called }));
+            }
+        }
+        named
+    }
+
+    /// The parents that HTTPRoutes of the callers' namespace lose to a GRPCRoute, each with its position in the route (GEP-1294).
+    pub(crate) fn lost_parents(&self) -> impl Iterator<Item = (usize, Conflict)> {
+        let own = self.routes.iter().filter(|(origin, _)| {
+            origin.name.kind == Kind::HttpRoute && origin.name.namespace == self.caller
+        });
+        own.flat_map(move |(origin, routes)| {
+            routes.parents.iter().filter_map(move |parent| {
+                let mut conflicts = self.routes(Frontend::of_parent(parent)?).conflicts.into_iter();
+                let lost =
+                    conflicts.find(|one| one.loser == origin.name && one.winner.kind == Kind::GrpcRoute)?;
+                Some((parent.position, lost))
+            })
+        })
+    }
+}

@@ -1,0 +1,248 @@
+//! Which settings count for a service port and its subsets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tombolo_clusterset::ServiceKey;
+
+use super::{Conflict, Origin, Policies, ROOT_NAMESPACE, conflicts};
+use crate::hosts::Host;
+use crate::kinds::callers::Callers;
+use crate::kinds::service_entry::accepts_name;
+use crate::model::{ServicePolicy, Subset};
+use crate::object::Kind;
+
+/// The settings of a service port.
+#[derive(Debug, Clone, Default)]
+pub struct ServiceSettings {
+    /// For all endpoints.
+    pub policy: Arc<ServicePolicy>,
+    /// The subsets.
+    pub subsets: BTreeMap<Arc<str>, SubsetSettings>,
+    /// Objects without an effect on this port.
+    pub conflicts: Vec<Conflict>,
+}
+
+/// A subset and its settings.
+#[derive(Debug, Clone)]
+pub struct SubsetSettings {
+    /// Which endpoints belong to it.
+    pub subset: Subset,
+    /// Its settings.
+    pub policy: Arc<ServicePolicy>,
+}
+
+/// The settings of one object.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// The services that the settings are for.
+    pub(crate) hosts: Vec<Host>,
+    /// The object does not exist for other callers.
+    pub(crate) callers: Callers,
+    pub(crate) policy: ServicePolicy,
+    /// Settings that replace `policy` for one port.
+    pub(crate) ports: BTreeMap<u16, ServicePolicy>,
+    pub(crate) subsets: Vec<SubsetRule>,
+}
+
+/// A subset as an object describes it.
+#[derive(Debug, Clone)]
+pub(crate) struct SubsetRule {
+    pub(crate) name: Arc<str>,
+    subset: Subset,
+    pub(crate) policy: ServicePolicy,
+    /// The parts of `policy` that count. The subset inherits the others.
+    pub(crate) overrides: Overrides,
+    /// Settings that replace `policy` for one port. They inherit only the budget.
+    pub(crate) ports: BTreeMap<u16, ServicePolicy>,
+}
+
+/// The parts of its settings that a subset sets itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Overrides {
+    pub(crate) balancing: bool,
+    /// The limits, and the time limits of connections.
+    pub(crate) pool: bool,
+    pub(crate) ejection: bool,
+    pub(crate) budget: bool,
+}
+
+/// An object that concerns a service. A lower number is a more exact host.
+type Candidate<'a> = (u8, &'a Origin, &'a Settings);
+
+impl Policies {
+    /// The settings of a service port.
+    #[must_use]
+    pub fn settings(&self, service: &ServiceKey, port: u16) -> ServiceSettings {
+        let covering = self
+            .candidates(service)
+            .filter(|(.., settings)| settings.callers.contain(&self.caller, &self.labels));
+        let (own, istio): (Vec<_>, Vec<_>) =
+            covering.partition(|(_, origin, _)| origin.name.kind == Kind::TrafficPolicy);
+        let all = [own, self.destination_rules(service, &istio)].concat();
+        // An object that only defines subsets adds to the others.
+        let mut setting = all.iter().filter(|(.., settings)| settings.has_policy());
+        let Some((_, winner, first)) = setting.next().or(all.first()) else {
+            return ServiceSettings::default();
+        };
+        let mut policy = first.ports.get(&port).unwrap_or(&first.policy).clone();
+        // A TrafficPolicy cannot ask for TLS, so it does not replace that part of a DestinationRule.
+        let mut rules = all.iter().filter(|(_, origin, settings)| {
+            origin.name.kind == Kind::DestinationRule && settings.has_policy()
+        });
+        if let Some((_, origin, rule)) = rules.next() {
+            policy.refusal = self.refusal(
+                origin,
+                rule.ports.get(&port).unwrap_or(&rule.policy),
+                service,
+                port,
+            );
+        }
+        let mut subsets = BTreeMap::new();
+        for rule in all.iter().flat_map(|(.., settings)| &settings.subsets) {
+            subsets
+                .entry(Arc::clone(&rule.name))
+                .or_insert_with(|| rule.settings(&policy, port));
+        }
+        let losers: Vec<&Origin> = setting.map(|(_, origin, _)| *origin).collect();
+        ServiceSettings {
+            policy: Arc::new(policy),
+            subsets,
+            conflicts: conflicts(service, winner, &losers),
+        }
+    }
+
+    /// Whether an object defines the subset `name` for selected pods of the callers' namespace.
+    pub(crate) fn has_subset_for_some_pods(&self, service: &ServiceKey, name: &str) -> bool {
+        self.candidates(service)
+            .any(|(.., Settings { callers, subsets, .. })| {
+                !callers.labels.is_empty()
+                    && callers.are_in(&self.caller)
+                    && subsets.iter().any(|rule| *rule.name == *name)
+            })
+    }
+
+    fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = Candidate<'_>> {
+        self.settings.iter().filter_map(move |(origin, settings)| {
+            let exactness = settings
+                .hosts
+                .iter()
+                .filter_map(|host| host.covers(service))
+                .min()?;
+            Some((exactness, origin, settings))
+        })
+    }
+
+    /// The DestinationRules that count: those of the caller's namespace, else of the service's, else of the whole mesh. Of these, the
+    /// most exact host counts, and then a selector.
+    fn destination_rules<'a>(&self, service: &ServiceKey, all: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
+        let namespaces = [self.caller.as_str(), service.namespace.as_str(), ROOT_NAMESPACE];
+        let rank = |(exactness, origin, settings): &Candidate<'_>| {
+            let namespace = namespaces
+                .iter()
+                .position(|one| *one == origin.name.namespace.as_str())?;
+            Some((namespace, *exactness, settings.callers.labels.is_empty()))
+        };
+        let best = all.iter().filter_map(rank).min();
+        all.iter()
+            .filter(|one| best.is_some() && rank(one) == best)
+            .copied()
+            .collect()
+    }
+
+    /// Why the TLS that the DestinationRule `origin` asks for in `policy` cannot be given. None if it can.
+    fn refusal(
+        &self,
+        origin: &Origin,
+        policy: &ServicePolicy,
+        service: &ServiceKey,
+        port: u16,
+    ) -> Option<Arc<str>> {
+        let Some(tls) = &policy.tls else {
+            return policy.refusal.clone();
+        };
+        let Some(host) = service.name.host() else {
+            return Some(
+                format!(
+                    "{} asks for TLS, which sidecars only begin to hosts outside the clusterset",
+                    origin.name
+                )
+                .into(),
+            );
+        };
+        let (entry, _) = self.externals.find(host, port)?;
+        let is_accepted = accepts_name(&entry.subject_alt_names, tls.name.as_deref().unwrap_or(host));
+        (!is_accepted).then(|| {
+            format!(
+                "{} asks for subjectAltNames that sidecars cannot check",
+                entry.object
+            )
+            .into()
+        })
+    }
+}
+
+impl Settings {
+    /// Whether the object sets more than subsets.
+    fn has_policy(&self) -> bool {
+        let nothing = ServicePolicy {
+            objects: self.policy.objects.clone(),
+            ..ServicePolicy::default()
+        };
+        self.policy != nothing || !self.ports.is_empty()
+    }
+}
+
+impl SubsetRule {
+    /// A subset that inherits all settings.
+    pub(crate) fn new(name: Arc<str>, subset: Subset) -> Self {
+        Self {
+            name,
+            subset,
+            policy: ServicePolicy::default(),
+            overrides: Overrides::default(),
+            ports: BTreeMap::new(),
+        }
+    }
+
+    /// The settings at `port`, where the service has `inherited`.
+    fn settings(&self, inherited: &ServicePolicy, port: u16) -> SubsetSettings {
+        let (own, overrides) = match self.ports.get(&port) {
+            Some(own) => (
+                own,
+                Overrides {
+                    balancing: true,
+                    pool: true,
+                    ejection: true,
+                    budget: false,
+                },
+            ),
+            None => (&self.policy, self.overrides),
+        };
+        let mut policy = inherited.clone();
+        if overrides.balancing {
+            policy.balancing = own.balancing.clone();
+        }
+        if overrides.pool {
+            (policy.limits, policy.timeouts.idle, policy.timeouts.connect) =
+                (own.limits, own.timeouts.idle, own.timeouts.connect);
+        }
+        if overrides.ejection {
+            policy.ejection = own.ejection;
+        }
+        if overrides.budget {
+            policy.budget = own.budget;
+        }
+        policy.refusal = policy.refusal.or(own.refusal.clone());
+        policy.objects.extend(
+            own.objects
+                .iter()
+                .filter(|object| !inherited.objects.contains(object))
+                .cloned(),
+        );
+        SubsetSettings {
+            subset: self.subset.clone(),
+            policy: Arc::new(policy),
+        }
+    }
+}

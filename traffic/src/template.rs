@@ -1,0 +1,89 @@
+//! Header values with Envoy's variables, such as `%REQ(x-user)%`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::request::{Request, header_or_pseudo};
+
+/// A request header whose value depends on the request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeaderTemplate {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Whether it replaces the values that the request has. Otherwise it is added.
+    pub replaces: bool,
+    pub(crate) parts: Vec<Part>,
+}
+
+/// A part of a value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Part {
+    Text(Arc<str>),
+    /// The first of these headers that the request has. The names are in lower case.
+    Header(Vec<Arc<str>>),
+    /// The client's address and port.
+    Client,
+    ClientIp,
+}
+
+impl HeaderTemplate {
+    /// The value for a request of `client`. None if it is empty: the header then stays as it is.
+    #[must_use]
+    pub fn value(&self, request: &impl Request, client: SocketAddr) -> Option<Vec<u8>> {
+        let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+        let mut value = Vec::new();
+        for part in &self.parts {
+            match part {
+                Part::Text(text) => value.extend(text.bytes()),
+                Part::Header(names) => {
+                    let found = names.iter().find_map(|name| header_or_pseudo(request, name));
+                    value.extend_from_slice(&found.unwrap_or_default());
+                }
+                Part::Client => value.extend(client.to_string().bytes()),
+                Part::ClientIp => value.extend(client.ip().to_string().bytes()),
+            }
+        }
+        (!value.is_empty()).then_some(value)
+    }
+}
+
+/// Reads a value. `%%` is a percent sign.
+///
+/// # Errors
+/// What cannot be read, as the end of a sentence.
+pub(crate) fn parts(value: &str) -> Result<Vec<Part>, String> {
+    if value.matches('%').count() % 2 == 1 {
+        return Err("a single `%`, for which Istio wants `%%`".to_owned());
+    }
+    let part = |(at, text): (usize, &str)| match text {
+        text if at % 2 == 0 => Ok(Part::Text(text.into())),
+        "" => Ok(Part::Text("%".into())),
+        "DOWNSTREAM_REMOTE_ADDRESS" | "DOWNSTREAM_DIRECT_REMOTE_ADDRESS" => Ok(Part::Client),
+        "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT" | "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT" => {
+            Ok(Part::ClientIp)
+        }
+        variable => {
+            let names = variable
+                .strip_prefix("REQ(")
+                .and_then(|rest| rest.strip_suffix(')'));
+            let names =
+                names.ok_or_else(|| format!("the variable %{variable}%, which sidecars do not know"))?;
+            Ok(Part::Header(
+                names
+                    .split('?')
+                    .map(|name| name.to_ascii_lowercase().into())
+                    .collect(),
+            ))
+        }
+    };
+    value.split('%').enumerate().map(part).collect()
+}
+
+/// The value, if it has no variables.
+pub(crate) fn constant(parts: &[Part]) -> Option<String> {
+    let texts = parts.iter().map(|part| match part {
+        Part::Text(text) => Some(&**text),
+        Part::Header(_) | Part::Client | Part::ClientIp => None,
+    });
+    texts.collect()
+}

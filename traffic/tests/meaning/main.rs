@@ -1,0 +1,8 @@
+//! What objects of Istio and Gateway API mean, as tables of objects, requests and results.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod findings;
+mod gateway_api;
+mod settings;
+mod virtual_service;
+mod world;
