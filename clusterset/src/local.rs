@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use crate::endpoint::{IpFamily, Protocol, Readiness};
 use crate::locality::Locality;
 use crate::name::ClusterId;
-use crate::select::{Candidate, Plan, Pools, Rank, each_once, rank_within};
-use crate::snapshot::{LocalExport, Snapshot};
+use crate::select::{Candidate, Plan, Pools, Preference, Rank, each_once};
+use crate::snapshot::{LocalExport, Scope, Snapshot};
 
 /// Why there is no plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -66,14 +66,11 @@ pub fn plan(
     let serving = slices.filter_map(|slice| Some((slice, slice.port(&exported.name, protocol)?)));
     let endpoints =
         serving.flat_map(|(slice, number)| slice.endpoints.iter().map(move |endpoint| (endpoint, number)));
-    let region = snapshot
-        .clusters
-        .get(&snapshot.cluster)
-        .map_or("", |view| view.locality.region.as_str());
-    let mut pools = Pools::default();
+    let preference = Preference::of(Scope::Clusterset, &export.spec);
+    let mut pools = Pools::new(preference, true);
     for ((address, number), endpoint) in each_once(endpoints) {
         let rank = match endpoint.readiness {
-            Readiness::Ready => rank_within(region, endpoint, from),
+            Readiness::Ready => preference.rank(snapshot, endpoint, from),
             Readiness::Terminating => Rank::Terminating,
             Readiness::NotReady => continue,
         };

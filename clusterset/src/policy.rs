@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use crate::export::ServiceSpec;
 use crate::mesh::{EXCLUDE_INBOUND_PORTS, SIDECAR_LABEL};
 use crate::name::{ClusterId, Namespace, ServiceKey};
 use crate::snapshot::Snapshot;
@@ -13,6 +14,18 @@ pub const MTLS_ANNOTATION: &str = "tombolo.io/mtls";
 
 /// The value of [`MTLS_ANNOTATION`] that enables mTLS. All others are ignored.
 pub const MTLS_REQUIRED: &str = "required";
+
+/// The annotation in a ServiceExport's `exportedAnnotations` that says when clients use other clusters: [`LOCAL_FIRST`] or `spread`.
+pub const LOCALITY_ANNOTATION: &str = "tombolo.io/locality";
+
+/// The value of [`LOCALITY_ANNOTATION`] with which clients use other clusters only if no endpoint of their own can serve them.
+pub const LOCAL_FIRST: &str = "local-first";
+
+/// Whether the service itself asks for [`LOCAL_FIRST`].
+pub(crate) fn is_local_first(spec: &ServiceSpec) -> bool {
+    let locality = spec.annotations.get(LOCALITY_ANNOTATION);
+    locality.is_some_and(|value| value == LOCAL_FIRST)
+}
 
 /// The annotation of a ServiceExport that sets its [`LossPolicy`].
 pub const ON_LOSS_ANNOTATION: &str = "tombolo.io/on-loss";

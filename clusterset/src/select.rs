@@ -4,19 +4,22 @@
 //! [`draw`] picks from the finished plan for each flow.
 //!
 //! Order of the tiers:
-//! 1. the client's zone, its region, the rest of its cluster
+//! 1. the client's node, its zone, its region, the rest of its cluster. The service decides which of these count (`locality`)
 //! 2. other clusters by measured round trip time; each is one tier, because its own gateway chooses inside it
 //!    ([`crate::local`])
 //! 3. clusters under [`Verdict::LastResort`]
 //! 4. endpoints that terminate but still serve
 //! 5. endpoints that outlier detection has ejected
 //!
-//! Spill follows Envoy's priority levels with overprovisioning factor 1.4. A tier keeps its whole load while
-//! healthy / total × 1.4 ≥ 1. Below that, it passes the missing part to the next tier. Ejected endpoints count in the total.
+//! A cluster takes as many flows as it can, and passes the rest to the next one. It can take fewer if endpoints are ejected
+//! (`spill`), or if most of them are not ready (`readiness`). The share of the own cluster is then divided among its tiers.
 //! Tiers 3 to 5 take no spill: they serve only when no better endpoint is left.
 
 mod draw;
+mod locality;
 mod order;
+mod pools;
+mod readiness;
 mod spill;
 #[cfg(test)]
 mod tests;
@@ -24,16 +27,21 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::endpoint::{Endpoint, IpFamily, Protocol, Readiness};
+use crate::endpoint::{Endpoint, IpFamily, Readiness};
 use crate::export::ServicePort;
 use crate::locality::Locality;
 use crate::name::ClusterId;
+use crate::policy::is_local_first;
 use crate::reachability::{Link, Verdict};
-use crate::snapshot::{Import, ImportedCluster, Snapshot};
+use crate::snapshot::{Import, ImportedCluster, Scope, Snapshot};
 
 pub use draw::{Draw, draw};
+pub(crate) use locality::Preference;
 pub use order::rtt_grains;
-pub(crate) use order::{nearest_first, rank_within, verdict_over};
+pub(crate) use order::{nearest_first, verdict_over};
+pub(crate) use pools::Pools;
+use readiness::Counts;
+pub use readiness::usually_ready;
 
 /// The shares of a plan add up to this.
 pub const SHARE_ALL: u32 = 10_000;
@@ -52,6 +60,8 @@ pub enum LeftOut {
     Unhealthy,
     /// A drill hides the cluster from its own requests.
     HiddenByDrill,
+    /// The service has `internalTrafficPolicy: Local`, and the endpoint is not on the client's node.
+    OtherNode,
 }
 
 impl LeftOut {
@@ -64,6 +74,7 @@ impl LeftOut {
             Self::Withdrawn => "withdrawn",
             Self::Unhealthy => "unhealthy",
             Self::HiddenByDrill => "hidden by drill",
+            Self::OtherNode => "on another node",
         }
     }
 }
@@ -71,6 +82,8 @@ impl LeftOut {
 /// Rank of a tier, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rank {
+    /// Own cluster, same node.
+    Node,
     /// Own cluster, same zone.
     Zone,
     /// Own cluster, same region.
@@ -86,6 +99,13 @@ pub enum Rank {
     Terminating,
     /// Endpoints that outlier detection has ejected.
     Unhealthy,
+}
+
+impl Rank {
+    /// Whether this is a rank of ready endpoints in the own cluster.
+    fn is_own(self) -> bool {
+        self <= Self::Cluster
+    }
 }
 
 /// An endpoint that may take the flow.
@@ -141,6 +161,8 @@ pub struct Signals {
     pub ejected: BTreeSet<(ClusterId, IpAddr, u16)>,
     /// Clusters that a drill hides from its own requests.
     pub hidden: BTreeSet<ClusterId>,
+    /// How many endpoints of the own cluster are usually ready: the last result of [`usually_ready`]. None: unknown.
+    pub usually_ready: Option<usize>,
 }
 
 impl Signals {
@@ -161,8 +183,23 @@ pub fn plan(
     from: &Locality,
     signals: &Signals,
 ) -> Plan {
+    plan_in(snapshot, (Scope::Clusterset, import), port, family, from, signals)
+}
+
+/// Like [`plan`], for an import or for a Service of this cluster.
+#[must_use]
+pub fn plan_in(
+    snapshot: &Snapshot,
+    (scope, import): (Scope, &Import),
+    port: &ServicePort,
+    family: Option<IpFamily>,
+    from: &Locality,
+    signals: &Signals,
+) -> Plan {
+    let preference = Preference::of(scope, &import.spec);
+    let only_node = locality::only_node(&import.spec, from);
     let mut left_out = Vec::new();
-    let mut pools = Pools::default();
+    let mut pools = Pools::new(preference, is_local_first(&import.spec));
     for order::Placed {
         id,
         imported,
@@ -170,21 +207,34 @@ pub fn plan(
         verdict,
     } in order::clusters(snapshot, import, from, signals)
     {
-        if let Some(reason) = whole_cluster(id, imported, port, verdict, signals) {
+        let own = id == &snapshot.cluster;
+        let elsewhere = (only_node.is_some() && !own).then_some(LeftOut::OtherNode);
+        if let Some(reason) = whole_cluster(id, imported, port, verdict, signals).or(elsewhere) {
             left_out.push((id.clone(), None, reason));
             continue;
         }
-        let own = id == &snapshot.cluster;
-        for ((address, number), endpoint) in each_once(imported.endpoints(port, family)) {
+        let endpoints = each_once(imported.endpoints(port, family));
+        let counts = Counts::of(endpoints.values().copied());
+        match (own, verdict) {
+            (true, _) => pools.limit(Rank::Cluster, counts.capacity(signals.usually_ready)),
+            (false, Verdict::Use) => pools.limit(Rank::Remote(position), counts.capacity(None)),
+            (false, _) => {}
+        }
+        for ((address, number), endpoint) in endpoints {
             let rank = match (endpoint.readiness, own, verdict) {
-                (Readiness::NotReady, _, _) => {
-                    left_out.push((id.clone(), Some(endpoint.clone()), LeftOut::NotReady));
+                (Readiness::NotReady, _, _) => Err(LeftOut::NotReady),
+                _ if only_node.is_some_and(|node| node != endpoint.node) => Err(LeftOut::OtherNode),
+                (Readiness::Terminating, _, _) => Ok(Rank::Terminating),
+                (Readiness::Ready, true, _) => Ok(preference.rank(snapshot, endpoint, from)),
+                (Readiness::Ready, false, Verdict::Use) => Ok(Rank::Remote(position)),
+                (Readiness::Ready, false, _) => Ok(Rank::LastResort(position)),
+            };
+            let rank = match rank {
+                Ok(rank) => rank,
+                Err(reason) => {
+                    left_out.push((id.clone(), Some(endpoint.clone()), reason));
                     continue;
                 }
-                (Readiness::Terminating, _, _) => Rank::Terminating,
-                (Readiness::Ready, true, _) => order::own_rank(snapshot, endpoint, from),
-                (Readiness::Ready, false, Verdict::Use) => Rank::Remote(position),
-                (Readiness::Ready, false, _) => Rank::LastResort(position),
             };
             let candidate = Candidate {
                 cluster: id.clone(),
@@ -196,73 +246,6 @@ pub fn plan(
         }
     }
     pools.into_plan(port.protocol, left_out)
-}
-
-/// Candidates by rank, before the tiers get their shares.
-#[derive(Debug, Default)]
-pub(crate) struct Pools {
-    by_rank: BTreeMap<Rank, Pool>,
-    ejected: Vec<Candidate>,
-}
-
-/// Endpoints of one rank.
-#[derive(Debug, Default)]
-struct Pool {
-    healthy: Vec<Candidate>,
-    /// Healthy and ejected endpoints.
-    total: usize,
-}
-
-impl Pools {
-    pub(crate) fn add(&mut self, rank: Rank, candidate: Candidate, is_ejected: bool) {
-        let pool = self.by_rank.entry(rank).or_default();
-        pool.total += 1;
-        if is_ejected {
-            self.ejected.push(candidate);
-        } else {
-            pool.healthy.push(candidate);
-        }
-    }
-
-    pub(crate) fn into_plan(
-        mut self,
-        protocol: Protocol,
-        mut left_out: Vec<(ClusterId, Option<Endpoint>, LeftOut)>,
-    ) -> Plan {
-        let mut tiers = tiers(self.by_rank);
-        if protocol == Protocol::Udp && !tiers.is_empty() {
-            // A UDP connect always succeeds at once, so a dead endpoint would win against a live one.
-            let unhealthy =
-                |candidate: Candidate| (candidate.cluster, Some(candidate.endpoint), LeftOut::Unhealthy);
-            left_out.extend(self.ejected.drain(..).map(unhealthy));
-        }
-        if !self.ejected.is_empty() {
-            tiers.push(Tier {
-                rank: Rank::Unhealthy,
-                candidates: self.ejected,
-                share: if tiers.is_empty() { SHARE_ALL } else { 0 },
-            });
-        }
-        Plan { tiers, left_out }
-    }
-}
-
-/// The tiers that have a healthy candidate, best first, with their shares.
-fn tiers(pools: BTreeMap<Rank, Pool>) -> Vec<Tier> {
-    let health: Vec<_> = pools
-        .iter()
-        .map(|(rank, pool)| (*rank, pool.healthy.len(), pool.total))
-        .collect();
-    pools
-        .into_iter()
-        .zip(spill::by_rank(&health))
-        .filter(|((_, pool), _)| !pool.healthy.is_empty())
-        .map(|((rank, pool), share)| Tier {
-            rank,
-            candidates: pool.healthy,
-            share,
-        })
-        .collect()
 }
 
 fn whole_cluster(

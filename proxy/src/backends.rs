@@ -138,7 +138,7 @@ pub fn of_import(
     };
     Backends {
         cluster: snapshot.cluster.clone(),
-        plan: select::plan(snapshot, import, port, None, from, signals),
+        plan: select::plan_in(snapshot, (scope, import), port, None, from, signals),
         mtls: mtls(snapshot, scope, &import.key),
         has_sidecars: import
             .spec

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
-use tombolo_clusterset::select::{Signals, rtt_grains};
+use tombolo_clusterset::select::{Signals, rtt_grains, usually_ready};
 use tombolo_clusterset::snapshot::{LocalExport, PolicyObject, Scope, SharedMap};
-use tombolo_clusterset::{ClusterId, Import, LinkState, ServiceKey, Snapshot};
+use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 
 use crate::backends::{self, Backends};
 use crate::health::Members;
@@ -66,6 +66,8 @@ struct Computed {
     ejected: Option<Arc<Members>>,
     clusters: Arc<()>,
     policies: SharedMap<String, PolicyObject>,
+    /// What this process has learnt from the earlier states of the service.
+    usually_ready: Option<usize>,
     backends: Arc<Backends>,
 }
 
@@ -83,9 +85,9 @@ impl Plans {
         let import = snapshot.service(key.1.scope, &key.1.service);
         let export = snapshot.exports.get(&key.1.service);
         let ejected = proxy.health.ejected_of(&key.1);
-        let ports = self.ports.load();
+        let last = self.ports.load().get(&key).and_then(|port| port.load_full());
         if hidden.is_empty()
-            && let Some(computed) = ports.get(&key).and_then(|port| port.load_full())
+            && let Some(computed) = &last
             && same(computed.import.as_ref(), import)
             && same(computed.export.as_ref(), export)
             && same(computed.ejected.as_ref(), ejected.as_ref())
@@ -94,10 +96,14 @@ impl Plans {
         {
             return Ok(Arc::clone(&computed.backends));
         }
+        let before = last.and_then(|last| last.usually_ready);
         let signals = Signals {
             links: links.as_ref().clone(),
             ejected: ejected.as_deref().cloned().unwrap_or_default(),
             hidden,
+            usually_ready: import.and_then(|import| {
+                usually_ready(snapshot, import, import.port(key.1.protocol, key.1.port)?, before)
+            }),
         };
         let backends = Arc::new(compute(proxy, snapshot, &key, &signals)?);
         if signals.hidden.is_empty() {
@@ -107,6 +113,7 @@ impl Plans {
                 ejected,
                 clusters,
                 policies: snapshot.policies.clone(),
+                usually_ready: signals.usually_ready,
                 backends: Arc::clone(&backends),
             };
             self.keep(snapshot, key, computed);
@@ -162,7 +169,11 @@ fn compute(
     signals: &Signals,
 ) -> Result<Backends, NoRoute> {
     let unknown = || NoRoute::Unknown(format!("{}:{}", port.service, port.port));
-    let from = proxy.locality(snapshot);
+    // A pod knows its node even if it has the zone of its cluster.
+    let from = &Locality {
+        node: proxy.locality.node.clone(),
+        ..proxy.locality(snapshot).clone()
+    };
     match side {
         Side::Import => {
             let import = snapshot.service(port.scope, &port.service).ok_or_else(unknown)?;

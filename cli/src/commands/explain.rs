@@ -378,6 +378,7 @@ fn explain_port(
 
 fn rank_word(rank: Rank) -> &'static str {
     match rank {
+        Rank::Node => "node",
         Rank::Zone => "zone",
         Rank::Region => "region",
         Rank::Cluster => "cluster",

@@ -25,6 +25,7 @@ pub mod pod_state;
 pub mod preflight;
 pub mod probe_pod;
 pub mod shell;
+pub mod upgrade_notes;
 pub mod values;
 pub mod versions;
 pub mod yaml;

@@ -17,6 +17,10 @@ pub struct Release {
 }
 
 impl Release {
+    pub(crate) const fn new(major: u64, minor: u64, patch: u64) -> Self {
+        Self { major, minor, patch }
+    }
+
     /// Parses `0.3.1`; a suffix after `-` or `+` is ignored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {

@@ -77,12 +77,19 @@ fn endpoints_in_the_gateways_zone_come_first_and_terminating_ones_last() {
         readiness: Readiness::NotReady,
         ..endpoint("10.0.0.4", "eu-1")
     };
-    let export = export(vec![
+    let mut export = export(vec![
         terminating,
         unready,
         endpoint("10.0.0.1", "eu-2"),
         endpoint("10.0.0.2", "eu-1"),
     ]);
+    let is_near = |seed: &u64| {
+        picked(&export, request(&gateway("eu-1"), 80), &[], *seed).expect("exported")[0] == "10.0.0.2:8080"
+    };
+    let near = (0..1_000).filter(is_near).count();
+    assert!((650..750).contains(&near), "{near} of 1,000");
+
+    export.spec.traffic_distribution = "PreferSameZone".to_owned();
     for seed in 0..20 {
         let order = picked(&export, request(&gateway("eu-1"), 80), &[], seed);
         assert_eq!(

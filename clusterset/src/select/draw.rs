@@ -40,7 +40,7 @@ pub fn draw<'a>(plan: &'a Plan, flow: Draw<'_>, rng: &mut impl rand::Rng) -> Vec
     let (mut own, mut clusters, mut drawn) = (0, BTreeSet::new(), Vec::new());
     for tier in tiers {
         let needed = match tier.rank {
-            Rank::Zone | Rank::Region | Rank::Cluster => flow.own_max - own,
+            Rank::Node | Rank::Zone | Rank::Region | Rank::Cluster => flow.own_max - own,
             Rank::Remote(_) | Rank::LastResort(_) => 1,
             // These tiers can hold endpoints of several clusters.
             Rank::Terminating | Rank::Unhealthy => tier.candidates.len(),

@@ -1,9 +1,8 @@
-//! In which order clusters are tried, and where an endpoint of the own cluster stands.
+//! In which order clusters are tried.
 
 use std::time::Duration;
 
-use super::{Rank, Signals};
-use crate::endpoint::Endpoint;
+use super::Signals;
 use crate::locality::Locality;
 use crate::name::ClusterId;
 use crate::reachability::{Verdict, verdict};
@@ -104,27 +103,6 @@ pub(crate) fn verdict_over(
     match snapshot.lease(id) {
         Some(lease) => verdict(lease, signals.link(id), imported.loss_policy),
         None => Verdict::Withdraw,
-    }
-}
-
-/// Where an endpoint of the own cluster stands to a client at `from`. Slices carry a zone for each endpoint but no region:
-/// it is the region of the cluster.
-pub(super) fn own_rank(snapshot: &Snapshot, endpoint: &Endpoint, from: &Locality) -> Rank {
-    let region = snapshot
-        .clusters
-        .get(&snapshot.cluster)
-        .map_or("", |view| view.locality.region.as_str());
-    rank_within(region, endpoint, from)
-}
-
-/// As [`own_rank`], for an endpoint of a cluster that stands in `region`.
-pub(crate) fn rank_within(region: &str, endpoint: &Endpoint, from: &Locality) -> Rank {
-    if !from.zone.is_empty() && endpoint.zone == from.zone {
-        Rank::Zone
-    } else if !from.region.is_empty() && from.region == region {
-        Rank::Region
-    } else {
-        Rank::Cluster
     }
 }
 

@@ -1,56 +1,53 @@
-//! How much of the load each tier takes: Envoy's rule.
+//! How much of the load each tier takes: Envoy's priority levels with the overprovisioning factor 1.4.
+//!
+//! A tier keeps its whole load while healthy / total × 1.4 ≥ 1. Below that, it passes the missing part to the next tier. Ejected
+//! endpoints count in the total.
 
 use super::{Rank, SHARE_ALL};
 
 /// Envoy's default overprovisioning factor, times [`SHARE_ALL`]: a tier at 72 % health still takes all of its load.
 const OVERPROVISIONED: u64 = 14_000;
 
-/// The load of each rank, given as (rank, healthy, total) and best first. Adds up to [`SHARE_ALL`] unless nothing is
-/// healthy.
-pub(super) fn by_rank(ranks: &[(Rank, usize, usize)]) -> Vec<u32> {
+/// The load of each rank, given with its [`capacity`] and best first. Adds up to [`SHARE_ALL`] unless no rank has a capacity.
+pub(super) fn by_rank(ranks: &[(Rank, u32)]) -> Vec<u32> {
     // Ranks are sorted by class, so all better classes stand in front.
-    let best = ranks
-        .iter()
-        .find(|(_, healthy, _)| *healthy > 0)
-        .map(|(rank, _, _)| class(*rank));
-    let capacities: Vec<u32> = ranks
-        .iter()
-        .map(|(rank, healthy, total)| {
-            if Some(class(*rank)) == best {
-                capacity(*healthy, *total)
-            } else {
-                0
-            }
-        })
-        .collect();
-    shares(&capacities)
+    let best = ranks.iter().find(|(_, capacity)| *capacity > 0);
+    let best = best.map(|(rank, _)| class(*rank));
+    let in_best = |(rank, capacity): &(Rank, u32)| if Some(class(*rank)) == best { *capacity } else { 0 };
+    divide(SHARE_ALL, &ranks.iter().map(in_best).collect::<Vec<u32>>())
 }
 
 /// Spill stays inside a class: last resorts and terminating endpoints serve when nothing better is left at all.
 fn class(rank: Rank) -> u8 {
     match rank {
-        Rank::Zone | Rank::Region | Rank::Cluster | Rank::Remote(_) => 0,
+        Rank::Node | Rank::Zone | Rank::Region | Rank::Cluster | Rank::Remote(_) => 0,
         Rank::LastResort(_) => 1,
         Rank::Terminating => 2,
         Rank::Unhealthy => 3,
     }
 }
 
-/// The part of the load that a tier can take, at most [`SHARE_ALL`].
-fn capacity(healthy: usize, total: usize) -> u32 {
-    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let capacity = wide(healthy).saturating_mul(OVERPROVISIONED) / wide(total.max(1));
-    u32::try_from(capacity).unwrap_or(SHARE_ALL).min(SHARE_ALL)
+/// The part of the load of `total` endpoints that `healthy` ones can take, at most [`SHARE_ALL`].
+pub(super) fn capacity(healthy: usize, total: usize) -> u32 {
+    part(healthy, total, OVERPROVISIONED)
 }
 
-/// Each tier takes what it can of what the better ones left; when all together cannot take everything, each takes its part
-/// (Envoy's normalised total health).
-fn shares(capacities: &[u32]) -> Vec<u32> {
+/// `factor` × `some` / `all`, at most [`SHARE_ALL`]. It is 0 only if `some` is.
+pub(super) fn part(some: usize, all: usize, factor: u64) -> u32 {
+    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let part = wide(some).saturating_mul(factor) / wide(all.max(1));
+    u32::try_from(part)
+        .unwrap_or(SHARE_ALL)
+        .clamp(u32::from(some > 0), SHARE_ALL)
+}
+
+/// Divides `load` among tiers. Each takes what it can of what the better ones left; when all together cannot take everything, each
+/// takes its part (Envoy's normalised total health).
+pub(super) fn divide(load: u32, capacities: &[u32]) -> Vec<u32> {
     let sum: u64 = capacities.iter().map(|capacity| u64::from(*capacity)).sum();
-    let all = u64::from(SHARE_ALL);
-    let scale =
-        |capacity: u32| u32::try_from(u64::from(capacity) * all / sum.clamp(1, all)).unwrap_or(SHARE_ALL);
-    let mut left = SHARE_ALL;
+    let whole = sum.clamp(1, u64::from(SHARE_ALL));
+    let scale = |capacity: u32| u32::try_from(u64::from(capacity) * u64::from(load) / whole).unwrap_or(load);
+    let mut left = load;
     let mut shares: Vec<u32> = capacities
         .iter()
         .map(|capacity| {
@@ -59,8 +56,12 @@ fn shares(capacities: &[u32]) -> Vec<u32> {
             share
         })
         .collect();
-    // What integer division lost goes to the best tier that takes any.
-    if let Some(best) = shares.iter_mut().find(|share| **share > 0) {
+    // What integer division lost goes to the best tier that can take any.
+    if let Some((best, _)) = shares
+        .iter_mut()
+        .zip(capacities)
+        .find(|(_, capacity)| **capacity > 0)
+    {
         *best += left;
     }
     shares
@@ -71,7 +72,10 @@ mod tests {
     use super::*;
 
     fn check(tiers: &[(Rank, usize, usize)], expected: &[u32]) {
-        assert_eq!(by_rank(tiers), expected, "{tiers:?}");
+        let capacities = tiers
+            .iter()
+            .map(|&(rank, healthy, total)| (rank, capacity(healthy, total)));
+        assert_eq!(by_rank(&capacities.collect::<Vec<_>>()), expected, "{tiers:?}");
     }
 
     #[test]

@@ -79,8 +79,8 @@ fn own_zone_then_region_then_the_rest_of_the_cluster() {
         &world,
         &zone("eu-1"),
         &[
-            (Rank::Zone, &["10.0.0.1"], 10_000),
-            (Rank::Region, &["10.0.0.2"], 0),
+            (Rank::Zone, &["10.0.0.1"], 7_000),
+            (Rank::Region, &["10.0.0.2"], 3_000),
         ],
     );
     check(
@@ -92,6 +92,149 @@ fn own_zone_then_region_then_the_rest_of_the_cluster() {
         &world,
         &Locality::default(),
         &[(Rank::Cluster, &["10.0.0.1", "10.0.0.2"], 10_000)],
+    );
+}
+
+/// A service with an endpoint on the node `n1` and one on `n2` in zone eu-1, and two in eu-2.
+fn on_four_nodes() -> World {
+    let on = |number: u8, zone| Endpoint {
+        node: format!("n{number}"),
+        ..endpoint(&format!("10.0.0.{number}"), zone)
+    };
+    World::new().serves(
+        "home",
+        vec![on(1, "eu-1"), on(2, "eu-1"), on(3, "eu-2"), on(4, "eu-2")],
+    )
+}
+
+/// Rank, number of endpoints and share of each tier, for a client on `node` in zone eu-1.
+fn shares(world: &World, scope: Scope, node: &str) -> Vec<(Rank, usize, u32)> {
+    let from = Locality {
+        node: node.to_owned(),
+        ..zone("eu-1")
+    };
+    let service = (scope, &world.import);
+    let plan = plan_in(
+        &world.snapshot,
+        service,
+        &port("http", 80),
+        None,
+        &from,
+        &world.signals,
+    );
+    let tiers = plan.tiers.iter();
+    tiers
+        .map(|tier| (tier.rank, tier.candidates.len(), tier.share))
+        .collect()
+}
+
+#[test]
+fn a_service_follows_its_traffic_distribution() {
+    use Rank::{Cluster, Node, Region, Zone};
+    let same_zone = [(Zone, 2, 10_000), (Region, 2, 0)];
+    for (distribution, node, expected) in [
+        ("", "n1", &[(Cluster, 4, 10_000)][..]),
+        ("example.com/other", "n1", &[(Cluster, 4, 10_000)]),
+        ("PreferClose", "n1", &same_zone),
+        ("PreferSameZone", "n1", &same_zone),
+        (
+            "PreferSameNode",
+            "n1",
+            &[(Node, 1, 10_000), (Zone, 1, 0), (Region, 2, 0)],
+        ),
+        ("PreferSameNode", "n5", &same_zone),
+    ] {
+        let mut world = on_four_nodes();
+        world.import.spec.traffic_distribution = distribution.to_owned();
+        assert_eq!(
+            shares(&world, Scope::Cluster, node),
+            expected,
+            "{distribution} {node}"
+        );
+    }
+}
+
+#[test]
+fn the_local_traffic_policy_allows_only_the_node_of_the_client() {
+    let mut world = on_four_nodes()
+        .member("far", "us")
+        .serves("far", ready(&["10.1.0.1"]));
+    world.import.spec.internal_traffic_policy = "Local".to_owned();
+    assert_eq!(shares(&world, Scope::Cluster, "n1"), [(Rank::Cluster, 1, 10_000)]);
+    assert_eq!(shares(&world, Scope::Clusterset, "n1"), [(Rank::Zone, 1, 10_000)]);
+    assert_eq!(shares(&world, Scope::Clusterset, "n5"), []);
+    assert_eq!(
+        shares(&world, Scope::Clusterset, "").len(),
+        3,
+        "the node is unknown"
+    );
+
+    let home = world.import.clusters.get_mut(&id("home")).expect("home");
+    home.slices[0].endpoints[0].readiness = Readiness::Terminating;
+    assert_eq!(
+        shares(&world, Scope::Cluster, "n1"),
+        [(Rank::Terminating, 1, 10_000)]
+    );
+}
+
+#[test]
+fn one_endpoint_in_the_zone_takes_all_flows_of_an_import_only_if_the_service_says_so() {
+    use Rank::{Region, Remote, Zone};
+    let zones = ["eu-1", "eu-2", "eu-2", "eu-3"].into_iter().zip(1..);
+    let own = zones.map(|(zone, number)| endpoint(&format!("10.0.0.{number}"), zone));
+    let world = World::new()
+        .member("far", "us")
+        .serves("far", ready(&["10.1.0.1"]));
+    let mut world = world.serves("home", own.collect());
+    let expected = [(Zone, 1, 3_500), (Region, 3, 6_500), (Remote(0), 1, 0)];
+    assert_eq!(shares(&world, Scope::Clusterset, ""), expected);
+    world.import.spec.traffic_distribution = "PreferSameZone".to_owned();
+    assert_eq!(shares(&world, Scope::Clusterset, "")[0], (Zone, 1, 10_000));
+}
+
+/// 30 endpoints, of which the first `count` are ready.
+fn of_thirty(count: u8) -> Vec<Endpoint> {
+    let readiness = |number| {
+        if number < count {
+            Readiness::Ready
+        } else {
+            Readiness::NotReady
+        }
+    };
+    (0..30)
+        .map(|number| with(readiness(number), &format!("10.0.0.{number}")))
+        .collect()
+}
+
+#[test]
+fn a_cluster_with_few_ready_endpoints_passes_flows_on() {
+    use Rank::{Region, Remote};
+    let alone = World::new().serves("home", of_thirty(1));
+    assert_eq!(shares(&alone, Scope::Clusterset, ""), [(Region, 1, 10_000)]);
+    let world = alone.member("a", "us").serves("a", of_thirty(3));
+    let world = world.member("b", "us").serves("b", of_thirty(30));
+    let expected = [(Region, 1, 666), (Remote(0), 3, 2_000), (Remote(1), 30, 7_334)];
+    assert_eq!(shares(&world, Scope::Clusterset, ""), expected);
+
+    let mut scaling_up = world.clone();
+    scaling_up.signals.usually_ready = Some(1);
+    assert_eq!(shares(&scaling_up, Scope::Clusterset, "")[0], (Region, 1, 10_000));
+}
+
+#[test]
+fn local_first_keeps_all_flows_while_an_endpoint_is_healthy() {
+    let world = World::new().member("far", "us").serves("far", of_thirty(30));
+    let mut world = world.serves("home", of_thirty(2)).eject("home", "10.0.0.0");
+    let annotations = &mut world.import.spec.annotations;
+    annotations.insert("tombolo.io/locality".to_owned(), "local-first".to_owned());
+    assert_eq!(
+        shares(&world, Scope::Clusterset, "")[0],
+        (Rank::Region, 1, 10_000)
+    );
+    let world = world.eject("home", "10.0.0.1");
+    assert_eq!(
+        shares(&world, Scope::Clusterset, "")[0],
+        (Rank::Remote(0), 30, 10_000)
     );
 }
 
@@ -448,8 +591,10 @@ proptest! {
         let Some(best) = plan.tiers.first() else { return Ok(()) };
         let first = drawn(&plan, None, &mut StdRng::seed_from_u64(seed))[0];
         let nothing_ejected = plan.tiers.iter().all(|tier| tier.rank != Rank::Unhealthy);
-        if nothing_ejected || best.share == SHARE_ALL {
+        if best.share == SHARE_ALL {
             prop_assert!(best.candidates.contains(first), "{first:?} before {best:?}");
+        } else if nothing_ejected {
+            prop_assert!(best.rank == Rank::Zone && first.cluster == world.snapshot.cluster, "{first:?} before {best:?}");
         }
     }
 }

@@ -269,3 +269,20 @@ fn pods_with_a_sidecar_are_called_with_mtls_unless_a_policy_disables_it() {
     };
     assert!(!uses_mtls(&avoiding, &pod));
 }
+
+#[test]
+fn endpoints_of_a_service_are_equal_but_those_of_an_import_are_not() {
+    let snapshot = fixtures::snapshot();
+    let mut service = snapshot.imports[&key("shop/checkout")].as_ref().clone();
+    let own = service.clusters.get_mut(&snapshot.cluster).unwrap();
+    own.slices[0].endpoints[0].zone = "a".to_owned();
+    let from = Locality {
+        zone: "a".to_owned(),
+        ..Locality::default()
+    };
+    for (scope, expected) in [(Scope::Cluster, Rank::Cluster), (Scope::Clusterset, Rank::Zone)] {
+        let (port, signals) = (&service.spec.ports[0], Signals::default());
+        let backends = of_import(&snapshot, (scope, &service), port, &from, &signals, Via::Relay);
+        assert_eq!(backends.plan.tiers[0].rank, expected);
+    }
+}

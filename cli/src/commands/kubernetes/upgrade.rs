@@ -7,8 +7,10 @@ use anyhow::Result;
 use tombolo_install::options::InstallOptions;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::join::{JoinRequest, join};
+use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
+use tombolo_install::upgrade_notes::moved_traffic;
 
 use super::options::installed_layers;
 use super::progress::ProgressLines;
@@ -40,6 +42,11 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
     );
     let mut progress = ProgressLines { dry_run: args.plan };
-    let outcome = join(&cluster, &survey, &request, &mut progress).await;
+    let moved = moved_traffic(installed.from, request.options.mesh);
+    progress.checked(&moved);
+    let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
+    if let Ok(report) = &mut outcome {
+        report.findings.extend(moved);
+    }
     super::join::finish(target, &cluster, &request, outcome)
 }

@@ -48,7 +48,7 @@ pub const MCS_SERVICE_NAME: &str = "multicluster.kubernetes.io/service-name";
 pub const MCS_SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
 
 /// Exported annotation that overrides the cluster's `local_first`: `spread` disables it, `local-first` enables it.
-pub const LOCALITY: &str = "tombolo.io/locality";
+pub const LOCALITY: &str = tombolo_clusterset::policy::LOCALITY_ANNOTATION;
 
 /// ClusterProperty with the cluster's own id (KEP-2149).
 pub const CLUSTER_PROPERTY: &str = "cluster.clusterset.k8s.io";

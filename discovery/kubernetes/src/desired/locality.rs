@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::policy::LOCAL_FIRST;
 use tombolo_clusterset::{ClusterId, EndpointSlice, Import, ImportedCluster, Readiness, ServiceType};
 
 use crate::api::well_known::LOCALITY;
@@ -21,7 +22,7 @@ pub type PortName = (String, Protocol);
 pub fn remote_is_fallback(import: &Import, own: &ClusterId, local_first: bool) -> bool {
     let local_first = match import.spec.annotations.get(LOCALITY).map(String::as_str) {
         Some("spread") => false,
-        Some("local-first") => true,
+        Some(LOCAL_FIRST) => true,
         _ => local_first,
     };
     // A headless import is not load-balanced: its names resolve to the endpoints.

@@ -10,6 +10,7 @@ mod inbound;
 mod lifecycle;
 mod log;
 mod outbound;
+mod readiness;
 mod requests;
 mod site;
 mod waiting;

@@ -1,17 +1,19 @@
-//! In a cluster with several zones, a sidecar prefers the endpoints in the zone of its pod.
+//! In a cluster with several zones, a sidecar chooses the same endpoints as kube-proxy.
+
+use std::collections::BTreeSet;
 
 use tombolo_bed::ClusterSpec;
 use tombolo_test_support::within;
 
 use crate::{TIMEOUT, apply, pods, run, start_joined};
 
-/// Prints the node that answers each of 30 connections.
+/// Prints the node that answers each of 30 connections to the Service `$0`.
 const ASK: &str =
-    "for _ in $(seq 30); do exec 3<>/dev/tcp/where/25 && read -r -t 5 node <&3 && echo $node; done";
+    "for _ in $(seq 30); do exec 3<>/dev/tcp/$0/25 && read -r -t 5 node <&3 && echo $node; done";
 
 #[test]
 #[ignore = "`make sidecars` runs it"]
-fn connections_stay_in_the_zone_of_the_pod() {
+fn connections_go_where_the_service_wants_them() {
     let spec = ClusterSpec {
         nodes: 2,
         zones: vec!["a".to_owned(), "b".to_owned()],
@@ -35,10 +37,19 @@ fn connections_stay_in_the_zone_of_the_pod() {
     for pod in pods {
         let name = pod["metadata"]["name"].as_str().expect("a name");
         let node = pod["spec"]["nodeName"].as_str().expect("a node");
-        within(TIMEOUT, &format!("only {node} answers {name}"), || {
-            let answers = cluster.exec("shop", name, &["bash", "-c", ASK]);
-            let answers = answers.map_err(|error| format!("{error:#}"))?;
-            answers.lines().eq([node; 30]).then_some(()).ok_or(answers)
-        });
+        for (service, nodes) in [("where", 2), ("same-zone", 1), ("same-node", 1), ("only-node", 1)] {
+            within(
+                TIMEOUT,
+                &format!("{nodes} nodes answer {name} at {service}"),
+                || {
+                    let answers = cluster.exec("shop", name, &["bash", "-c", ASK, service]);
+                    let answers = answers.map_err(|error| format!("{error:#}"))?;
+                    let answering: BTreeSet<&str> = answers.lines().collect();
+                    let is_right =
+                        answers.lines().count() == 30 && answering.len() == nodes && answering.contains(node);
+                    is_right.then_some(()).ok_or(answers)
+                },
+            );
+        }
     }
 }

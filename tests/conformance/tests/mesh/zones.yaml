@@ -24,3 +24,18 @@ apiVersion: v1
 kind: Service
 metadata: {name: where, namespace: shop}
 spec: {selector: {app: where}, ports: [{name: tcp, port: 25}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: same-zone, namespace: shop}
+spec: {trafficDistribution: PreferSameZone, selector: {app: where}, ports: [{name: tcp, port: 25}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: same-node, namespace: shop}
+spec: {trafficDistribution: PreferSameNode, selector: {app: where}, ports: [{name: tcp, port: 25}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: only-node, namespace: shop}
+spec: {internalTrafficPolicy: Local, selector: {app: where}, ports: [{name: tcp, port: 25}]}

@@ -1,0 +1,69 @@
+//! What an upgrade changes about traffic, and how users keep the old behaviour.
+
+use crate::preflight::Finding;
+use crate::versions::Release;
+
+/// A change that moves traffic.
+struct Note {
+    /// The first release with the change.
+    since: Release,
+    /// Whether it concerns only pods with a sidecar.
+    needs_mesh: bool,
+    change: &'static str,
+    /// How to keep the old behaviour.
+    remedy: &'static str,
+}
+
+const NOTES: &[Note] = &[
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars spread the calls to a Service over all zones, as kube-proxy does",
+        remedy: "to keep calls in the caller's zone, set `trafficDistribution: PreferClose` in the Service",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars follow `internalTrafficPolicy: Local` and `trafficDistribution: PreferSameNode`; with the first, \
+                 calls fail on nodes without an endpoint",
+        remedy: "to keep using other nodes, set `internalTrafficPolicy: Cluster` and `trafficDistribution: PreferClose` in the Service",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: false,
+        change: "gateways and sidecars send a part of the calls to an import to other zones",
+        remedy: "to keep calls in their zone, set `trafficDistribution: PreferClose` in the exported Service of each cluster",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: false,
+        change: "gateways and sidecars send a part of the calls to an import to the next cluster while most endpoints of the nearest \
+                 one are not ready, or many are ejected",
+        remedy: "to keep calls in the caller's cluster, add `tombolo.io/locality: local-first` to `exportedAnnotations` of each ServiceExport",
+    },
+];
+
+/// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
+#[must_use]
+pub fn moved_traffic(from: Release, has_mesh: bool) -> Vec<Finding> {
+    let applies = |note: &&Note| from < note.since && (has_mesh || !note.needs_mesh);
+    let warning = |note: &Note| Finding::warn("moves-traffic", note.change, note.remedy);
+    NOTES.iter().filter(applies).map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_upgrades_across_a_change_warn_about_it() {
+        let mentions = |from: &str, has_mesh: bool, text: &str| {
+            let findings = moved_traffic(Release::parse(from).unwrap(), has_mesh);
+            findings.iter().any(|finding| finding.remedy.contains(text))
+        };
+        assert!(mentions("0.2.0", true, "internalTrafficPolicy"));
+        assert!(!mentions("0.2.0", false, "internalTrafficPolicy"));
+        assert!(mentions("0.1.0", false, "local-first"));
+        assert!(!mentions("0.3.0", true, "local-first"));
+    }
+}

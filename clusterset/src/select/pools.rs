@@ -1,0 +1,118 @@
+//! Turns candidates into tiers with shares: first among clusters, then within the own one.
+
+use std::collections::BTreeMap;
+
+use super::spill::{self, capacity};
+use super::{Candidate, LeftOut, Plan, Preference, Rank, SHARE_ALL, Tier};
+use crate::endpoint::{Endpoint, Protocol};
+use crate::name::ClusterId;
+
+/// Candidates by rank, before the tiers get their shares.
+#[derive(Debug)]
+pub(crate) struct Pools {
+    preference: Preference,
+    /// The own cluster takes all flows while it has a healthy endpoint.
+    is_local_first: bool,
+    by_rank: BTreeMap<Rank, Pool>,
+    /// The highest share of each cluster. [`Rank::Cluster`] stands for the own one.
+    limits: BTreeMap<Rank, u32>,
+    ejected: Vec<Candidate>,
+}
+
+/// Endpoints of one rank.
+#[derive(Debug, Default)]
+struct Pool {
+    healthy: Vec<Candidate>,
+    /// Healthy and ejected endpoints.
+    total: usize,
+}
+
+impl Pools {
+    pub(crate) fn new(preference: Preference, is_local_first: bool) -> Self {
+        Self {
+            preference,
+            is_local_first,
+            by_rank: BTreeMap::new(),
+            limits: BTreeMap::new(),
+            ejected: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, rank: Rank, candidate: Candidate, is_ejected: bool) {
+        let pool = self.by_rank.entry(rank).or_default();
+        pool.total += 1;
+        if is_ejected {
+            self.ejected.push(candidate);
+        } else {
+            pool.healthy.push(candidate);
+        }
+    }
+
+    /// The cluster with this rank takes at most `share`, if others can take the rest.
+    pub(super) fn limit(&mut self, cluster: Rank, share: u32) {
+        self.limits.insert(cluster, share);
+    }
+
+    pub(crate) fn into_plan(
+        mut self,
+        protocol: Protocol,
+        mut left_out: Vec<(ClusterId, Option<Endpoint>, LeftOut)>,
+    ) -> Plan {
+        let shares = self.shares();
+        let pools = self.by_rank.into_iter().zip(shares);
+        let mut tiers: Vec<Tier> = pools
+            .filter(|((_, pool), _)| !pool.healthy.is_empty())
+            .map(|((rank, pool), share)| Tier {
+                rank,
+                candidates: pool.healthy,
+                share,
+            })
+            .collect();
+        if protocol == Protocol::Udp && !tiers.is_empty() {
+            // A UDP connect always succeeds at once, so a dead endpoint would win against a live one.
+            let unhealthy =
+                |candidate: Candidate| (candidate.cluster, Some(candidate.endpoint), LeftOut::Unhealthy);
+            left_out.extend(self.ejected.drain(..).map(unhealthy));
+        }
+        if !self.ejected.is_empty() {
+            tiers.push(Tier {
+                rank: Rank::Unhealthy,
+                candidates: self.ejected,
+                share: if tiers.is_empty() { SHARE_ALL } else { 0 },
+            });
+        }
+        Plan { tiers, left_out }
+    }
+
+    /// The share of each pool, in their order.
+    fn shares(&self) -> Vec<u32> {
+        let (own, others): (Vec<_>, Vec<_>) = self.by_rank.iter().partition(|(rank, _)| rank.is_own());
+        let healthy: usize = own.iter().map(|(_, pool)| pool.healthy.len()).sum();
+        let total: usize = own.iter().map(|(_, pool)| pool.total).sum();
+        let limited = |rank: Rank, capacity: u32| {
+            let limit = self.limits.get(&rank).copied().unwrap_or(SHARE_ALL);
+            (rank, capacity.min(limit))
+        };
+        let own_cluster = match self.is_local_first && healthy > 0 {
+            true => (Rank::Cluster, SHARE_ALL),
+            false => limited(Rank::Cluster, capacity(healthy, total)),
+        };
+        let others = others
+            .into_iter()
+            .map(|(rank, pool)| limited(*rank, capacity(pool.healthy.len(), pool.total)));
+        let clusters: Vec<(Rank, u32)> = [own_cluster].into_iter().chain(others).collect();
+        let mut of_clusters = spill::by_rank(&clusters).into_iter();
+
+        let within: Vec<u32> = own
+            .into_iter()
+            .map(|(rank, pool)| match (self.preference, rank) {
+                (Preference::Near, Rank::Zone) => capacity(pool.healthy.len(), healthy),
+                (Preference::Near, _) if !pool.healthy.is_empty() => SHARE_ALL,
+                _ => capacity(pool.healthy.len(), pool.total),
+            })
+            .collect();
+        let mut shares = spill::divide(of_clusters.next().unwrap_or(0), &within);
+        shares.extend(of_clusters);
+        shares
+    }
+}

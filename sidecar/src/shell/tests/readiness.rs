@@ -1,0 +1,45 @@
+//! Where flows go while most endpoints of this cluster are not ready.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tombolo_clusterset::Readiness;
+use tombolo_clusterset::endpoint::Protocol;
+use tombolo_test_support::fixtures::{cluster, key};
+
+use super::site::{Remote, Site, World, backend, reached};
+
+/// Imports `service` from gke and from this cluster, which has the endpoint `ready` and `starting` further ones.
+fn import(site: &mut Site, (service, last): (&str, u8), ready: SocketAddr, starting: u8) {
+    let others = (0..starting).map(|number| SocketAddr::from(([127, 105, 0, number], 80)));
+    let own: Vec<SocketAddr> = [ready].into_iter().chain(others).collect();
+    let remote = ["10.0.0.7:80".parse().unwrap()];
+    site.import(service, last, Protocol::Tcp, &[("home", &own), ("gke", &remote)]);
+    let import = Arc::make_mut(site.snapshot.imports.get_mut(&key(service)).unwrap());
+    for slice in &mut import.clusters.get_mut(&cluster("home")).unwrap().slices[1..] {
+        slice.endpoints[0].readiness = Readiness::NotReady;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flows_leave_the_cluster_after_an_outage_but_not_during_a_scale_up() {
+    let world = World::new();
+    let mut site = Site::start(&world);
+    let (home, gke) = (backend("home").await, Remote::start(&world, "gke", None).await);
+    site.member("gke", &[gke.address]);
+    import(&mut site, ("shop/growing", 1), home, 0);
+    site.publish().await;
+    assert_eq!(reached(site.listener(1)).await.as_deref(), Some("home"));
+
+    import(&mut site, ("shop/growing", 1), home, 29);
+    import(&mut site, ("shop/recovering", 2), home, 29);
+    site.publish().await;
+    let mut stayed = [0, 0];
+    for (count, last) in stayed.iter_mut().zip([1, 2]) {
+        for _ in 0..20 {
+            *count += usize::from(reached(site.listener(last)).await.unwrap() == "home");
+        }
+    }
+    // The second service keeps one flow of 15. On a busy machine, a flow may also try the next cluster early.
+    assert!(stayed[0] > 15 && stayed[1] < 15, "{stayed:?}");
+}
