@@ -81,7 +81,8 @@ resources:
   dns: { cpu: 50m, memory: 64Mi }
   # Only with the service mesh: the server for sidecars, and each sidecar. Pods can override the latter with annotations.
   mesh: { cpu: 50m, memory: 64Mi }
-  sidecar: { cpu: 10m, memory: 32Mi }
+  # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults. Empty: no limit.
+  sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }
 
 # What the Secret `tombolo-join` holds. Without a token there is no Secret: make it by hand, and keep it out of git.
 join:

@@ -99,10 +99,10 @@ pub const CPU_ANNOTATION: &str = "tombolo.io/sidecar-cpu";
 /// Memory request of the pod's sidecar.
 pub const MEMORY_ANNOTATION: &str = "tombolo.io/sidecar-memory";
 
-/// CPU limit of the pod's sidecar. There is none by default.
+/// CPU limit of the pod's sidecar.
 pub const CPU_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-cpu-limit";
 
-/// Memory limit of the pod's sidecar. There is none by default.
+/// Memory limit of the pod's sidecar.
 pub const MEMORY_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-memory-limit";
 
 /// Environment variable with the requests that the kubelet sends to the pod: one `PORT` or `PORT PATH` per line. They come

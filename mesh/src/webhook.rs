@@ -87,6 +87,12 @@ pub struct Section {
     pub cpu: String,
     /// Memory request of a sidecar.
     pub memory: String,
+    /// CPU limit of a sidecar. Empty: none.
+    #[serde(default)]
+    pub cpu_limit: String,
+    /// Memory limit of a sidecar. Empty: none.
+    #[serde(default)]
+    pub memory_limit: String,
 }
 
 /// Returns the settings for new sidecars, as JSON. None while they are unknown.
@@ -243,6 +249,8 @@ impl Webhook {
             image_pull_policy,
             cpu,
             memory,
+            cpu_limit,
+            memory_limit,
             ..
         } = &self.section;
         let sidecar = Sidecar {
@@ -251,6 +259,8 @@ impl Webhook {
             image_pull_policy,
             cpu,
             memory,
+            cpu_limit,
+            memory_limit,
         };
         let settings = (self.settings)();
         let answer = answer(&review.to_bytes(), &sidecar, settings.as_deref());

@@ -95,6 +95,12 @@ image = {{ .Values.image | quote }}
 image_pull_policy = {{ .Values.imagePullPolicy | quote }}
 cpu = {{ .Values.resources.sidecar.cpu | quote }}
 memory = {{ .Values.resources.sidecar.memory | quote }}
+{{- with .Values.resources.sidecar.cpuLimit }}
+cpu_limit = {{ . | quote }}
+{{- end }}
+{{- with .Values.resources.sidecar.memoryLimit }}
+memory_limit = {{ . | quote }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{ end }}

@@ -150,6 +150,8 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
                 image_pull_policy: &options.image_pull_policy,
                 cpu: &options.resources.sidecar.cpu,
                 memory: &options.resources.sidecar.memory,
+                cpu_limit: &options.resources.sidecar.cpu_limit,
+                memory_limit: &options.resources.sidecar.memory_limit,
             },
         };
         all.extend(sidecars::policies(&injection, webhook));

@@ -27,6 +27,10 @@ pub const TESTED_MINORS: (u32, u32) = (35, 37);
 /// Clock difference that causes a warning. Brokers reject a join beyond [`CLOCK_SKEW_MAX`].
 const CLOCK_SKEW_WARN: Duration = Duration::from_secs(30);
 
+/// What to do if the platform refuses the container that redirects a pod's connections.
+pub(crate) const ALLOW_NET_ADMIN: &str = "sidecars need the capability NET_ADMIN, so allow it for the container tombolo-rules. On GKE \
+    Autopilot, run `gcloud container clusters update NAME --workload-policies=allow-net-admin`";
+
 /// Result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -106,7 +106,21 @@ pub struct Resources {
     /// The server for sidecars.
     pub mesh: Requests,
     /// Default for each sidecar.
-    pub sidecar: Requests,
+    pub sidecar: SidecarResources,
+}
+
+/// Resource requests and limits of a sidecar.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SidecarResources {
+    /// A quantity: `10m`.
+    pub cpu: String,
+    /// A quantity: `32Mi`.
+    pub memory: String,
+    /// A quantity, or empty for no limit.
+    pub cpu_limit: String,
+    /// A quantity, or empty for no limit.
+    pub memory_limit: String,
 }
 
 /// Resource requests of a container.

@@ -70,19 +70,7 @@ async fn pods_with_and_without_a_sidecar_are_listed_with_reasons() {
     test_cluster
         .kubectl("label namespace shop tombolo.io/mesh=enabled")
         .await;
-    let plane = test_cluster.plane.clone();
-    let injected = move || {
-        let words =
-            "run probe --image=app -n shop --dry-run=server -o jsonpath={.spec.initContainers[*].name}";
-        let words: Vec<&str> = words.split(' ').collect();
-        within(DEADLINE, "new pods get a sidecar", || {
-            match plane.run_kubectl(&words) {
-                Ok(names) if names.contains("tombolo-sidecar") => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-    };
-    blocking(injected).await;
+    await_injection(&test_cluster).await;
     for manifest in [
         deployment("new", "a: b", 1000),
         deployment("plain", "tombolo.io/mesh: disabled", 1000),
@@ -222,4 +210,91 @@ fn pod_of(plane: &tombolo_bed::ControlPlane, app: &str) -> Result<String, String
         Ok(name) if !name.is_empty() => Ok(name),
         other => Err(format!("{other:?}")),
     }
+}
+
+const QUOTAS: &str = "
+apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: ResourceQuota, metadata: {name: compute, namespace: quota}, spec: {hard: {limits.cpu: '4'}}}
+- apiVersion: v1
+  kind: LimitRange
+  metadata: {name: least, namespace: range}
+  spec: {limits: [{type: Container, min: {cpu: 50m}}]}
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_that_a_quota_or_a_limit_range_refuses_are_listed() {
+    let test_cluster = TestCluster::start(Version::Newest, true).await;
+    let all = objects(&install_options("mesh: {enabled: true}")).expect("objects");
+    test_cluster.apply(&yaml::documents(&all).unwrap()).await;
+    test_cluster.apply(SETTINGS).await;
+    for namespace in ["shop", "quota", "range"] {
+        test_cluster
+            .kubectl(&format!("create namespace {namespace}"))
+            .await;
+        let label = format!("label namespace {namespace} tombolo.io/mesh=enabled");
+        test_cluster.kubectl(&label).await;
+    }
+    test_cluster.apply(QUOTAS).await;
+    await_injection(&test_cluster).await;
+    for (namespace, name, label, cpu) in [
+        ("quota", "limited", "a: b", "100m"),
+        ("range", "large", "a: b", "100m"),
+        // The LimitRange refuses it too, but it would get no sidecar.
+        ("range", "small", "tombolo.io/mesh: disabled", "1m"),
+    ] {
+        let manifest = deployment(name, label, 1000).replace("shop", namespace);
+        let limited = format!("image: app, resources: {{limits: {{cpu: {cpu}}}}}");
+        test_cluster
+            .apply(&manifest.replace("image: app", &limited))
+            .await;
+    }
+    let plane = test_cluster.plane.clone();
+    let refused = move || {
+        within(DEADLINE, "all pods are refused", || {
+            let events = plane.run_kubectl(&["get", "events", "-A", "--field-selector=reason=FailedCreate"]);
+            let events = events.map_err(|error| error.to_string())?;
+            let reasons = ["must specify limits.cpu", "request is 10m", "request is 1m"];
+            reasons
+                .iter()
+                .all(|reason| events.contains(reason))
+                .then_some(())
+                .ok_or(events)
+        })
+    };
+    blocking(refused).await;
+
+    let cluster = test_cluster
+        .connect(test_cluster.plane.kubeconfig().to_owned())
+        .await;
+    let scope = Scope {
+        namespace: None,
+        system_namespace: Namespace::parse(DEFAULT_NAMESPACE).unwrap(),
+    };
+    let listed = list(&cluster, &scope).await.unwrap();
+    let expected = ["limited", "large"].map(|name| (name.to_owned(), State::Refused));
+    assert_eq!(states(&listed), expected, "{listed:?}");
+    assert!(
+        listed.pods[0].note.contains("a ResourceQuota requires limits"),
+        "{listed:?}"
+    );
+    assert!(listed.pods[1].note.contains("LimitRange"), "{listed:?}");
+}
+
+/// Waits until new pods of the namespace `shop` get a sidecar.
+async fn await_injection(test_cluster: &TestCluster) {
+    let plane = test_cluster.plane.clone();
+    let injected = move || {
+        let words =
+            "run probe --image=app -n shop --dry-run=server -o jsonpath={.spec.initContainers[*].name}";
+        let words: Vec<&str> = words.split(' ').collect();
+        within(DEADLINE, "new pods get a sidecar", || {
+            match plane.run_kubectl(&words) {
+                Ok(names) if names.contains("tombolo-sidecar") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    };
+    blocking(injected).await;
 }

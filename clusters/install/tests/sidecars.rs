@@ -44,7 +44,11 @@ pub(crate) struct Stage {
 
 impl Stage {
     fn set(version: Version, certificate: Option<WebhookCertificate>) -> Self {
-        Self::with_values(version, certificate, "mesh: {enabled: true}")
+        Self::with_values(
+            version,
+            certificate,
+            "{mesh: {enabled: true}, resources: {sidecar: {cpuLimit: 500m}}}",
+        )
     }
 
     pub(crate) fn with_values(
@@ -341,8 +345,7 @@ fn check_values(plane: &ControlPlane) -> Value {
         volumes.collect::<Vec<String>>()
     };
     for container in containers {
-        let expected =
-            json!({ "limits": { "memory": "64Mi" }, "requests": { "cpu": "100m", "memory": "32Mi" } });
+        let expected = json!({ "limits": { "cpu": "500m", "memory": "64Mi" }, "requests": { "cpu": "100m", "memory": "32Mi" } });
         assert_eq!(container["resources"], expected);
         assert!(
             mounts(container)

@@ -23,4 +23,8 @@ pub struct Sidecar<'a> {
     pub cpu: &'a str,
     /// Default memory request.
     pub memory: &'a str,
+    /// Default CPU limit. Empty: none.
+    pub cpu_limit: &'a str,
+    /// Default memory limit. Empty: none.
+    pub memory_limit: &'a str,
 }

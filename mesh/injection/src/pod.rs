@@ -73,10 +73,14 @@ pub(crate) fn resources(pod: &Value, defaults: &Sidecar<'_>) -> Value {
     let annotations = pod.pointer("/metadata/annotations");
     let annotation = |name: &str| annotations.and_then(|all| all.get(name)).cloned();
     let request = |name: &str, default: &str| annotation(name).unwrap_or_else(|| default.into());
-    let limits = [("cpu", CPU_LIMIT_ANNOTATION), ("memory", MEMORY_LIMIT_ANNOTATION)];
-    let limits = limits
-        .into_iter()
-        .filter_map(|(resource, name)| Some((resource.to_owned(), annotation(name)?)));
+    let limits = [
+        ("cpu", CPU_LIMIT_ANNOTATION, defaults.cpu_limit),
+        ("memory", MEMORY_LIMIT_ANNOTATION, defaults.memory_limit),
+    ];
+    let limits = limits.into_iter().filter_map(|(resource, name, default)| {
+        let limit = annotation(name).or_else(|| (!default.is_empty()).then(|| default.into()))?;
+        Some((resource.to_owned(), limit))
+    });
     json!({
         "requests": {
             "cpu": request(CPU_ANNOTATION, defaults.cpu),

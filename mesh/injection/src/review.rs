@@ -75,6 +75,8 @@ mod tests {
         image_pull_policy: "Always",
         cpu: "10m",
         memory: "32Mi",
+        cpu_limit: "",
+        memory_limit: "256Mi",
     };
 
     fn operations(pod: Value) -> Vec<Value> {
@@ -108,6 +110,20 @@ mod tests {
         assert_eq!(paths(json!({ "spec": { "containers": [] } })), all);
         let full = json!({ "metadata": { "labels": {} }, "spec": { "initContainers": [], "volumes": [] } });
         assert_eq!(paths(full), all[3..]);
+    }
+
+    #[test]
+    fn annotations_precede_the_default_limits() {
+        for (annotations, expected) in [
+            (json!({}), json!({ "memory": "256Mi" })),
+            (
+                json!({ "tombolo.io/sidecar-cpu-limit": "1", "tombolo.io/sidecar-memory-limit": "1Gi" }),
+                json!({ "cpu": "1", "memory": "1Gi" }),
+            ),
+        ] {
+            let pod = json!({ "metadata": { "annotations": annotations } });
+            assert_eq!(resources(&pod, &SIDECAR)["limits"], expected);
+        }
     }
 
     #[test]

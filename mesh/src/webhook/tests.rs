@@ -41,6 +41,8 @@ impl Stage {
             image_pull_policy: "Always".to_owned(),
             cpu: "10m".to_owned(),
             memory: "32Mi".to_owned(),
+            cpu_limit: String::new(),
+            memory_limit: String::new(),
         };
         let shutdown = Shutdown::new(Duration::from_secs(10));
         let settings: Settings = Box::new(|| Some("settings".to_owned()));

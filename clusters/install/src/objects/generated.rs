@@ -89,6 +89,8 @@ fn sidecars(istio_kinds: bool) -> Result<String, Error> {
             image_pull_policy: "{{ .Values.imagePullPolicy }}",
             cpu: "{{ .Values.resources.sidecar.cpu }}",
             memory: "{{ .Values.resources.sidecar.memory }}",
+            cpu_limit: "{{ .Values.resources.sidecar.cpuLimit }}",
+            memory_limit: "{{ .Values.resources.sidecar.memoryLimit }}",
         },
     };
     // These texts occur nowhere else in Base64.

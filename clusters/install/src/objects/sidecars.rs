@@ -343,12 +343,19 @@ const PROBES: &str = "\
 fn resources(defaults: &Sidecar<'_>) -> String {
     let annotation = |name: &str| format!("object.metadata.?annotations[?{}]", quoted(name));
     let request = |name: &str, default: &str| format!("{}.orValue({})", annotation(name), quoted(default));
+    let limit = |name: &str, default: &str| {
+        format!(
+            "{}.or(optional.ofNonZeroValue({}))",
+            annotation(name),
+            quoted(default)
+        )
+    };
     format!(
         "{{'requests': {{'cpu': {}, 'memory': {}}}, 'limits': {{?'cpu': {}, ?'memory': {}}}}}",
         request(CPU_ANNOTATION, defaults.cpu),
         request(MEMORY_ANNOTATION, defaults.memory),
-        annotation(CPU_LIMIT_ANNOTATION),
-        annotation(MEMORY_LIMIT_ANNOTATION),
+        limit(CPU_LIMIT_ANNOTATION, defaults.cpu_limit),
+        limit(MEMORY_LIMIT_ANNOTATION, defaults.memory_limit),
     )
 }
 

@@ -29,7 +29,7 @@ use crate::meshed::explain::{PodExplanation, explain};
 use crate::meshed::modes::Modes;
 use crate::meshed::network::MeshServer;
 use crate::meshed::pod::{PodFacts, is_ending};
-use crate::meshed::refused::{EVENT_REASON, Refused, lacks_pods, refusals};
+use crate::meshed::refused::{EVENT_REASON, Refused, refusals};
 use crate::meshed::request::NamespaceLabel;
 use crate::meshed::{Installation, Mesh, MeshedPod, pending};
 use crate::objects::{NAME, selector};
@@ -214,7 +214,7 @@ impl Reader<'_> {
     }
 
     async fn listed(mut self, mesh: Mesh, pods: &[PodFacts]) -> Result<Listed, Error> {
-        let refused = self.refused().await?;
+        let refused = self.refused(&mesh).await?;
         Ok(Listed {
             pods: mesh.list(pods, &refused),
             installation: mesh.installation,
@@ -327,7 +327,7 @@ impl Reader<'_> {
     }
 
     /// The objects whose pods are refused now.
-    async fn refused(&mut self) -> Result<Vec<Refused>, Error> {
+    async fn refused(&mut self, mesh: &Mesh) -> Result<Vec<Refused>, Error> {
         let by_reason = ListParams::default().fields(&format!("reason={EVENT_REASON}"));
         let events = list::all(&self.api::<Event>(), by_reason, Some).await;
         let events = self.allowed(events, "list the events", "refused pods are not listed")?;
@@ -337,14 +337,14 @@ impl Reader<'_> {
             async move {
                 let kind = kind_of(&refused);
                 let api = Api::<DynamicObject>::namespaced_with(client, refused.namespace.as_str(), &kind);
-                let still_lacks_pods = match api.get_opt(&refused.name).await {
+                let applies = match api.get_opt(&refused.name).await {
                     Ok(owner) => owner.is_some_and(|owner| {
-                        serde_json::to_value(owner).is_ok_and(|owner| lacks_pods(&owner))
+                        serde_json::to_value(owner).is_ok_and(|owner| refused.applies(mesh, Some(&owner)))
                     }),
                     // The event is the last that is known.
-                    Err(_) => true,
+                    Err(_) => refused.applies(mesh, None),
                 };
-                still_lacks_pods.then_some(refused)
+                applies.then_some(refused)
             }
         });
         let refused: Vec<Option<Refused>> = refused.buffered(PARALLEL_REQUESTS).collect().await;
