@@ -109,6 +109,13 @@ pub const MEMORY_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-memory-limit";
 /// from probes and lifecycle hooks, and are plain text even where callers must use mTLS.
 pub const PROBES_VARIABLE: &str = "TOMBOLO_PROBES";
 
+/// Start of the paths at [`SIDECAR_ADMIN_PORT`] that replace probes of type `tcpSocket`. The port follows. On kernels without the module
+/// `nft_socket`, the sidecar accepts connections to closed ports too, so the original probes would always succeed.
+pub const TCP_PROBE_PATH: &str = "/tcp/";
+
+/// Annotation of a pod. The value `false` keeps its probes of type `tcpSocket`: see [`TCP_PROBE_PATH`].
+pub const REWRITE_TCP_PROBES_ANNOTATION: &str = "tombolo.io/rewrite-tcp-probes";
+
 /// What a sidecar in a pod must know before it can ask for anything else.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SidecarSettings {

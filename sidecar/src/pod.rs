@@ -1,12 +1,14 @@
 //! The configuration of a sidecar in a pod. The injection sets it in the environment.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use tombolo_clusterset::mesh::{SETTINGS_VARIABLE, SidecarSettings};
+use tombolo_clusterset::mesh::{
+    PROBES_VARIABLE, SETTINGS_VARIABLE, SIDECAR_ADMIN_PORT, SidecarSettings, TCP_PROBE_PATH,
+};
 use tombolo_clusterset::{NameError, Namespace};
 use tombolo_trust::{CertificateDer, ServiceAccount, SpiffeError, TrustDomain};
 
@@ -37,6 +39,8 @@ pub struct PodConfig {
     pub node: String,
     /// HTTP and gRPC probes of the pod's containers: port and path.
     pub probes: Vec<(u16, Arc<str>)>,
+    /// Ports that the kubelet may probe with `tcpSocket`.
+    pub tcp_probes: BTreeSet<u16>,
     /// File with the token that proves the pod's identity. The file `labels` is beside it.
     pub token: PathBuf,
     /// Directory for the certificate and the roots.
@@ -83,6 +87,7 @@ impl PodConfig {
         let roots: Result<Vec<Vec<u8>>, _> = roots.collect();
         let ips = text("TOMBOLO_POD_IPS")?;
         let ips = ips.split(',').map(|ip| ip.trim().parse());
+        let requests = variable(PROBES_VARIABLE).unwrap_or_default();
         Ok(Self {
             trust_domain: TrustDomain::parse(&settings.trust_domain)?,
             roots: roots?.into_iter().map(CertificateDer::from).collect(),
@@ -92,10 +97,17 @@ impl PodConfig {
             pod: text("TOMBOLO_POD_NAME")?,
             ips: ips.collect::<Result<_, _>>()?,
             node: text("TOMBOLO_NODE_NAME")?,
-            probes: probes(&variable("TOMBOLO_PROBES").unwrap_or_default()),
+            probes: probes(&requests),
+            tcp_probes: tcp_probes(&requests),
             token: TOKEN.into(),
             state: STATE.into(),
         })
+    }
+
+    /// The addresses of [`Self::tcp_probes`]. The kubelet uses the first address of a pod.
+    pub(crate) fn probed(&self) -> BTreeSet<SocketAddr> {
+        let address = |port: &u16| Some(SocketAddr::new(*self.ips.first()?, *port));
+        self.tcp_probes.iter().filter_map(address).collect()
     }
 
     /// The workload's part of its SPIFFE id.
@@ -126,6 +138,13 @@ fn probes(text: &str) -> Vec<(u16, Arc<str>)> {
     text.lines().filter_map(probe).collect()
 }
 
+/// Reads the ports of lines without a path. A pod that was created with a sidecar has the requests that replace these probes.
+fn tcp_probes(text: &str) -> BTreeSet<u16> {
+    let replaced = format!("{SIDECAR_ADMIN_PORT} {TCP_PROBE_PATH}");
+    let port = |line: &str| line.strip_prefix(&replaced).unwrap_or(line).trim().parse().ok();
+    text.lines().filter_map(port).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,7 +159,7 @@ mod tests {
             "TOMBOLO_POD_NAME" => "client-7f",
             "TOMBOLO_POD_IPS" => "10.1.0.7,fd00::7",
             "TOMBOLO_NODE_NAME" => "east-1",
-            "TOMBOLO_PROBES" => "8080 ready?full=1\n9090\n",
+            "TOMBOLO_PROBES" => "8080 ready?full=1\n9090\n7448 /tcp/25\n",
             _ => return None,
         };
         Some(value.to_owned())
@@ -151,7 +170,9 @@ mod tests {
         let config = PodConfig::read(&variable).unwrap();
         assert_eq!(config.subject(), "ns/shop/sa/client");
         assert_eq!(config.ips.len(), 2);
-        assert_eq!(config.probes, [(8080, "/ready".into())]);
+        assert_eq!(config.probes[0], (8080, "/ready".into()));
+        let probed: Vec<String> = config.probed().iter().map(ToString::to_string).collect();
+        assert_eq!(probed, ["10.1.0.7:25", "10.1.0.7:9090"]);
         assert_eq!(config.roots, [CertificateDer::from(vec![0, 1, 2])]);
         for name in [SETTINGS_VARIABLE, "TOMBOLO_POD_IPS", "TOMBOLO_NODE_NAME"] {
             let error = PodConfig::read(&|asked| variable(asked).filter(|_| asked != name)).unwrap_err();

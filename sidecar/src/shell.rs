@@ -10,6 +10,7 @@ pub(crate) mod pod;
 pub(crate) mod run;
 mod saturation;
 pub(crate) mod tap;
+mod tcp_probes;
 mod tunnels;
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(crate) fn run(args: Capture) -> Result<()> {
     if let Some(reason) = loaded.without_socket_lookup {
         warn(&format!(
             "the kernel cannot tell open ports from closed ones ({reason}; it needs Linux 5.10 and the module \
-             nft_socket). Probes of type tcpSocket succeed even if the application does not listen"
+             nft_socket). Connections to closed ports are accepted, and then reset"
         ));
     }
     if let Some(reason) = loaded.without_address_swap {

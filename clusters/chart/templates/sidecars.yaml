@@ -60,8 +60,8 @@ webhooks:
 {{- end }}
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar') && !(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
-    name: no-sidecar-yet
+  - expression: "!(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
+    name: no-sidecar-of-istio
   - expression: "!(object.spec.?securityContext.?runAsUser.orValue(0) == 7474 || (object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?securityContext.?runAsUser.orValue(0) == 7474))"
     name: user
   - expression: "!((object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?ports.orValue([]).exists(p, p.containerPort in [7446, 7447, 7448])))"
@@ -126,8 +126,8 @@ webhooks:
 {{- end }}
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar') && !(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
-    name: no-sidecar-yet
+  - expression: "!(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
+    name: no-sidecar-of-istio
   - expression: "!(object.spec.?securityContext.?runAsUser.orValue(0) == 7474 || (object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?securityContext.?runAsUser.orValue(0) == 7474))"
     name: user
   - expression: "!((object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?ports.orValue([]).exists(p, p.containerPort in [7446, 7447, 7448])))"
@@ -191,8 +191,8 @@ webhooks:
     name: not-excepted
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar') && !(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
-    name: no-sidecar-yet
+  - expression: "!(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy')"
+    name: no-sidecar-of-istio
   - expression: "!(object.spec.?securityContext.?runAsUser.orValue(0) == 7474 || (object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?securityContext.?runAsUser.orValue(0) == 7474))"
     name: user
   - expression: "!((object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?ports.orValue([]).exists(p, p.containerPort in [7446, 7447, 7448])))"
@@ -267,11 +267,8 @@ spec:
 {{- end }}
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: >-
-      object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar')
-      == (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c,
-      c.name == 'istio-proxy')
-    name: no-sidecar-or-two
+  - expression: "(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy') ? object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar') : !(object.metadata.?labels[?'tombolo.io/sidecar'].orValue('') == '{{ .Chart.AppVersion }}' && object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-sidecar' && c.?env.orValue([]).exists(e, e.name == 'TOMBOLO_SIDECAR_SETTINGS' && e.?value.orValue('') == params.?data[?'settings.json'].orValue(''))))"
+    name: no-current-sidecar-or-two
   - expression: "!(object.spec.?securityContext.?runAsUser.orValue(0) == 7474 || (object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?securityContext.?runAsUser.orValue(0) == 7474))"
     name: user
   - expression: "!((object.spec.containers + object.spec.?initContainers.orValue([])).filter(c, !(c.name in ['tombolo-rules', 'tombolo-sidecar'])).exists(c, c.?ports.orValue([]).exists(p, p.containerPort in [7446, 7447, 7448])))"
@@ -297,11 +294,12 @@ spec:
   mutations:
   - jsonPatch:
       expression: |-
-        (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy') ? (
-        object.spec.?initContainers.orValue([]).transformList(i, e, e.name in ["tombolo-rules", "tombolo-sidecar"], '/spec/initContainers/' + string(i)).reverse() +
-        object.spec.?volumes.orValue([]).transformList(i, e, e.name in ["tombolo-token", "tombolo-state"], '/spec/volumes/' + string(i)).reverse() +
-        ("tombolo.io/sidecar" in object.metadata.?labels.orValue({}) ? ["/metadata/labels/tombolo.io~1sidecar"] : [])
-        ).map(path, JSONPatch{op: 'remove', path: path}) :
+        (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'istio-proxy') ? variables.removal.map(path, JSONPatch{op: 'remove', path: path}) :
+        variables.tcpProbes.map(p, JSONPatch{op: 'remove', path: p.probe + '/tcpSocket'}) +
+        variables.tcpProbes.map(p, JSONPatch{op: 'add', path: p.probe + '/httpGet', value: {"path": dyn('/tcp/' + p.port),
+        "port": dyn(7448),
+        "scheme": dyn("HTTP")}}) +
+        variables.removal.map(path, JSONPatch{op: 'remove', path: path}) +
         (has(object.metadata.labels) ? [] : [JSONPatch{op: 'add', path: "/metadata/labels", value: {}}]) +
         (has(object.spec.initContainers) ? [] : [JSONPatch{op: 'add', path: "/spec/initContainers", value: []}]) +
         (has(object.spec.volumes) ? [] : [JSONPatch{op: 'add', path: "/spec/volumes", value: []}]) +
@@ -312,7 +310,7 @@ spec:
         "image": dyn("{{ .Values.image }}"),
         "imagePullPolicy": dyn("{{ .Values.imagePullPolicy }}"),
         "name": dyn("tombolo-sidecar"),
-        "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"], ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"]}}),
+        "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.cpuLimit }}")), ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.memoryLimit }}"))}}),
         "restartPolicy": dyn("Always"),
         "securityContext": dyn({"allowPrivilegeEscalation": dyn(false),
         "capabilities": dyn({"drop": dyn(["ALL"])}),
@@ -336,7 +334,7 @@ spec:
         "image": dyn("{{ .Values.image }}"),
         "imagePullPolicy": dyn("{{ .Values.imagePullPolicy }}"),
         "name": dyn("tombolo-rules"),
-        "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"], ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"]}}),
+        "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.cpuLimit }}")), ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.memoryLimit }}"))}}),
         "securityContext": dyn({"allowPrivilegeEscalation": dyn(false),
         "capabilities": dyn({"add": dyn(["NET_ADMIN"]), "drop": dyn(["ALL"])}),
         "readOnlyRootFilesystem": dyn(true),
@@ -360,7 +358,7 @@ spec:
   reinvocationPolicy: IfNeeded
   variables:
   - expression: |-
-      (object.spec.containers + object.spec.?initContainers.orValue([])).map(c,
+      (object.spec.containers + object.spec.?initContainers.orValue([])).map(c, c.name != 'tombolo-sidecar',
         [?c.?startupProbe, ?c.?livenessProbe, ?c.?readinessProbe, ?c.?lifecycle.?postStart, ?c.?lifecycle.?preStop].map(p, [
           ?p.?httpGet.optMap(h, [dyn(h.port), dyn(h.?scheme.orValue('HTTP') == 'HTTPS' ? '' : ' ' + h.?path.orValue('/'))]),
           ?p.?grpc.optMap(g, [dyn(g.port), dyn(' /grpc.health.v1.Health/Check')]),
@@ -373,6 +371,47 @@ spec:
         ))
       ).flatten(3).map(request, string(request)).join('\n')
     name: probes
+  - expression: |-
+      object.metadata.?annotations[?'tombolo.io/rewrite-tcp-probes'].orValue('') == 'false' ||
+      namespaceObject.metadata.?labels[?'istio-injection'].orValue('') == 'enabled' || namespaceObject.metadata.?labels[?'istio.io/rev'].hasValue() ||
+      object.metadata.?labels[?'sidecar.istio.io/inject'].orValue('') == 'true' || object.metadata.?labels[?'istio.io/rev'].hasValue() ? [] : (
+      object.spec.?containers.orValue([]).transformList(i, c, c.?startupProbe.?tcpSocket.hasValue() && c.startupProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.startupProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.startupProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.startupProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/containers/' + string(i) + '/startupProbe', 'port': port})) +
+      object.spec.?containers.orValue([]).transformList(i, c, c.?livenessProbe.?tcpSocket.hasValue() && c.livenessProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.livenessProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.livenessProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.livenessProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/containers/' + string(i) + '/livenessProbe', 'port': port})) +
+      object.spec.?containers.orValue([]).transformList(i, c, c.?readinessProbe.?tcpSocket.hasValue() && c.readinessProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.readinessProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.readinessProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.readinessProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/containers/' + string(i) + '/readinessProbe', 'port': port})) +
+      object.spec.?initContainers.orValue([]).transformList(i, c, c.?startupProbe.?tcpSocket.hasValue() && c.startupProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.startupProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.startupProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.startupProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/initContainers/' + string(i) + '/startupProbe', 'port': port})) +
+      object.spec.?initContainers.orValue([]).transformList(i, c, c.?livenessProbe.?tcpSocket.hasValue() && c.livenessProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.livenessProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.livenessProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.livenessProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/initContainers/' + string(i) + '/livenessProbe', 'port': port})) +
+      object.spec.?initContainers.orValue([]).transformList(i, c, c.?readinessProbe.?tcpSocket.hasValue() && c.readinessProbe.tcpSocket.?host.orValue('') == '',
+        (type(c.readinessProbe.tcpSocket.port) == string
+          ? c.?ports.orValue([]).filter(q, q.?name.orValue('') == c.readinessProbe.tcpSocket.port).map(q, string(q.containerPort))
+          : [string(c.readinessProbe.tcpSocket.port)]
+        ).map(port, {'probe': '/spec/initContainers/' + string(i) + '/readinessProbe', 'port': port}))
+      ).flatten()
+    name: tcpProbes
+  - expression: |-
+      object.spec.?initContainers.orValue([]).transformList(i, e, e.name in ["tombolo-rules", "tombolo-sidecar"], '/spec/initContainers/' + string(i)).reverse() +
+      object.spec.?volumes.orValue([]).transformList(i, e, e.name in ["tombolo-token", "tombolo-state"], '/spec/volumes/' + string(i)).reverse() +
+      ("tombolo.io/sidecar" in object.metadata.?labels.orValue({}) ? ["/metadata/labels/tombolo.io~1sidecar"] : [])
+    name: removal
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding

@@ -11,6 +11,8 @@ use crate::objects::{NAME, Object};
 
 /// Label of namespaces. The value `enabled` requests a sidecar.
 pub const INJECTION_LABEL: &str = "istio-injection";
+/// Label of namespaces and pods that requests a sidecar from one revision of Istio.
+pub const REVISION_LABEL: &str = "istio.io/rev";
 /// Label of pods, or their annotation if they do not have the label. [`NO_INJECTION`] excepts a pod from its namespace.
 pub const INJECT: &str = "sidecar.istio.io/inject";
 /// The value of [`INJECT`] that excepts a pod.

@@ -294,7 +294,10 @@ fn check(stage: &Stage) -> Vec<Value> {
         );
     }
 
-    added.push(sidecar_of(&check_values(plane)));
+    let created = check_values(plane);
+    added.push(sidecar_of(&created));
+    added.push(sidecar_of(&check_restored(plane, &created)));
+    check_tcp_probes(plane);
     check_refusals(plane);
     added
 }
@@ -357,6 +360,71 @@ fn check_values(plane: &ControlPlane) -> Value {
     let application = mounts(&created["spec"]["containers"][0]);
     assert!(application[0].starts_with("kube-api-access-"), "{application:?}");
     created
+}
+
+/// A pod that is created with the sidecar of another cluster or version gets a new one. Changes to a current one stay.
+fn check_restored(plane: &ControlPlane, created: &Value) -> Value {
+    let mut changed = created.clone();
+    changed["spec"]["initContainers"][1]["image"] = "mirror.example/tombolo".into();
+    assert_eq!(create(plane, &changed).unwrap()["spec"], changed["spec"]);
+
+    let mut older = changed.clone();
+    older["metadata"]["labels"]["tombolo.io/sidecar"] = "0.2.0".into();
+    let foreign = serde_json::from_str(&changed.to_string().replace("east", "west")).unwrap();
+    let restored = [older, foreign].map(|pod| create(plane, &pod).unwrap());
+    for restored in &restored {
+        // The probe of the database has been replaced already.
+        let expected = sidecar_of(created)
+            .to_string()
+            .replace("\\n5432", "\\n7448 /tcp/5432");
+        assert_eq!(sidecar_of(restored).to_string(), expected);
+        assert_eq!(restored["spec"]["containers"], created["spec"]["containers"]);
+    }
+    let [older, _] = restored;
+    older
+}
+
+/// Probes of type `tcpSocket` ask the sidecar, unless they are for another host or for an unknown port.
+fn check_tcp_probes(plane: &ControlPlane) {
+    let tcp = |port: Value| json!({ "tcpSocket": { "port": port }, "periodSeconds": 3 });
+    let mut pod = pod(json!({
+        "initContainers": [{ "name": "logs", "image": "logs", "restartPolicy": "Always", "startupProbe": tcp(json!(514)) }],
+        "containers": [{ "name": "idle", "image": "idle" }, {
+            "name": "database",
+            "image": "database",
+            "ports": [{ "containerPort": 1 }, { "name": "sql", "containerPort": 5432 }],
+            "startupProbe": tcp(json!("unknown")),
+            "livenessProbe": { "tcpSocket": { "port": 25, "host": "192.0.2.1" } },
+            "readinessProbe": tcp(json!("sql")),
+        }],
+    }));
+    let created = create(plane, &pod).unwrap();
+    let (logs, database) = (
+        &created["spec"]["initContainers"][2],
+        &created["spec"]["containers"][1],
+    );
+    for (probe, path) in [
+        (&logs["startupProbe"], "/tcp/514"),
+        (&database["readinessProbe"], "/tcp/5432"),
+    ] {
+        assert_eq!(
+            probe["httpGet"],
+            json!({ "path": path, "port": 7448, "scheme": "HTTP" })
+        );
+        assert_eq!(
+            (&probe["tcpSocket"], &probe["periodSeconds"]),
+            (&Value::Null, &json!(3))
+        );
+    }
+    assert_eq!(database["startupProbe"]["tcpSocket"]["port"], "unknown");
+    assert_eq!(database["livenessProbe"]["tcpSocket"]["port"], 25);
+
+    pod["metadata"]["annotations"] = json!({ "tombolo.io/rewrite-tcp-probes": "false" });
+    let kept = create(plane, &pod).unwrap();
+    assert_eq!(
+        kept["spec"]["containers"][1]["readinessProbe"]["tcpSocket"]["port"],
+        "sql"
+    );
 }
 
 /// Refusals name the reason and the label that excepts the pod.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::http::StatusCode;
 use axum::routing::get;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
@@ -56,6 +57,22 @@ impl Startup {
     pub fn answer(&mut self, path: &str, answer: impl Fn() -> Value + Send + Sync + Clone + 'static) {
         let further = std::mem::take(&mut self.further);
         self.further = further.route(path, get(move || std::future::ready(axum::Json(answer()))));
+    }
+
+    /// Lets the admin server answer `path` with 200 if `check` succeeds, or else with 503 and the reason.
+    pub fn answer_check<F>(&mut self, path: &str, check: impl Fn() -> F + Send + Sync + Clone + 'static)
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        let answer = move || {
+            let checked = check();
+            async {
+                checked
+                    .await
+                    .map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))
+            }
+        };
+        self.further = std::mem::take(&mut self.further).route(path, get(answer));
     }
 
     /// Lets the admin server answer `path` line by line, for clients at a loopback address.

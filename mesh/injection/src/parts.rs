@@ -14,6 +14,11 @@ pub const RULES: &str = "tombolo-rules";
 /// Name of the container with the sidecar.
 pub const SIDECAR: &str = "tombolo-sidecar";
 
+/// The fields of a pod's `spec` with containers.
+pub const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
+/// The fields of a container with probes.
+pub const PROBE_FIELDS: [&str; 3] = ["startupProbe", "livenessProbe", "readinessProbe"];
+
 const TOKEN_VOLUME: &str = "tombolo-token";
 const STATE_VOLUME: &str = "tombolo-state";
 /// Names of the volumes of a sidecar.
@@ -128,6 +133,12 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         add("/spec/volumes/-", token_volume),
         add("/spec/volumes/-", state_volume),
     ]
+}
+
+/// The `httpGet` that replaces a `tcpSocket`. `path` is [`TCP_PROBE_PATH`](tombolo_clusterset::mesh::TCP_PROBE_PATH) with the port.
+#[must_use]
+pub fn tcp_probe(path: Value) -> Value {
+    json!({ "path": path, "port": SIDECAR_ADMIN_PORT, "scheme": "HTTP" })
 }
 
 /// The JSON Pointer to the label of a pod with a sidecar.

@@ -4,9 +4,11 @@
 use serde_json::{Map, Value, json};
 use tombolo_clusterset::mesh::{
     CPU_ANNOTATION, CPU_LIMIT_ANNOTATION, MEMORY_ANNOTATION, MEMORY_LIMIT_ANNOTATION,
+    REWRITE_TCP_PROBES_ANNOTATION, SETTINGS_VARIABLE, SIDECAR_LABEL,
 };
 
 use crate::Sidecar;
+use crate::parts::{CONTAINER_LISTS, PROBE_FIELDS, RULES, SIDECAR, VOLUMES};
 
 /// The fields of a container with requests that the kubelet sends.
 const REQUESTS: [&str; 5] = [
@@ -32,8 +34,54 @@ pub(crate) fn probes(pod: &Value) -> String {
 }
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    let lists = ["/spec/containers", "/spec/initContainers"];
-    lists.into_iter().flat_map(|list| elements(pod.pointer(list)))
+    let all = CONTAINER_LISTS
+        .into_iter()
+        .flat_map(|list| elements(pod["spec"].get(list)));
+    all.filter(|container| container["name"] != SIDECAR)
+}
+
+/// The JSON Pointer and the port of each probe of type `tcpSocket` that connects to the pod itself and is to be replaced.
+pub(crate) fn tcp_probes(pod: &Value) -> Vec<(String, String)> {
+    if pod["metadata"]["annotations"][REWRITE_TCP_PROBES_ANNOTATION] == "false" {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for list in CONTAINER_LISTS {
+        for (at, container) in elements(pod["spec"].get(list)).enumerate() {
+            for field in PROBE_FIELDS {
+                let probe = &container[field]["tcpSocket"];
+                let is_own = probe["host"].as_str().is_none_or(str::is_empty);
+                let ports = probe
+                    .get("port")
+                    .filter(|_| is_own)
+                    .map(|port| numbers(container, port));
+                let port = ports.and_then(|ports| ports.into_iter().next());
+                found.extend(port.map(|port| (format!("/spec/{list}/{at}/{field}"), port)));
+            }
+        }
+    }
+    found
+}
+
+/// Whether the pod has a sidecar of this version with these settings.
+pub(crate) fn has_current_sidecar(pod: &Value, version: &str, settings: &str) -> bool {
+    let own = elements(pod["spec"].get("initContainers")).filter(|container| container["name"] == SIDECAR);
+    let mut variables = own.flat_map(|container| elements(container.get("env")));
+    pod["metadata"]["labels"][SIDECAR_LABEL] == version
+        && variables.any(|variable| variable["name"] == SETTINGS_VARIABLE && variable["value"] == settings)
+}
+
+/// The JSON Pointers to the containers and volumes of a sidecar. Later elements come first, so that the others keep their index when
+/// they are removed in this order.
+pub(crate) fn sidecar_elements(pod: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    for (list, names) in [("initContainers", [RULES, SIDECAR]), ("volumes", VOLUMES)] {
+        let all = elements(pod["spec"].get(list)).enumerate();
+        let own = all.filter(|(_, element)| names.iter().any(|name| element["name"] == *name));
+        found.extend(own.map(|(at, _)| format!("/spec/{list}/{at}")));
+    }
+    found.reverse();
+    found
 }
 
 /// The port of a request, and the rest of its line.

@@ -3,10 +3,11 @@
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use tombolo_clusterset::mesh::TCP_PROBE_PATH;
 
 use crate::Sidecar;
-use crate::parts::{Addition, PodValues, parents, parts};
-use crate::pod::{probes, resources};
+use crate::parts::{Addition, PodValues, parents, parts, tcp_probe};
+use crate::pod::{has_current_sidecar, probes, resources, sidecar_elements, tcp_probes};
 
 /// Path at which the API server calls the webhook.
 pub const PATH: &str = "/pods";
@@ -26,10 +27,10 @@ struct Request {
 
 /// An operation of a JSON Patch.
 #[derive(Serialize)]
-struct Operation {
-    op: &'static str,
-    #[serde(flatten)]
-    addition: Addition,
+#[serde(tag = "op", rename_all = "lowercase")]
+enum Operation {
+    Add(Addition),
+    Remove { path: String },
 }
 
 /// The answer to `review`: the patch that adds `sidecar` to the pod. `settings` are those of the cluster, for
@@ -49,7 +50,24 @@ pub fn answer(review: &[u8], sidecar: &Sidecar<'_>, settings: Option<&str>) -> s
     Ok(json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response }))
 }
 
+/// A pod from a backup may have the sidecar of another cluster or version, which is replaced. A current one stays, with the changes of
+/// other webhooks.
 fn patch(pod: &Value, sidecar: &Sidecar<'_>, settings: &str) -> Vec<Operation> {
+    if has_current_sidecar(pod, sidecar.version, settings) {
+        return Vec::new();
+    }
+    // Probes come first, because the other operations change the indexes of containers.
+    let probes_through_sidecar = tcp_probes(pod).into_iter().flat_map(|(probe, port)| {
+        let request = Addition {
+            path: format!("{probe}/httpGet"),
+            value: tcp_probe(format!("{TCP_PROBE_PATH}{port}").into()),
+        };
+        let path = format!("{probe}/tcpSocket");
+        [Operation::Remove { path }, Operation::Add(request)]
+    });
+    let removals = sidecar_elements(pod)
+        .into_iter()
+        .map(|path| Operation::Remove { path });
     let parts = parts(
         sidecar,
         PodValues {
@@ -60,8 +78,9 @@ fn patch(pod: &Value, sidecar: &Sidecar<'_>, settings: &str) -> Vec<Operation> {
     );
     let is_missing = |parent: &Addition| pod.pointer(&parent.path).is_none_or(Value::is_null);
     let additions = parents().into_iter().filter(is_missing).chain(parts);
-    additions
-        .map(|addition| Operation { op: "add", addition })
+    probes_through_sidecar
+        .chain(removals)
+        .chain(additions.map(Operation::Add))
         .collect()
 }
 
@@ -110,6 +129,52 @@ mod tests {
         assert_eq!(paths(json!({ "spec": { "containers": [] } })), all);
         let full = json!({ "metadata": { "labels": {} }, "spec": { "initContainers": [], "volumes": [] } });
         assert_eq!(paths(full), all[3..]);
+    }
+
+    #[test]
+    fn only_a_sidecar_of_another_cluster_or_version_is_replaced() {
+        let removed = |version: &str, settings: &str| {
+            let sidecar = json!({ "name": "tombolo-sidecar", "env": [{ "name": "TOMBOLO_SIDECAR_SETTINGS", "value": settings }] });
+            let operations = operations(json!({
+                "metadata": { "labels": { "tombolo.io/sidecar": version } },
+                "spec": {
+                    "initContainers": [{ "name": "tombolo-rules" }, sidecar, { "name": "migrate" }],
+                    "volumes": [{ "name": "data" }, { "name": "tombolo-token" }, { "name": "tombolo-state" }],
+                },
+            }));
+            let removals = operations
+                .iter()
+                .take_while(|operation| operation["op"] == "remove");
+            let paths: Vec<Value> = removals.map(|operation| operation["path"].clone()).collect();
+            (operations.len(), paths)
+        };
+        assert_eq!(removed("1.2.3", "settings"), (0, Vec::new()));
+        let all = [
+            "/spec/volumes/2",
+            "/spec/volumes/1",
+            "/spec/initContainers/1",
+            "/spec/initContainers/0",
+        ];
+        let replaced = (9, all.map(Value::from).to_vec());
+        assert_eq!(removed("1.2.3", "those of another cluster"), replaced);
+        assert_eq!(removed("1.2.2", "settings"), replaced);
+    }
+
+    #[test]
+    fn tcp_probes_of_the_pod_itself_ask_the_sidecar() {
+        let operations = operations(json!({ "spec": { "containers": [{}, {
+            "ports": [{ "name": "sql", "containerPort": 5432 }],
+            "startupProbe": { "tcpSocket": { "port": "unknown" } },
+            "livenessProbe": { "tcpSocket": { "port": 25, "host": "192.0.2.1" } },
+            "readinessProbe": { "tcpSocket": { "port": "sql" } },
+        }] } }));
+        let request = json!({ "path": "/tcp/5432", "port": 7448, "scheme": "HTTP" });
+        let expected = [
+            json!({ "op": "remove", "path": "/spec/containers/1/readinessProbe/tcpSocket" }),
+            json!({ "op": "add", "path": "/spec/containers/1/readinessProbe/httpGet", "value": request }),
+            json!({ "op": "add", "path": "/metadata/labels", "value": {} }),
+        ];
+        assert_eq!(operations[..3], expected);
     }
 
     #[test]

@@ -179,3 +179,16 @@ async fn a_pod_restarts_its_sidecar_six_hours_after_all_agents_have_gone() {
     pods[0].connect(&pods[1]).await;
     pods[1].connect(&pods[0]).await;
 }
+
+#[tokio::test]
+async fn a_tcp_probe_succeeds_only_while_the_application_listens() {
+    let cluster = Cluster::start(3).await;
+    let pods = cluster.pods(1).await;
+    let (pod, port) = (&pods[0], pod::PROBED_PORT);
+    assert_eq!(pod.probe(port).await, "503");
+    let (application, _other) = (pod.listen(port).await, pod.listen(port + 1).await);
+    assert_eq!(pod.probe(port).await, "200");
+    assert_eq!(pod.probe(port + 1).await, "404", "the pod has no such probe");
+    drop(application);
+    assert_eq!(pod.probe(port).await, "503");
+}

@@ -27,6 +27,9 @@ use crate::Cluster;
 
 const ALPN: &[u8] = b"test";
 
+/// Each pod has a probe of type `tcpSocket` for this port.
+pub(crate) const PROBED_PORT: u16 = 5432;
+
 pub(crate) struct Pod {
     config: PodConfig,
     seams: Seams,
@@ -67,6 +70,7 @@ impl Pod {
                 ips: vec![ip],
                 node: "node".to_owned(),
                 probes: Vec::new(),
+                tcp_probes: [PROBED_PORT].into(),
                 token: folder.join("token"),
                 state: folder,
             },
@@ -95,6 +99,17 @@ impl Pod {
 
     pub(crate) async fn is_ready(&self) -> bool {
         self.ask("/readyz").await.starts_with("HTTP/1.1 200")
+    }
+
+    /// The status of the answer to the kubelet's probe of `port`.
+    pub(crate) async fn probe(&self, port: u16) -> String {
+        let answer = self.ask(&format!("/tcp/{port}")).await;
+        answer.split(' ').nth(1).unwrap_or_default().to_owned()
+    }
+
+    /// Listens like an application of the pod.
+    pub(crate) async fn listen(&self, port: u16) -> TcpListener {
+        TcpListener::bind((self.config.ips[0], port)).await.unwrap()
     }
 
     pub(crate) async fn state(&self) -> Value {

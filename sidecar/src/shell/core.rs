@@ -1,5 +1,6 @@
 //! The parts that every sidecar has: identity, tunnels, proxy, links, health and the admin server.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
@@ -31,7 +32,7 @@ use super::gateways::Gateways;
 use super::run::Error;
 use super::saturation::Saturation;
 use super::tunnels::OwnTunnels;
-use super::{drills, links, tap};
+use super::{drills, links, tap, tcp_probes};
 use crate::metrics::Metrics;
 use crate::pools::Way;
 
@@ -67,6 +68,8 @@ pub(super) struct Setup {
     pub(super) own: Option<OwnConnections>,
     /// Addresses of the pod. Empty outside pods.
     pub(super) pod: Vec<IpAddr>,
+    /// The addresses that the kubelet probes with `tcpSocket`.
+    pub(super) probed: BTreeSet<SocketAddr>,
 }
 
 /// A sidecar that has its identity and can serve flows.
@@ -122,6 +125,7 @@ impl Core {
                 tap::lines(Arc::clone(&observer)),
             );
         }
+        tcp_probes::answer(&mut startup, &setup.probed, &seams);
         let listeners: Arc<OnceLock<Statuses>> = Arc::default();
         let state = Arc::new({
             let (parts, listeners) = (Arc::clone(&parts), Arc::clone(&listeners));

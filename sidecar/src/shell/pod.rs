@@ -105,6 +105,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         profile: LinkProfile::WAN,
         own: Some(own.clone()),
         pod: config.ips.clone(),
+        probed: config.probed(),
         site,
     };
     let (snapshots, drills) = (feeds.snapshots.clone(), feeds.drills.clone());

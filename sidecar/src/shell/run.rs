@@ -118,6 +118,7 @@ pub(super) async fn serve(
         profile: config.profile,
         own: config.section.capture.map(|_| own.clone()),
         pod: Vec::new(),
+        probed: [].into(),
         site: config.site.clone(),
     };
     let (snapshots, drills) = (feeds.snapshots.clone(), feeds.drills.clone());

@@ -4,19 +4,21 @@
 //!    [`webhook`] does it.
 //! 2. A ValidatingAdmissionPolicy refuses requested pods without a sidecar and says why: see [`refusals`].
 //!
-//! Both skip the same pods, and nothing of the user's is changed or removed.
+//! Both skip the same pods. Of the user's own fields, only [`tcp_probes`] change. A pod that is created with the sidecar of another
+//! cluster or version gets a new one.
 //!
 //! A pod never gets a sidecar beside that of Istio. The API server calls Istio's webhook before Tombolo's, because it orders them by
 //! name. But it evaluates policies before all webhooks, and once more after them. Then the policy takes its sidecar out again.
 
 mod cel;
 mod refusals;
+mod tcp_probes;
 pub(super) mod webhook;
 
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::{
     CPU_ANNOTATION, CPU_LIMIT_ANNOTATION, DISABLED, ENABLED, MEMORY_ANNOTATION, MEMORY_LIMIT_ANNOTATION,
-    MESH_LABEL, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_LABEL,
+    MESH_LABEL, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SETTINGS_VARIABLE, SIDECAR_LABEL,
 };
 use tombolo_injection::Sidecar;
 pub(crate) use tombolo_injection::parts::SIDECAR;
@@ -180,9 +182,18 @@ fn mutating_selectors(group: Group, system_namespace: &str) -> Value {
 
 fn mutating_policy(injection: &Injection<'_>) -> Object {
     let (has_own, has_istios) = (has_sidecar(), has_sidecar_of_istio());
-    let none_or_two = condition("no-sidecar-or-two", format!("{has_own} == {has_istios}"));
-    let mut conditions = injection.injectable(none_or_two);
-    let patch = format!("{has_istios} ? {} :\n{}", removal(), patch(&injection.sidecar));
+    let has_current = has_current_sidecar(injection.sidecar.version);
+    let needs_change = condition(
+        "no-current-sidecar-or-two",
+        format!("{has_istios} ? {has_own} : !({has_current})"),
+    );
+    let mut conditions = injection.injectable(needs_change);
+    // Probes come first, because the other operations change the indexes of containers.
+    let patch = format!(
+        "{has_istios} ? variables.removal.map(path, {REMOVE}) :\n{} +\nvariables.removal.map(path, {REMOVE}) +\n{}",
+        tcp_probes::patch("variables.tcpProbes"),
+        patch(&injection.sidecar)
+    );
     conditions.push(condition(
         "settings",
         format!("{} in params.?data.orValue({{}})", quoted(SETTINGS_KEY)),
@@ -198,7 +209,11 @@ fn mutating_policy(injection: &Injection<'_>) -> Object {
             "failurePolicy": "Fail",
             // Another policy or webhook may have removed the sidecar, or added that of Istio.
             "reinvocationPolicy": "IfNeeded",
-            "variables": [{ "name": "probes", "expression": PROBES }],
+            "variables": [
+                { "name": "probes", "expression": PROBES },
+                { "name": "tcpProbes", "expression": tcp_probes::list() },
+                { "name": "removal", "expression": removal() },
+            ],
             "mutations": [{ "patchType": "JSONPatch", "jsonPatch": { "expression": patch } }],
         }),
     )
@@ -307,6 +322,15 @@ fn has_sidecar() -> String {
     format!("object.spec.?initContainers.orValue([]).exists(c, c.name == '{SIDECAR}')")
 }
 
+/// The pod's sidecar has this version and the settings of the cluster. It stays, with the changes of other policies and webhooks.
+fn has_current_sidecar(version: &str) -> String {
+    format!(
+        "object.metadata.?labels[?'{SIDECAR_LABEL}'].orValue('') == '{version}' && \
+         object.spec.?initContainers.orValue([]).exists(c, c.name == '{SIDECAR}' && c.?env.orValue([]).exists(e, \
+         e.name == '{SETTINGS_VARIABLE}' && e.?value.orValue('') == params.?data[?'{SETTINGS_KEY}'].orValue('')))"
+    )
+}
+
 fn has_sidecar_of_istio() -> String {
     format!(
         "(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == '{}')",
@@ -326,7 +350,7 @@ fn is_not_excepted() -> String {
 /// All requests of the kubelet to the pod, as `PORT` or `PORT PATH`. Paths of HTTPS requests are encrypted, and the path
 /// of gRPC probes is that of the gRPC health checking protocol.
 const PROBES: &str = "\
-(object.spec.containers + object.spec.?initContainers.orValue([])).map(c,
+(object.spec.containers + object.spec.?initContainers.orValue([])).map(c, c.name != 'tombolo-sidecar',
   [?c.?startupProbe, ?c.?livenessProbe, ?c.?readinessProbe, ?c.?lifecycle.?postStart, ?c.?lifecycle.?preStop].map(p, [
     ?p.?httpGet.optMap(h, [dyn(h.port), dyn(h.?scheme.orValue('HTTP') == 'HTTPS' ? '' : ' ' + h.?path.orValue('/'))]),
     ?p.?grpc.optMap(g, [dyn(g.port), dyn(' /grpc.health.v1.Health/Check')]),
@@ -385,7 +409,11 @@ fn patch(sidecar: &Sidecar<'_>) -> String {
     format!("{}[\n{}\n]", parents.concat(), operations.join(",\n"))
 }
 
-/// The JSON Patch that undoes [`patch`], as an expression. Later elements go first, so that the others keep their index.
+/// The operation that removes what the JSON Pointer `path` names.
+const REMOVE: &str = "JSONPatch{op: 'remove', path: path}";
+
+/// The JSON Pointers to what [`patch`] has added, as an expression. Later elements come first, so that the others keep their index when
+/// they are removed in this order.
 fn removal() -> String {
     let elements = |list: &str, names: [&str; 2]| {
         format!(
@@ -393,7 +421,7 @@ fn removal() -> String {
         )
     };
     format!(
-        "(\n{} +\n{} +\n({} in object.metadata.?labels.orValue({{}}) ? [{}] : [])\n).map(path, JSONPatch{{op: 'remove', path: path}})",
+        "{} +\n{} +\n({} in object.metadata.?labels.orValue({{}}) ? [{}] : [])",
         elements("initContainers", [RULES, SIDECAR]),
         elements("volumes", VOLUMES),
         quoted(SIDECAR_LABEL),

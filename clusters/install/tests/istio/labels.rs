@@ -164,6 +164,7 @@ fn check_beside_istio(plane: &ControlPlane) {
     injector::install(plane);
     let spec = json!({
         "initContainers": [{ "name": "migrate", "image": "app" }],
+        "containers": [{ "name": "app", "image": "app", "readinessProbe": { "tcpSocket": { "port": 80 } } }],
         "volumes": [{ "name": "data", "emptyDir": {} }],
     });
     for namespace in ["legacy", "both"] {
@@ -175,6 +176,10 @@ fn check_beside_istio(plane: &ControlPlane) {
         let containers = names(&created["spec"]["initContainers"]);
         assert_eq!(containers, ["istio-init", "istio-proxy", "migrate"]);
         assert_eq!(names(&created["spec"]["volumes"]), ["data"]);
+        assert_eq!(
+            created["spec"]["containers"][0]["readinessProbe"]["tcpSocket"]["port"],
+            80
+        );
         assert!(!created.to_string().contains("tombolo"), "{created}");
     }
 }

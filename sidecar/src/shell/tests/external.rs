@@ -82,6 +82,7 @@ impl Pod {
             profile: LinkProfile::LAN,
             own: None,
             pod: Vec::new(),
+            probed: [].into(),
         };
         let identity = World::new().identity("home", "ns/shop/sa/client");
         let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));

@@ -10,8 +10,7 @@ use tombolo_clusterset::mesh::{MESH_SERVICE, WEBHOOK_PORT};
 use tombolo_injection::review::PATH;
 
 use super::{
-    Group, Injection, POLICY, condition, has_sidecar, has_sidecar_of_istio, mutating_selectors, new_pods,
-    object,
+    Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, object,
 };
 use crate::certificate::{CERTIFICATE_KEY, PRIVATE_KEY, WebhookCertificate};
 use crate::objects::{Object, meta};
@@ -54,7 +53,8 @@ pub(super) fn configuration(injection: &Injection<'_>, certificate: &WebhookCert
 
 fn webhook(group: Group, injection: &Injection<'_>, certificate: &WebhookCertificate) -> Value {
     let namespace = injection.namespace;
-    let has_none = format!("!{} && !{}", has_sidecar(), has_sidecar_of_istio());
+    // Only the webhook knows whether a sidecar that the pod already has is current.
+    let no_other = condition("no-sidecar-of-istio", format!("!{}", has_sidecar_of_istio()));
     let mut selectors = mutating_selectors(group, namespace);
     json!({
         "name": format!("{}.{WEBHOOK_DOMAIN}", group.name()),
@@ -66,7 +66,7 @@ fn webhook(group: Group, injection: &Injection<'_>, certificate: &WebhookCertifi
         "rules": new_pods(),
         "namespaceSelector": selectors["namespaceSelector"].take(),
         "objectSelector": selectors["objectSelector"].take(),
-        "matchConditions": injection.injectable(condition("no-sidecar-yet", has_none)),
+        "matchConditions": injection.injectable(no_other),
         "failurePolicy": "Fail",
         // Another webhook may have removed the sidecar.
         "reinvocationPolicy": "IfNeeded",
