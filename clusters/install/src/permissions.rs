@@ -416,6 +416,16 @@ pub const MESH_INSTALLER: &[Permission] = &[
     },
 ];
 
+/// Permissions for the capture probe of an installation with the service mesh. Without them, `join` only warns.
+pub const CAPTURE_PROBE: &[Permission] = &[Permission {
+    scope: Scope::Cluster,
+    group: "",
+    resources: &["pods"],
+    names: &[],
+    verbs: &["get", "list", "watch", "create", "delete"],
+    why: "service mesh, optional: checks in a temporary namespace whether the nodes can redirect connections",
+}];
+
 impl Permission {
     /// The permission as an RBAC rule.
     #[must_use]
@@ -530,7 +540,12 @@ mod tests {
 
     #[test]
     fn no_permission_uses_wildcards_or_allows_escalation() {
-        for permission in AGENT.iter().chain(INSTALLER).chain(MESH_INSTALLER) {
+        for permission in AGENT
+            .iter()
+            .chain(INSTALLER)
+            .chain(MESH_INSTALLER)
+            .chain(CAPTURE_PROBE)
+        {
             let all = [permission.resources, permission.verbs, &[permission.group]];
             assert!(all.iter().all(|list| !list.contains(&"*")), "{permission:?}");
             assert!(

@@ -1,6 +1,7 @@
 //! Checks before a cluster joins. Each check is a pure function of the collected data. All results are
 //! reported together, each with a recommended action.
 
+pub mod capture;
 mod istio_kinds;
 mod other_mcs;
 mod properties;

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod apply;
 pub mod brokers;
+pub mod capture;
 pub mod cluster;
 mod definitions;
 mod derived;

@@ -1,6 +1,7 @@
 //! Tests the installation with Helm and with real API servers.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod capture;
 mod chart;
 mod istio;
 mod lifecycle;

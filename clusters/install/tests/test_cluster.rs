@@ -30,6 +30,8 @@ pub(crate) const COREFILE: &str = ".:53 {\n    errors\n    kubernetes cluster.lo
 
 /// Name of the context in all kubeconfigs.
 pub(crate) const CONTEXT: &str = "kubernetes";
+/// Name of a node on which the capture probe fails.
+pub(crate) const WITHOUT_NFTABLES: &str = "without-nftables";
 /// Timeout for all operations. Only the API server takes time here.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -149,9 +151,9 @@ pub(crate) fn request(text: &str) -> JoinRequest {
 /// Completes probe pods with results for their checks, completes other short-lived pods, and marks all other
 /// pods as ready.
 async fn simulate_kubelet(client: Client, brokers_answer: bool) {
-    let pods: Api<Pod> = Api::namespaced(client, DEFAULT_NAMESPACE);
+    let pods: Api<Pod> = Api::all(client.clone());
     let mut events = std::pin::pin!(
-        watcher(pods.clone(), watcher::Config::default())
+        watcher(pods, watcher::Config::default())
             .default_backoff()
             .applied_objects()
     );
@@ -162,7 +164,18 @@ async fn simulate_kubelet(client: Client, brokers_answer: bool) {
         if phase != Some("Pending") || pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
-        let status = if spec.restart_policy.as_deref() == Some("Never") {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        if namespace != DEFAULT_NAMESPACE && !namespace.starts_with("tombolo-capture-probe-") {
+            continue;
+        }
+        let status = if spec.node_name.as_deref() == Some(WITHOUT_NFTABLES) {
+            let message =
+                "error: cannot redirect the connections of this pod: the node needs the module nft_redir";
+            json!({ "phase": "Failed", "containerStatuses": [{
+                "name": spec.containers[0].name, "ready": false, "image": "", "imageID": "", "restartCount": 0,
+                "state": { "terminated": { "exitCode": 1, "message": message } },
+            }] })
+        } else if spec.restart_policy.as_deref() == Some("Never") {
             let arguments = spec.containers[0].args.clone().unwrap_or_default();
             json!({ "phase": "Succeeded", "containerStatuses": [{
                 "name": spec.containers[0].name, "ready": false, "image": "", "imageID": "", "restartCount": 0,
@@ -173,6 +186,7 @@ async fn simulate_kubelet(client: Client, brokers_answer: bool) {
         };
         let status = json!({ "status": status });
         let name = pod.metadata.name.clone().unwrap_or_default();
+        let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         // The pod may have been deleted in the meantime.
         drop(
             pods.patch_status(&name, &PatchParams::default(), &Patch::Merge(status))

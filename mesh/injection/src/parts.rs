@@ -79,7 +79,7 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         "args": ["capture"],
         "env": exclusions,
         "resources": pod.resources,
-        "securityContext": security(0, &["NET_ADMIN"]),
+        "securityContext": rules_security(),
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [no_api_token()],
     });
@@ -133,6 +133,12 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         add("/spec/volumes/-", token_volume),
         add("/spec/volumes/-", state_volume),
     ]
+}
+
+/// The security context of the container [`RULES`].
+#[must_use]
+pub fn rules_security() -> Value {
+    security(0, &["NET_ADMIN"])
 }
 
 /// The `httpGet` that replaces a `tcpSocket`. `path` is [`TCP_PROBE_PATH`](tombolo_clusterset::mesh::TCP_PROBE_PATH) with the port.

@@ -6,6 +6,7 @@ use anyhow::Result;
 use tombolo_clusterset::calls::Call;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
+use tombolo_install::shell::capture::cilium;
 use tombolo_install::shell::meshed::{Scope, explain_all};
 
 use super::Findings;
@@ -47,6 +48,10 @@ pub(super) async fn check(
         let advice = format!("`tombolo join --context {context} --mesh` installs it");
         findings.warning(context, "the service mesh is not installed", advice);
         return Ok(());
+    }
+    findings.record_check(format!("network plugin of {context}"));
+    if let Some(finding) = cilium(cluster).await {
+        findings.warning(context, finding.detail, finding.remedy);
     }
     findings.record_check(format!("callers in {context}"));
     match reached.calls(namespace).await {

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::json;
 use tombolo_install::objects::{installer_objects, objects};
 use tombolo_install::options::InstallOptions;
-use tombolo_install::permissions::{AGENT, INSTALLER, MESH_INSTALLER, Permission, Scope};
+use tombolo_install::permissions::{AGENT, CAPTURE_PROBE, INSTALLER, MESH_INSTALLER, Permission, Scope};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::dns;
 use tombolo_install::{istio, yaml};
@@ -110,7 +110,13 @@ fn explain(target: &Target) -> Result<()> {
     };
     let agent = AGENT.iter().map(row("agent"));
     let rows: Vec<Row> = agent
-        .chain(INSTALLER.iter().chain(MESH_INSTALLER).map(row("installer")))
+        .chain(
+            INSTALLER
+                .iter()
+                .chain(MESH_INSTALLER)
+                .chain(CAPTURE_PROBE)
+                .map(row("installer")),
+        )
         .collect();
     print(target.output, "permissions", &rows, |rows| {
         let cells = rows.iter().map(|row| {

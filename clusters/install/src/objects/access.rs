@@ -5,7 +5,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 
 use super::{Object, meta};
 use crate::options::InstallOptions;
-use crate::permissions::{AGENT, INSTALLER, MESH_INSTALLER, Permission, Scope};
+use crate::permissions::{AGENT, CAPTURE_PROBE, INSTALLER, MESH_INSTALLER, Permission, Scope};
 
 /// ServiceAccount of the pods.
 pub(crate) const AGENT_ACCOUNT: &str = "tombolo-agent";
@@ -22,7 +22,10 @@ pub(super) fn agent(namespace: &str) -> Vec<Object> {
 #[must_use]
 pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
     let mut all = vec![super::namespace(options)];
-    let mesh = MESH_INSTALLER.iter().filter(|_| options.mesh);
+    let mesh = MESH_INSTALLER
+        .iter()
+        .chain(CAPTURE_PROBE)
+        .filter(|_| options.mesh);
     let permissions: Vec<Permission> = INSTALLER.iter().chain(AGENT).chain(mesh).copied().collect();
     all.extend(account_with_permissions(
         options.namespace.as_str(),

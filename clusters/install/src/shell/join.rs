@@ -17,7 +17,7 @@ use super::leave::remove_leaving_annotation;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::Survey;
-use super::{apply, dns, installed_namespace};
+use super::{apply, capture, dns, installed_namespace};
 use crate::certificate::WebhookCertificate;
 use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS};
 use crate::istio::Presence;
@@ -107,7 +107,10 @@ pub async fn join(
             ),
         });
     }
-    let findings = check(cluster, survey, request).await?;
+    let mut findings = check(cluster, survey, request).await?;
+    if options.mesh && preflight::verdict(&findings) != Verdict::Fail {
+        findings.extend(check_capture(cluster, survey, request).await);
+    }
     progress.checked(&findings);
     if preflight::verdict(&findings) == Verdict::Fail {
         return Err(Error::Checks(findings));
@@ -216,7 +219,7 @@ async fn with_webhook(
     Ok(options)
 }
 
-/// Runs all checks. The check of the brokers needs a pod and runs only if all others pass.
+/// Runs the checks that can fail. The check of the brokers needs a pod and runs only if all others pass.
 async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Result<Vec<Finding>, Error> {
     let mut findings = survey.findings(&request.options, &request.members);
     let Some(join) = &request.options.join else {
@@ -255,6 +258,21 @@ async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Res
         apply::delete(cluster, &namespace_object, DELETE_NAMESPACE_TIMEOUT).await?;
     }
     Ok(findings)
+}
+
+/// Checks whether sidecars will work on the nodes of the cluster.
+async fn check_capture(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Vec<Finding> {
+    let mut findings = match &survey.nodes {
+        _ if request.dry_run => vec![Finding::warn(
+            "capture",
+            "not checked: a dry run does not start pods",
+            "",
+        )],
+        Ok(nodes) => capture::probe(cluster, &request.options, nodes).await,
+        Err(reason) => vec![Finding::unanswered("capture", reason)],
+    };
+    findings.extend(capture::cilium(cluster).await);
+    findings
 }
 
 /// How long the cloud may take to assign an address to the load balancer.

@@ -22,6 +22,7 @@ use super::cluster::Cluster;
 use super::error::{Error, is_absent, reason};
 use super::list;
 use super::upgrade::stored_options;
+use crate::capture_probe::Nodes;
 use crate::cloud::Cloud;
 use crate::definitions::{NewerDefinition, newer};
 use crate::istio::{self, Presence};
@@ -47,6 +48,8 @@ pub struct Survey {
     pub clock: Option<(i64, i64, Duration)>,
     /// The cloud provider.
     pub cloud: Option<Cloud>,
+    /// The nodes for the capture probe.
+    pub nodes: Answer<Nodes>,
     /// The IP families.
     pub families: Option<Families>,
     /// The address ranges.
@@ -118,6 +121,7 @@ impl Survey {
             version: (version.major, version.minor, version.git_version),
             clock: clock(cluster).await,
             cloud: nodes.as_ref().ok().and_then(|nodes| nodes.iter().find_map(cloud)),
+            nodes: nodes.map(|nodes| Nodes::of(&nodes)),
             families: services.as_ref().ok().and_then(|services| {
                 let ranges = ranges.as_ref().map_or(&[][..], |ranges| &ranges.services);
                 families(services, ranges)
@@ -140,7 +144,7 @@ impl Survey {
         })
     }
 
-    /// Runs all checks except the one for the brokers.
+    /// Runs all checks except those for the brokers and the capture.
     #[must_use]
     pub fn findings(&self, options: &InstallOptions, members: &[MemberRanges]) -> Vec<Finding> {
         let (major, minor, release) = &self.version;
