@@ -2,6 +2,7 @@
 
 mod addresses;
 mod delta;
+mod external_ips;
 mod interest;
 mod slices;
 

@@ -75,6 +75,7 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),
     }
+    .with_external_ips(&service.external_ips)
 }
 
 #[cfg(test)]

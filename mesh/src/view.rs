@@ -170,5 +170,28 @@ fn services_at(snapshot: &Snapshot) -> HashMap<IpAddr, Vec<ServiceKey>> {
             }
         }
     }
+    for service in snapshot.services.values() {
+        service.external_ips().for_each(|ip| add(ip, service));
+    }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use tombolo_test_support::fixtures::{self, key};
+
+    use super::*;
+
+    #[test]
+    fn the_address_of_a_load_balancer_leads_to_its_service() {
+        let mut snapshot = fixtures::snapshot();
+        let (checkout, balancer) = (key("shop/checkout"), IpAddr::from([192, 0, 2, 1]));
+        let service = snapshot.imports[&checkout]
+            .as_ref()
+            .clone()
+            .with_external_ips(&[balancer]);
+        snapshot.services.insert(checkout.clone(), Arc::new(service));
+        let needed = View::new(&snapshot, None).needed(&[balancer].into(), &BTreeSet::new());
+        assert_eq!(needed, [checkout].into());
+    }
 }

@@ -27,6 +27,15 @@ pub fn known_addresses(
     for service in snapshot.services.values().chain(snapshot.imports.values()) {
         add_service(&snapshot.cluster, service, &mut found);
     }
+    for service in snapshot.services.values() {
+        // Several Services and a node can share such an address. Only the details say which ports have a sidecar.
+        for address in service.external_ips() {
+            found.entry(address).or_insert_with(|| KnownAddress {
+                namespace: service.key.namespace.clone(),
+                has_sidecar: false,
+            });
+        }
+    }
     let mut addresses = old.clone();
     for gone in old.keys().filter(|address| !found.contains_key(*address)) {
         addresses.remove(gone);
@@ -89,6 +98,11 @@ mod tests {
 
         let again = known_addresses(&snapshot, &known);
         assert!(again.ptr_eq(&known), "nothing has changed");
+        let mut balanced = snapshot.clone();
+        let external: IpAddr = "192.0.2.1".parse().unwrap();
+        let service = world.import.clone().with_external_ips(&[external]);
+        balanced.services.insert(service.key.clone(), Arc::new(service));
+        assert!(!known_addresses(&balanced, &known)[&external].has_sidecar);
         let empty = Snapshot::empty(snapshot.cluster);
         assert!(known_addresses(&empty, &known).is_empty());
     }

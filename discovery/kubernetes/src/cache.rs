@@ -310,6 +310,9 @@ impl Cache {
         if self.initial_reported && before.map(|slice| &slice.pods) != now.map(|slice| &slice.pods) {
             self.recount(&changed.id.namespace, effects);
         }
+        if self.initial_reported {
+            self.relabel_unnamed(&changed.id, [before, now], effects);
+        }
         let service_now = now.map(|now| &now.manifest.service);
         if let Some(before) = before.map(|before| &before.manifest.service)
             && service_now != Some(before)

@@ -3,6 +3,8 @@
 //! The rules are those of files: see [`api`]. This module adds what only Kubernetes knows. An invalid object becomes an
 //! [`InvalidObject`] with the reason and does not affect others.
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice as ApiSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -100,8 +102,28 @@ pub fn service(service: &Service) -> Result<ServiceManifest, InvalidObject> {
         .flat_map(|spec| spec.cluster_ips.iter().flatten());
     Ok(ServiceManifest {
         cluster_ips: assigned.filter_map(|address| address.parse().ok()).collect(),
+        external_ips: external_ips(service),
         ..manifest
     })
+}
+
+/// The `externalIPs`, and the addresses of the load balancer. With `ipMode: Proxy`, connections really pass the load balancer, which
+/// may read or change them (KEP-1860).
+fn external_ips(service: &Service) -> Vec<IpAddr> {
+    let own = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.external_ips.iter().flatten());
+    let balancer = service
+        .status
+        .as_ref()
+        .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let balancer = balancer
+        .into_iter()
+        .flatten()
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+    let all = own.chain(balancer.filter_map(|ingress| ingress.ip.as_ref()));
+    all.filter_map(|address| address.parse().ok()).collect()
 }
 
 /// Converts an EndpointSlice. None if it belongs to no Service, or has hostnames instead of addresses.

@@ -45,6 +45,8 @@ pub struct ServiceManifest {
     pub ports: Vec<ServicePort>,
     /// ClusterIPs that Kubernetes has assigned. Empty for headless Services, and usually in files.
     pub cluster_ips: Vec<IpAddr>,
+    /// Further addresses at which kube-proxy takes the connections of pods to the Service. Empty in files.
+    pub external_ips: Vec<IpAddr>,
     /// IP families in the order of the Service. Empty if the manifest has none.
     pub ip_families: Vec<IpFamily>,
     /// `sessionAffinity`.
@@ -196,6 +198,7 @@ impl<Text: Default + Into<String>> Raw<Text> {
             kind,
             ports,
             cluster_ips: cluster_ip.into_iter().collect(),
+            external_ips: Vec::new(),
             ip_families,
             session_affinity,
             session_affinity_timeout_seconds,

@@ -84,6 +84,7 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         },
         ports,
         cluster_ips: Vec::new(),
+        external_ips: Vec::new(),
         ip_families: vec![IpFamily::V4],
         session_affinity: affinity,
         session_affinity_timeout_seconds: (affinity == SessionAffinity::ClientIp).then_some(10_800),

@@ -68,6 +68,19 @@ pub struct UserSlice {
     pub pods: Vec<String>,
 }
 
+impl UserSlice {
+    /// The address and the pod of each endpoint.
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = (IpAddr, &str)> {
+        let addresses = self
+            .manifest
+            .slice
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.address);
+        addresses.zip(self.pods.iter().map(String::as_str))
+    }
+}
+
 impl CachedSlice {
     /// Parses a slice. None for a slice without a Service, or of a Service that Tombolo created.
     ///

@@ -1,6 +1,7 @@
 //! The labels of all pods. Endpoints get those that policies may select by.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
@@ -66,7 +67,14 @@ impl Cache {
                     continue;
                 };
                 let service = &slice.manifest.service;
-                if !slice.pods.contains(&changed.id.name) || !self.is_reported(service) {
+                let may_have = slice
+                    .pods
+                    .iter()
+                    .any(|pod| pod.is_empty() || *pod == changed.id.name);
+                if !may_have
+                    || !self.is_reported(service)
+                    || !self.pods_of(slice).contains(&changed.id.name.as_str())
+                {
                     continue;
                 }
                 let names = self.selecting_labels(service);
@@ -82,14 +90,69 @@ impl Cache {
     pub(super) fn with_labels(&self, slice: &UserSlice) -> SliceManifest {
         let mut manifest = slice.manifest.clone();
         let names = self.selecting_labels(&manifest.service);
-        for (endpoint, pod) in manifest.slice.endpoints.iter_mut().zip(&slice.pods) {
-            let id = ObjectId::new(manifest.service.namespace.as_str(), pod.as_str());
+        for (endpoint, pod) in manifest.slice.endpoints.iter_mut().zip(self.pods_of(slice)) {
+            let id = ObjectId::new(manifest.service.namespace.as_str(), pod);
             if let Some(labels) = self.pod_labels.get(&id) {
                 endpoint.labels = labels.select(&names).into();
             }
         }
         share_labels(&mut manifest.slice.endpoints);
         manifest
+    }
+
+    /// The pod behind each endpoint of `slice`; empty if it is unknown. A slice that somebody wrote by hand may have only addresses.
+    /// Other slices of the namespace may name the pods there.
+    fn pods_of<'a>(&'a self, slice: &'a UserSlice) -> Vec<&'a str> {
+        let mut named = BTreeMap::new();
+        let unnamed = slice.endpoints().filter(|(_, pod)| pod.is_empty());
+        let unnamed: BTreeSet<IpAddr> = unnamed.map(|(address, _)| address).collect();
+        if !unnamed.is_empty() {
+            let all = self
+                .slices
+                .in_namespace(slice.manifest.service.namespace.as_str());
+            let all = all
+                .filter_map(|(_, other)| other.of_user())
+                .flat_map(UserSlice::endpoints);
+            named.extend(all.filter(|(address, pod)| !pod.is_empty() && unnamed.contains(address)));
+        }
+        let pod = |(address, pod): (IpAddr, &'a str)| match pod {
+            "" => named.get(&address).copied().unwrap_or_default(),
+            pod => pod,
+        };
+        slice.endpoints().map(pod).collect()
+    }
+
+    /// Reports the slices again that have only the address of a pod which the slice `changed` has begun or ceased to name.
+    pub(super) fn relabel_unnamed(
+        &self,
+        changed: &ObjectId,
+        versions: [Option<&UserSlice>; 2],
+        effects: &mut Effects,
+    ) {
+        let [before, now] = versions.map(|slice| {
+            let endpoints = slice.into_iter().flat_map(UserSlice::endpoints);
+            endpoints
+                .filter(|(_, pod)| !pod.is_empty())
+                .collect::<BTreeSet<_>>()
+        });
+        let moved: BTreeSet<IpAddr> = before
+            .symmetric_difference(&now)
+            .map(|(address, _)| *address)
+            .collect();
+        if moved.is_empty() {
+            return;
+        }
+        for (id, slice) in self.slices.in_namespace(&changed.namespace) {
+            if let Some(slice) = slice.of_user()
+                && id != changed
+                && slice
+                    .endpoints()
+                    .any(|(address, pod)| pod.is_empty() && moved.contains(&address))
+                && self.is_reported(&slice.manifest.service)
+            {
+                effects.changes.push(self.slice_change(id, slice));
+            }
+        }
     }
 
     /// The labels by which policies may select endpoints of `service`, here and in other clusters.

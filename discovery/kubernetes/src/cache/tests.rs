@@ -416,6 +416,26 @@ fn endpoints_have_the_labels_of_their_pods_that_policies_may_select_by() {
 }
 
 #[test]
+fn a_slice_with_only_addresses_has_the_labels_of_pods_that_other_slices_name() {
+    let mut test = Test::new();
+    test.server.cache.sync_remaining_kinds();
+    test.server.cache.initial_manifests().unwrap();
+    test.service("manual");
+    test.export("manual");
+    test.pod("web-1", &json!({"tombolo.io/sidecar": "0.3.0"}));
+    assert_eq!(test.slice("manual-a", "manual"), ["+slice shop/manual manual-a"]);
+
+    // Only `manual` is reported, so these are the labels of its endpoint.
+    assert_eq!(test.slice_of_pod("web-1"), ["tombolo.io/sidecar=0.3.0"]);
+    assert_eq!(test.pod("web-1", &json!({"version": "2"})), ["version=2"]);
+    assert_eq!(
+        test.slice_of_pod("web-2"),
+        [""],
+        "another pod has got the address"
+    );
+}
+
+#[test]
 fn endpoint_keeps_its_labels_until_its_slice_changes() {
     let mut test = Test::new();
     test.server.cache.sync_remaining_kinds();

@@ -224,3 +224,18 @@ fn fields_that_the_api_server_has_dropped_make_a_policy_invalid() {
          Correct it and apply the object again"
     );
 }
+
+#[test]
+fn external_ips_are_those_that_kube_proxy_takes() {
+    let ingress = json!([{"ip": "192.0.2.2", "ipMode": "VIP"}, {"ip": "192.0.2.3", "ipMode": "Proxy"}, {"hostname": "lb.example"}]);
+    let object = json!({
+        "metadata": {"name": "web", "namespace": "shop"},
+        "spec": {"type": "LoadBalancer", "ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]},
+        "status": {"loadBalancer": {"ingress": ingress}},
+    });
+    let read = service(&serde_json::from_value(object).unwrap()).unwrap();
+    assert_eq!(
+        read.external_ips,
+        [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from)
+    );
+}

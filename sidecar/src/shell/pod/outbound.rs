@@ -25,6 +25,9 @@ struct Index {
     services: HashMap<SocketAddr, (Scope, Target)>,
     /// The pods of this cluster that Services lead to.
     pods: HashMap<IpAddr, Pod>,
+    /// The ports at external IPs of Services, with the namespace if all endpoints have a sidecar. The platform chooses the endpoint,
+    /// because it has rules of its own for these addresses.
+    external: HashMap<SocketAddr, Option<Namespace>>,
 }
 
 /// An endpoint of a Service.
@@ -86,7 +89,28 @@ impl Index {
                 }
             }
         }
+        for service in snapshot.services.values() {
+            index.add_external(&snapshot.cluster, service);
+        }
         index
+    }
+
+    fn add_external(&mut self, cluster: &ClusterId, service: &Import) {
+        for ip in service.external_ips() {
+            for port in service
+                .spec
+                .ports
+                .iter()
+                .filter(|port| port.protocol == Protocol::Tcp)
+            {
+                let own = service.clusters.get(cluster).into_iter();
+                let mut endpoints = own.flat_map(|own| own.endpoints(port, None)).peekable();
+                let has_sidecars =
+                    endpoints.peek().is_some() && endpoints.all(|(pod, number)| pod.needs_mtls(number));
+                let namespace = has_sidecars.then(|| service.key.namespace.clone());
+                self.external.insert(SocketAddr::new(ip, port.port), namespace);
+            }
+        }
     }
 
     /// Where a connection to `to` goes. None: the snapshot lacks details of a known address.
@@ -99,6 +123,9 @@ impl Index {
                 own_last: false,
                 hidden: BTreeSet::new(),
             });
+        }
+        if let Some(sidecar) = self.external.get(&to).cloned() {
+            return Some(Destination::Address(Address { to, sidecar }));
         }
         let sidecar = match self.pods.get(&to.ip()) {
             Some(pod) => pod.sidecar(&snapshot.cluster, to.port()),
@@ -220,6 +247,37 @@ mod tests {
         };
         assert_eq!(sidecar(pod).as_deref(), Some("shop"));
         assert_eq!(sidecar("192.0.2.7:443".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn a_load_balancer_is_called_with_mtls_if_all_its_pods_have_a_sidecar() {
+        let to: SocketAddr = "192.0.2.1:80".parse().unwrap();
+        for (labels, expected) in [
+            (&[SIDECAR_LABEL, SIDECAR_LABEL][..], Some("shop")),
+            (&[SIDECAR_LABEL, "other"], None),
+            (&[], None),
+        ] {
+            let mut snapshot = fixtures::snapshot();
+            let service = snapshot.imports[&key("shop/checkout")].as_ref().clone();
+            let mut service = service.with_external_ips(&[to.ip()]);
+            let slices = &mut service.clusters.get_mut(&snapshot.cluster).unwrap().slices;
+            let pod = slices[0].endpoints[0].clone();
+            let labelled = |label: &&str| tombolo_clusterset::Endpoint {
+                labels: BTreeMap::from([((*label).to_owned(), "0.3.0".to_owned())]).into(),
+                ..pod.clone()
+            };
+            slices.truncate(1);
+            slices[0].endpoints = labels.iter().map(labelled).collect();
+            snapshot.services.insert(service.key.clone(), Arc::new(service));
+            let Some(Destination::Address(address)) = Index::new(&Arc::new(snapshot)).destination(to) else {
+                panic!("the platform chooses the endpoint");
+            };
+            assert_eq!(
+                address.sidecar.as_ref().map(AsRef::as_ref),
+                expected,
+                "{labels:?}"
+            );
+        }
     }
 
     #[test]

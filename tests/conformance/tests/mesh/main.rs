@@ -4,6 +4,7 @@
 //! Needs root, and `TOMBOLO_BIN`, the Tombolo binary.
 
 mod access;
+mod addresses;
 mod applications;
 mod callers;
 mod earlier;
