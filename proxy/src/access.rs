@@ -3,6 +3,7 @@
 mod connection;
 mod endpoints;
 mod revocation;
+mod unauthenticated;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ pub(crate) use self::connection::{Admission, admit};
 pub(crate) use self::endpoints::{EndpointRules, keep_allowed};
 pub use self::revocation::follow;
 pub(crate) use self::revocation::revoked;
+pub(crate) use self::unauthenticated::count_unauthenticated;
 use crate::http::inbound::Terms;
 use crate::http::message::RequestHead;
 use crate::identify::Caller;

@@ -47,7 +47,9 @@ async fn steps(proxy: &Arc<Proxy>, client: Client, record: &mut Record) -> Resul
         }
         // Connections from tunnels are identified as well, whatever they carry.
         if protocol == Detected::Mtls || !caller.is_authenticated() {
-            (client, caller) = Box::pin(identify::caller(proxy, client, protocol)).await?;
+            let identified = Box::pin(identify::caller(proxy, client, protocol)).await;
+            (client, caller) =
+                identified.inspect_err(|error| access::count_unauthenticated(proxy, record.flow(), error))?;
         }
         place.identified();
         record.identified(&caller);

@@ -11,6 +11,7 @@ mod lifecycle;
 mod log;
 mod outbound;
 mod readiness;
+mod refusals;
 mod requests;
 mod site;
 mod waiting;
