@@ -2,10 +2,12 @@
 //!
 //! Pure: [`crate::shell::meshed`] asks the API server.
 
+pub mod coverage;
 pub mod explain;
 pub mod modes;
 pub mod network;
 pub mod pod;
+pub mod probes;
 pub mod refused;
 pub mod request;
 

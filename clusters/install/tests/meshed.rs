@@ -8,7 +8,7 @@ use tombolo_install::meshed::modes::Mtls;
 use tombolo_install::meshed::{Installation, State};
 use tombolo_install::objects::objects;
 use tombolo_install::options::DEFAULT_NAMESPACE;
-use tombolo_install::shell::meshed::{Listed, Scope, explain_pod, list, wait};
+use tombolo_install::shell::meshed::{Listed, Scope, explain_pod, list, review_access, wait};
 use tombolo_install::{VERSION, yaml};
 use tombolo_test_support::within;
 
@@ -28,6 +28,23 @@ apiVersion: mesh.tombolo.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: default, namespace: shop}
 spec: {mtls: Strict}
+";
+
+const DENIES_THE_PORT_OF_A_SERVICE: &str = "
+apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop}, spec: {ports: [{name: http, port: 80}]}}
+- apiVersion: discovery.k8s.io/v1
+  kind: EndpointSlice
+  metadata: {name: web, namespace: shop, labels: {kubernetes.io/service-name: web}}
+  addressType: IPv4
+  ports: [{name: http, port: 8080}]
+  endpoints: [{addresses: [10.244.0.7]}]
+- apiVersion: mesh.tombolo.io/v1alpha1
+  kind: AccessPolicy
+  metadata: {name: web, namespace: shop}
+  spec: {targetRefs: [{kind: Service, name: web}], action: Deny, rules: [{ports: [80]}]}
 ";
 
 /// A Deployment of one pod in namespace `shop`.
@@ -185,6 +202,13 @@ async fn pods_with_and_without_a_sidecar_are_listed_with_reasons() {
     assert_eq!(
         explained.ports[0].decided_by.as_deref(),
         Some("AccessPolicy/shop/default")
+    );
+    test_cluster.apply(DENIES_THE_PORT_OF_A_SERVICE).await;
+    let (mistakes, gaps) = review_access(&cluster, &own).await.unwrap();
+    assert_eq!(gaps, Vec::<String>::new());
+    assert!(
+        matches!(&mistakes[..], [only] if only.advice == "use 8080"),
+        "{mistakes:?}"
     );
     let gone = explain_pod(&viewer, system_namespace, shop, &old)
         .await

@@ -8,6 +8,7 @@ use tombolo_clusterset::unserved::unserved;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
+use tombolo_install::meshed::coverage::{self, Backend};
 use tombolo_traffic::object::reason_without_effect;
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Kind, Object};
@@ -71,6 +72,7 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
     }
     check_endpoints(folder, manifests, findings);
     check_policies(folder, manifests, findings);
+    check_coverage(folder, manifests, findings);
     for key in manifests
         .exports
         .keys()
@@ -166,6 +168,33 @@ fn check_policies(folder: &Path, manifests: &Manifests, findings: &mut Findings)
     }
 }
 
+/// Access policies that cover less than they seem to.
+fn check_coverage(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
+    let backends = manifests.services.iter().map(|(key, service)| {
+        let slices = manifests.slices.get(key).into_iter().flat_map(BTreeMap::values);
+        let backend = Backend {
+            ports: service.ports.clone(),
+            slices: slices.map(|slice| slice.slice.clone()).collect(),
+        };
+        (key.clone(), backend)
+    });
+    let objects: Vec<Object> = manifests
+        .policies
+        .values()
+        .map(|policy| policy.object.clone())
+        .collect();
+    for mistake in coverage::review(&objects, &backends.collect()) {
+        if let Some(policy) = manifests.policies.get(&mistake.policy) {
+            let place = format!("{}:{}", folder.join(&policy.file).display(), policy.line);
+            findings.warning(
+                place,
+                format!("{} {}", mistake.policy, mistake.text),
+                mistake.advice,
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -209,6 +238,7 @@ mod tests {
         let service = "apiVersion: v1\nkind: Service\nmetadata: {name: pg, namespace: shop}\nspec: {ports: [{name: http, port: 80}]}\n";
         let export = "apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\nmetadata: {name: pg, namespace: shop}\n";
         let slice = "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata: {name: pg-1, namespace: shop, labels: {kubernetes.io/service-name: pg}}\naddressType: IPv4\nports: [{port: 8080}]\nendpoints: [{addresses: [127.0.0.1]}]\n";
+        let deny = "apiVersion: mesh.tombolo.io/v1alpha1\nkind: AccessPolicy\nmetadata: {name: pg, namespace: shop}\nspec: {action: Deny, rules: [{ports: [80]}]}\n";
         let named = slice.replace("port: 8080", "name: http, port: 8080");
         for (documents, expected) in [
             (vec![service, export], Some("shop/pg has no endpoints")),
@@ -220,6 +250,10 @@ mod tests {
             ),
             (vec![service, export, &named], None),
             (vec![service], None),
+            (
+                vec![service, &named, deny],
+                Some("names the port 80 of the Service shop/pg"),
+            ),
         ] {
             let folder = tempfile::tempdir().expect("a folder");
             std::fs::write(folder.path().join("a.yaml"), documents.join("---\n")).expect("written");

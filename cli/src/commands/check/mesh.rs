@@ -7,7 +7,7 @@ use tombolo_clusterset::calls::Call;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::meshed::{Scope, explain_all};
+use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
 
 use super::Findings;
 use crate::operator::counting::Reached;
@@ -31,13 +31,21 @@ pub(super) async fn check(
     let (listed, explained) = explain_all(cluster, &scope).await?;
     findings.record_check(format!("sidecars of {context}"));
     findings.record_check(format!("NetworkPolicies of {context}"));
-    for gap in listed.gaps {
+    findings.record_check(format!("access policies of {context}"));
+    let (mistakes, gaps) = review_access(cluster, &scope).await?;
+    for gap in listed.gaps.into_iter().chain(gaps).collect::<BTreeSet<String>>() {
         findings.warning(context, gap, "ask for the permission");
     }
+    for mistake in mistakes {
+        findings.warning(
+            format!("{} in {context}", mistake.policy),
+            mistake.text,
+            mistake.advice,
+        );
+    }
     let blocked = explained.iter().flat_map(|one| {
-        one.warnings
-            .iter()
-            .map(|warning| (&one.pod, true, warning.as_str()))
+        let problems = one.warnings.iter().map(|text| (&one.pod, true, text.as_str()));
+        problems.chain(one.risks.iter().map(|text| (&one.pod, false, text.as_str())))
     });
     pods(
         context,

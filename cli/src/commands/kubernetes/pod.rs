@@ -83,7 +83,7 @@ impl From<PodExplanation> for PodItem {
                     egress: policy.egress,
                 })
                 .collect(),
-            warnings: explained.warnings,
+            warnings: [explained.warnings, explained.risks].concat(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Explains the sidecar of one pod.
 
+use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL, MESH_PORT};
 
@@ -7,7 +8,7 @@ use super::modes::PortMode;
 use super::network::{MeshServer, SelectingPolicy, block_server, selects};
 use super::pod::{Exclusions, PodFacts};
 use super::request::Request;
-use super::{Mesh, MeshedPod};
+use super::{Mesh, MeshedPod, probes};
 
 /// Why a pod has a sidecar or none, and what it means for connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,14 +25,17 @@ pub struct PodExplanation {
     pub network_policies: Vec<SelectingPolicy>,
     /// What is wrong, each as a sentence.
     pub warnings: Vec<String>,
+    /// What will be wrong once mTLS is strict, each as a sentence.
+    pub risks: Vec<String>,
 }
 
-/// Explains `pod`. `policies` are the NetworkPolicies of its namespace.
+/// Explains `pod`. `policies` are the NetworkPolicies of its namespace, and `events` those about its failed probes.
 #[must_use]
 pub fn explain(
     mesh: &Mesh,
     pod: &PodFacts,
     policies: &[NetworkPolicy],
+    events: &[Event],
     server: &MeshServer,
 ) -> PodExplanation {
     let requested_by = match mesh.request(pod) {
@@ -57,12 +61,16 @@ pub fn explain(
         ));
     }
     let modes = mesh.modes.as_ref().filter(|_| pod.sidecar.is_some());
+    let ports = modes.map(|modes| modes.of(pod)).unwrap_or_default();
+    let probes = probes::review(pod, &ports, events);
+    warnings.extend(probes.failing);
     PodExplanation {
         pod: mesh.describe(pod),
         requested_by,
-        ports: modes.map(|modes| modes.of(pod)).unwrap_or_default(),
+        ports,
         excluded: pod.excluded.clone(),
         network_policies: selecting.into_iter().map(SelectingPolicy::from).collect(),
         warnings,
+        risks: probes.at_risk,
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::mesh::contains_port;
+use tombolo_clusterset::mesh::{SIDECAR_ADMIN_PORT, contains_port};
 use tombolo_clusterset::{EndpointSlice, Namespace, ServiceKey, SlicePort};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic::{Object, Policies};
@@ -115,6 +115,13 @@ impl Modes {
             .collect();
         let mut ports = pod.ports.clone();
         ports.extend(leading.iter().map(|(_, port)| port.port));
+        // The sidecar's own port has no mode.
+        ports.extend(
+            pod.probes
+                .iter()
+                .map(|probe| probe.port)
+                .filter(|port| *port != SIDECAR_ADMIN_PORT),
+        );
         let mode = |port: Option<u16>| {
             if port.is_some_and(|port| contains_port(&pod.excluded.inbound_ports, port)) {
                 return PortMode {

@@ -9,6 +9,7 @@ use tombolo_clusterset::mesh::{
     EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES, PodSetting, SIDECAR_LABEL,
 };
 
+use super::probes::{self, HttpProbe};
 use crate::istio;
 use crate::objects::SIDECAR;
 use crate::pod_state::{PodState, pod_state};
@@ -26,6 +27,10 @@ pub struct PodFacts {
     pub ips: Vec<IpAddr>,
     /// The TCP ports that its containers declare.
     pub ports: BTreeSet<u16>,
+    /// The HTTP requests of the kubelet.
+    pub probes: Vec<HttpProbe>,
+    /// Whether all its containers are ready.
+    pub is_ready: bool,
     /// Connections without the sidecar.
     pub excluded: Exclusions,
     /// Its sidecar.
@@ -91,6 +96,8 @@ impl PodFacts {
             ports: ports
                 .filter_map(|port| u16::try_from(port.container_port).ok())
                 .collect(),
+            probes: probes::of(spec),
+            is_ready: pod_state(pod) == PodState::Ready,
             excluded: Exclusions {
                 inbound_ports: annotation(EXCLUDE_INBOUND_PORTS).unwrap_or_default(),
                 outbound_ports: annotation(EXCLUDE_OUTBOUND_PORTS).unwrap_or_default(),

@@ -255,7 +255,7 @@ fn explanation_names_the_object_that_decides() {
     let pod = meshed("shop", "0.2.0", excluded, json!({"ready": true}));
     let deny = json!({"metadata": {"name": "deny"}, "spec": {"podSelector": {}, "policyTypes": ["Egress"]}});
     let deny = serde_json::from_value(deny).unwrap();
-    let explained = explain::explain(&mesh, &pod, &[deny], &network::MeshServer::default());
+    let explained = explain::explain(&mesh, &pod, &[deny], &[], &network::MeshServer::default());
     let ports: Vec<_> = explained
         .ports
         .iter()
@@ -279,5 +279,36 @@ fn explanation_names_the_object_that_decides() {
         explained.warnings[0].contains("port 7450"),
         "{:?}",
         explained.warnings
+    );
+}
+
+#[test]
+fn probes_that_strict_mtls_refuses_are_named() {
+    let review = |mode: &str, scheme: &str, excluded: &str, message: &str| {
+        let probe = json!({"httpGet": {"port": "web", "scheme": scheme}});
+        let container = json!({"name": "web", "ports": [{"name": "web", "containerPort": 8443}], "readinessProbe": probe});
+        let annotations = json!({"annotations": {"tombolo.io/exclude-inbound-ports": excluded}});
+        let pod = pod("shop", annotations, json!({"containers": [container]}), json!({}));
+        let about = json!({"name": "web-1", "fieldPath": "spec.containers{web}"});
+        let event = json!({"metadata": {}, "involvedObject": about, "message": message});
+        let modes = mesh(&[policy("all", json!({"mtls": mode}))])
+            .modes
+            .unwrap()
+            .of(&pod);
+        let review = probes::review(&pod, &modes, &[serde_json::from_value(event).unwrap()]);
+        (review.failing.len(), review.at_risk.len())
+    };
+    let failed = |probe: &str, status: u16| {
+        format!("{probe} probe failed: HTTP probe failed with statuscode: {status}")
+    };
+    assert_eq!(review("Strict", "HTTPS", "", ""), (1, 0));
+    assert_eq!(review("Permissive", "HTTPS", "", ""), (0, 1));
+    assert_eq!(review("Strict", "HTTPS", "8443", ""), (0, 0));
+    assert_eq!(review("Strict", "HTTP", "", &failed("Readiness", 403)), (1, 0));
+    assert_eq!(review("Strict", "HTTP", "", &failed("Readiness", 500)), (0, 0));
+    assert_eq!(review("Strict", "HTTP", "", &failed("Liveness", 403)), (0, 0));
+    assert_eq!(
+        review("Permissive", "HTTP", "", &failed("Readiness", 403)),
+        (0, 0)
     );
 }

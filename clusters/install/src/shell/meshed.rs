@@ -6,18 +6,18 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace as NamespaceObject, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace as NamespaceObject, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Resource;
 use kube::api::{Api, ListParams};
 use kube::core::{ApiResource, DynamicObject};
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::MESH_LABEL;
+use tombolo_clusterset::{EndpointSlice as Slice, Namespace, ServiceKey};
 use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
-use tombolo_traffic::Kind;
+use tombolo_traffic::{Kind, Object};
 
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, reason};
@@ -25,13 +25,14 @@ use super::list;
 use super::progress::Progress;
 use super::workloads::sets_istio_kinds;
 use crate::istio;
+use crate::meshed::coverage::{self, Backend, Mistake};
 use crate::meshed::explain::{PodExplanation, explain};
 use crate::meshed::modes::Modes;
 use crate::meshed::network::MeshServer;
 use crate::meshed::pod::{PodFacts, is_ending};
 use crate::meshed::refused::{EVENT_REASON, Refused, refusals};
 use crate::meshed::request::NamespaceLabel;
-use crate::meshed::{Installation, Mesh, MeshedPod, pending};
+use crate::meshed::{Installation, Mesh, MeshedPod, pending, probes};
 use crate::objects::{NAME, selector};
 use crate::options::DEFAULT_NAMESPACE;
 
@@ -95,12 +96,60 @@ pub async fn explain_all(cluster: &Cluster, scope: &Scope) -> Result<(Listed, Ve
         policies.entry(namespace).or_default().push(policy);
     }
     let server = reader.server().await?;
+    let events = reader.failed_probes().await?;
     let explained = pods.iter().map(|pod| {
+        let events = events.get(pod.namespace.as_str()).map_or(&[][..], Vec::as_slice);
         let own = policies.get(pod.namespace.as_str());
-        explain(&mesh, pod, own.map_or(&[], Vec::as_slice), &server)
+        explain(&mesh, pod, own.map_or(&[], Vec::as_slice), events, &server)
     });
     let explained = explained.collect();
     Ok((reader.listed(mesh, &pods).await?, explained))
+}
+
+/// Finds access policies that cover less than they seem to. The second value is what the caller may not read.
+///
+/// # Errors
+/// If policies or Services cannot be read.
+pub async fn review_access(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mistake>, Vec<String>), Error> {
+    const UNCHECKED: &str = "the access policies are not checked";
+    let mut reader = Reader {
+        cluster,
+        scope,
+        gaps: Vec::new(),
+    };
+    let mut kinds = vec![Kind::AccessPolicy, Kind::HttpRoute, Kind::GrpcRoute];
+    if reader.istio_kinds().await? == Some(true) {
+        kinds.extend([Kind::AuthorizationPolicy, Kind::VirtualService]);
+    }
+    let policies = reader
+        .policies(&kinds, BTreeSet::new(), UNCHECKED)
+        .await?
+        .unwrap_or_default();
+    let read = |service: Service| {
+        observe::service(&service)
+            .ok()
+            .map(|found| (found.key, found.ports))
+    };
+    let services = list::all(&reader.api::<Service>(), ListParams::default(), read).await;
+    let services = reader.allowed(services, "list the Services", UNCHECKED)?;
+    let services = services.into_iter().flatten();
+    let mut backends: BTreeMap<ServiceKey, Backend> = services
+        .map(|(key, ports)| {
+            (
+                key,
+                Backend {
+                    ports,
+                    slices: Vec::new(),
+                },
+            )
+        })
+        .collect();
+    for (service, slice) in reader.slices(UNCHECKED).await?.unwrap_or_default() {
+        if let Some(backend) = backends.get_mut(&service) {
+            backend.slices.push(slice);
+        }
+    }
+    Ok((coverage::review(&policies, &backends), reader.gaps))
 }
 
 /// Waits until every pod that should have a sidecar has a ready one. After `within`, returns the pods as they are then.
@@ -172,7 +221,12 @@ pub async fn explain_pod(
     let mesh = reader.mesh().await?;
     let policies = reader.network_policies().await?;
     let server = reader.server().await?;
-    let explained = explain(&mesh, &pod, &policies, &server);
+    let events = reader
+        .failed_probes()
+        .await?
+        .remove(namespace.as_str())
+        .unwrap_or_default();
+    let explained = explain(&mesh, &pod, &policies, &events, &server);
     Ok((explained, reader.gaps))
 }
 
@@ -230,6 +284,19 @@ impl Reader<'_> {
             "NetworkPolicies are not considered",
         )?;
         Ok(policies.unwrap_or_default())
+    }
+
+    /// The events about failed probes, by namespace.
+    async fn failed_probes(&mut self) -> Result<BTreeMap<String, Vec<Event>>, Error> {
+        let by_reason = ListParams::default().fields(&format!("reason={}", probes::EVENT_REASON));
+        let events = list::all(&self.api::<Event>(), by_reason, Some).await;
+        let events = self.allowed(events, "list the events", "probes that get 403 are not named")?;
+        let mut by_namespace: BTreeMap<String, Vec<Event>> = BTreeMap::new();
+        for event in events.unwrap_or_default() {
+            let namespace = event.metadata.namespace.clone().unwrap_or_default();
+            by_namespace.entry(namespace).or_default().push(event);
+        }
+        Ok(by_namespace)
     }
 
     async fn installation(&mut self) -> Result<Installation, Error> {
@@ -291,7 +358,21 @@ impl Reader<'_> {
             kinds.push(Kind::PeerAuthentication);
             namespaces.insert(istio::ROOT_NAMESPACE);
         }
-        let scope = self.scope;
+        let Some(policies) = self.policies(&kinds, namespaces, MODES_UNKNOWN).await? else {
+            return Ok(None);
+        };
+        let slices = self.slices(MODES_UNKNOWN).await?;
+        Ok(slices.map(|slices| Modes::new(&policies, slices, self.scope.system_namespace.clone())))
+    }
+
+    /// The policies of the scope and of `namespaces`. None if the caller may not read them, which has `consequence`.
+    async fn policies(
+        &mut self,
+        kinds: &[Kind],
+        namespaces: BTreeSet<&str>,
+        consequence: &str,
+    ) -> Result<Option<Vec<Object>>, Error> {
+        let (scope, mut namespaces) = (self.scope, namespaces);
         namespaces.extend(scope.namespace.as_ref().map(Namespace::as_str));
         let client = self.cluster.client();
         let apis = |kind: Kind| -> Vec<Api<DynamicObject>> {
@@ -302,7 +383,7 @@ impl Reader<'_> {
             }
         };
         let mut policies = Vec::new();
-        for kind in kinds {
+        for &kind in kinds {
             for api in apis(kind) {
                 // Invalid policies do not apply.
                 let read = |policy: DynamicObject| Some(observe::policy(kind, &policy).ok()?.object);
@@ -311,19 +392,22 @@ impl Reader<'_> {
                     found => found,
                 };
                 let doing = format!("list the objects of the kind {}", kind.as_str());
-                let Some(found) = self.allowed(found, &doing, MODES_UNKNOWN)? else {
+                let Some(found) = self.allowed(found, &doing, consequence)? else {
                     return Ok(None);
                 };
                 policies.extend(found);
             }
         }
+        Ok(Some(policies))
+    }
+
+    async fn slices(&mut self, consequence: &str) -> Result<Option<Vec<(ServiceKey, Slice)>>, Error> {
         let read = |slice: EndpointSlice| {
             let found = observe::slice(&slice).ok()??;
             Some((found.service, found.slice))
         };
         let slices = list::all(&self.api::<EndpointSlice>(), ListParams::default(), read).await;
-        let slices = self.allowed(slices, "list the EndpointSlices", MODES_UNKNOWN)?;
-        Ok(slices.map(|slices| Modes::new(&policies, slices, self.scope.system_namespace.clone())))
+        self.allowed(slices, "list the EndpointSlices", consequence)
     }
 
     /// The objects whose pods are refused now.

@@ -1,0 +1,135 @@
+//! Requests of the kubelet that strict mTLS refuses. The kubelet has no sidecar, so a sidecar lets it in only at the paths that the pod
+//! declares.
+
+use k8s_openapi::api::core::v1::{Container, Event, HTTPGetAction, PodSpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use tombolo_clusterset::mesh::EXCLUDE_INBOUND_PORTS;
+
+use super::modes::{Mtls, PortMode};
+use super::pod::PodFacts;
+
+/// Reason of the kubelet's events about failed probes.
+pub const EVENT_REASON: &str = "Unhealthy";
+
+/// A probe or hook of type `httpGet`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpProbe {
+    /// Name of its container.
+    container: String,
+    /// The field of the container, such as `readinessProbe`.
+    field: &'static str,
+    pub(super) port: u16,
+    is_https: bool,
+}
+
+/// What is to say about the probes of a pod, each as a sentence.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Review {
+    /// Probes that fail now.
+    pub(super) failing: Vec<String>,
+    /// Probes that will fail once mTLS is strict.
+    pub(super) at_risk: Vec<String>,
+}
+
+/// The probes and hooks that the kubelet sends to the pod itself.
+pub(super) fn of(spec: &PodSpec) -> Vec<HttpProbe> {
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    containers.flat_map(of_container).collect()
+}
+
+fn of_container(container: &Container) -> impl Iterator<Item = HttpProbe> {
+    let hooks = container.lifecycle.as_ref();
+    let probes = [
+        ("startupProbe", &container.startup_probe),
+        ("livenessProbe", &container.liveness_probe),
+        ("readinessProbe", &container.readiness_probe),
+    ];
+    let hooks = [
+        (
+            "postStart",
+            hooks.and_then(|hooks| hooks.post_start.as_ref()?.http_get.as_ref()),
+        ),
+        (
+            "preStop",
+            hooks.and_then(|hooks| hooks.pre_stop.as_ref()?.http_get.as_ref()),
+        ),
+    ];
+    let probes =
+        probes.map(|(field, probe)| (field, probe.as_ref().and_then(|probe| probe.http_get.as_ref())));
+    probes.into_iter().chain(hooks).filter_map(|(field, request)| {
+        let request = request.filter(|request| request.host.as_deref().is_none_or(str::is_empty))?;
+        Some(HttpProbe {
+            container: container.name.clone(),
+            field,
+            port: port(container, request)?,
+            is_https: request.scheme.as_deref() == Some("HTTPS"),
+        })
+    })
+}
+
+fn port(container: &Container, request: &HTTPGetAction) -> Option<u16> {
+    let number = match &request.port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let mut ports = container.ports.iter().flatten();
+            ports
+                .find(|port| port.name.as_ref() == Some(name))?
+                .container_port
+        }
+    };
+    u16::try_from(number).ok()
+}
+
+/// Reviews the probes of `pod`, whose ports have `modes`. `events` are those of its namespace with [`EVENT_REASON`].
+pub(super) fn review(pod: &PodFacts, modes: &[PortMode], events: &[Event]) -> Review {
+    let mut review = Review::default();
+    for probe in &pod.probes {
+        let HttpProbe {
+            container,
+            field,
+            port,
+            is_https,
+        } = probe;
+        let mode = modes.iter().find(|mode| mode.port == Some(*port));
+        let what = format!("the {field} of the container {container}");
+        let exclude = format!(
+            "add port {port} to the annotation {}",
+            EXCLUDE_INBOUND_PORTS.annotation
+        );
+        match (mode.map(|mode| mode.mtls), is_https) {
+            (Some(Mtls::Strict), true) => review
+                .failing
+                .push(format!("{what} uses HTTPS, which strict mTLS refuses; {exclude}")),
+            (Some(Mtls::Permissive), true) => review.at_risk.push(format!(
+                "{what} uses HTTPS, which strict mTLS will refuse; {exclude}"
+            )),
+            (Some(Mtls::Strict), false)
+                if !pod.is_ready && events.iter().any(|event| probe.got_403(pod, event)) =>
+            {
+                review.failing.push(format!(
+                    "{what} gets 403. If its path redirects, strict mTLS refuses the second request; probe the path to which it leads"
+                ));
+            }
+            _ => {}
+        }
+    }
+    review
+}
+
+impl HttpProbe {
+    /// Whether `event` says so, as in "Readiness probe failed: HTTP probe failed with statuscode: 403".
+    fn got_403(&self, pod: &PodFacts, event: &Event) -> bool {
+        let about = &event.involved_object;
+        let message = event.message.as_deref().unwrap_or_default().to_lowercase();
+        about.name.as_ref() == Some(&pod.name)
+            && about
+                .field_path
+                .as_ref()
+                .is_some_and(|path| path.ends_with(&format!("{{{}}}", self.container)))
+            && message.starts_with(self.field.trim_end_matches("Probe"))
+            && message.contains("statuscode: 403")
+    }
+}
