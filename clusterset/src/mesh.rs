@@ -99,15 +99,22 @@ pub const CPU_ANNOTATION: &str = "tombolo.io/sidecar-cpu";
 /// Memory request of the pod's sidecar.
 pub const MEMORY_ANNOTATION: &str = "tombolo.io/sidecar-memory";
 
-/// CPU limit of the pod's sidecar. There is none by default.
+/// CPU limit of the pod's sidecar.
 pub const CPU_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-cpu-limit";
 
-/// Memory limit of the pod's sidecar. There is none by default.
+/// Memory limit of the pod's sidecar.
 pub const MEMORY_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-memory-limit";
 
 /// Environment variable with the requests that the kubelet sends to the pod: one `PORT` or `PORT PATH` per line. They come
 /// from probes and lifecycle hooks, and are plain text even where callers must use mTLS.
 pub const PROBES_VARIABLE: &str = "TOMBOLO_PROBES";
+
+/// Start of the paths at [`SIDECAR_ADMIN_PORT`] that replace probes of type `tcpSocket`. The port follows. On kernels without the module
+/// `nft_socket`, the sidecar accepts connections to closed ports too, so the original probes would always succeed.
+pub const TCP_PROBE_PATH: &str = "/tcp/";
+
+/// Annotation of a pod. The value `false` keeps its probes of type `tcpSocket`: see [`TCP_PROBE_PATH`].
+pub const REWRITE_TCP_PROBES_ANNOTATION: &str = "tombolo.io/rewrite-tcp-probes";
 
 /// What a sidecar in a pod must know before it can ask for anything else.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -186,6 +186,17 @@ impl Policies {
         })
     }
 
+    /// The services that routes name as their parents.
+    #[must_use]
+    pub fn routed_services(&self) -> BTreeSet<&ServiceKey> {
+        let parents = self.routes.iter().flat_map(|(_, routes)| &routes.parents);
+        let services = parents.filter_map(|parent| match &parent.host {
+            Host::Service(service) => Some(service),
+            _ => None,
+        });
+        services.collect()
+    }
+
     /// The services to which requests to `called` can go, whichever workload sends them. Any workload may call a host outside the
     /// clusterset, so the backends of such hosts are included.
     #[must_use]

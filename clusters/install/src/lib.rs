@@ -11,6 +11,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod brokers;
+pub mod capture_probe;
 pub mod certificate;
 pub mod cloud;
 pub mod definitions;
@@ -25,6 +26,7 @@ pub mod pod_state;
 pub mod preflight;
 pub mod probe_pod;
 pub mod shell;
+pub mod upgrade_notes;
 pub mod values;
 pub mod versions;
 pub mod yaml;

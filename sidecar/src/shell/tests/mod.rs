@@ -10,6 +10,8 @@ mod inbound;
 mod lifecycle;
 mod log;
 mod outbound;
+mod readiness;
+mod refusals;
 mod requests;
 mod site;
 mod waiting;
