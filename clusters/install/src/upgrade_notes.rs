@@ -41,6 +41,32 @@ const NOTES: &[Note] = &[
                  one are not ready, or many are ejected",
         remedy: "to keep calls in the caller's cluster, add `tombolo.io/locality: local-first` to `exportedAnnotations` of each ServiceExport",
     },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars answer 503 if a DestinationRule asks for TLS that they cannot give, such as `MUTUAL` or a private authority",
+        remedy: "`tombolo check` names these rules; to keep sending such requests as before, remove the fields that it names",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars apply VirtualServices and DestinationRules as Istio does: `exportTo`, wildcard hosts, inherited settings of \
+                 subsets, matches, rewrites and redirects. The host `*` routes nothing, and `outlierDetection` counts every 5xx",
+        remedy: "compare your requests with `tombolo test -f`, and change the objects whose results differ; `consecutiveGatewayErrors` counts only 502 to 504",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars send the calls for a backend of kind ServiceImport to all clusters, and a parent of that kind covers only \
+                 the clusterset name",
+        remedy: "to keep the old behaviour, use the kind Service",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars repeat resets and timeouts if an HTTPRoute has `retry`, also for POST",
+        remedy: "to keep sending such requests once, give them a rule without `retry`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -137,7 +137,7 @@ impl Sink<'_> {
     ///
     /// # Errors
     /// The client's connection must be reset.
-    pub(crate) async fn abort(
+    pub(crate) fn abort(
         &mut self,
         error: io::Error,
         is_grpc: bool,

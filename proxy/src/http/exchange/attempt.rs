@@ -203,7 +203,7 @@ impl<'t> Try<'t> {
             return match error {
                 CopyError::To(error) => Err(Failed::Client(error)),
                 CopyError::From(error) => {
-                    let told = client.abort(error, head.is_grpc(), shows_truncation).await;
+                    let told = client.abort(error, head.is_grpc(), shows_truncation);
                     told.map(|()| Transfer::Partial).map_err(Failed::Client)
                 }
             };

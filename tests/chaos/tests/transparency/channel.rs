@@ -260,10 +260,11 @@ impl Channel<'_> {
             Self::Http1(_) => Ok(()),
             Self::Http2(stream) => {
                 let sender = stream.sender.as_mut().expect("the head is sent");
-                Ok(match trailers.is_empty() {
-                    true => sender.send_data(Bytes::new(), true)?,
-                    false => sender.send_trailers(to_map(trailers))?,
-                })
+                let sent = match trailers.is_empty() {
+                    true => sender.send_data(Bytes::new(), true),
+                    false => sender.send_trailers(to_map(trailers)),
+                };
+                Ok(sent?)
             }
         }
     }

@@ -20,13 +20,18 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     an_endpoint_gets_its_share_again,
 ];
 
+#[expect(clippy::disallowed_methods, reason = "the delay is what the server does")]
+fn work(time: Duration) {
+    thread::sleep(time);
+}
+
 /// The first server answers 500 at once. The others need some time.
 fn one_broken(service: &Service) -> Vec<Server> {
     let start = |(number, address): (usize, &SocketAddr)| {
         Server::answering(*address, move |_| match number {
             0 => 500,
             _ => {
-                thread::sleep(Duration::from_millis(5));
+                work(Duration::from_millis(5));
                 200
             }
         })
@@ -116,7 +121,7 @@ fn an_endpoint_gets_its_share_again(lab: &mut Lab) -> Check {
         };
         let _others = [1, 2].map(|number| Server::answering(service.servers[number], |_| 200));
         let slow: fn() -> u16 = || {
-            thread::sleep(Duration::from_secs(1));
+            work(Duration::from_secs(1));
             200
         };
         for (name, trouble) in [
