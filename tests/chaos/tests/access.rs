@@ -53,8 +53,6 @@ fn the_preview_names_who_is_rejected(shop: &Shop, service: &str) {
     assert_eq!(listed, [json!(["rejected", caller, format!("shop/{service}")])]);
 
     shop.policy(GKE, "AccessPolicy", &spec);
-    // A gateway checks a flow when it opens, so the sidecar must need a new one.
-    clusterset.kill(EKS, Some("sidecar"), Duration::ZERO);
     wait_for(403, from_eks, "/", &[]);
     assert_eq!(curl(from_aks, "/", &[]).status, 200);
 }

@@ -1,8 +1,9 @@
-//! Data directories and backups of an earlier release.
+//! Data directories and backups of earlier releases.
 //!
 //! `stored/RELEASE.tar.gz` has the data directory of a clusterset that the release's `tombolo up` created from
-//! `clusters/local`, with a grant for `shop/invoices`, and a backup of its brokers. Its certificates have expired, so
-//! the tests run with the clock of the recording.
+//! `clusters/local`, and a backup of its brokers. Its certificates have expired, so the tests run with the clock of the
+//! recording. The first release has a grant for `shop/invoices`. The second has had a drill with HTTP faults, and has
+//! fetched the keys of an issuer for that service.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -11,10 +12,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tombolo_test_support::{Clusterset, within};
 
+use crate::client::{listener, wait_for};
 use crate::{AKS, EKS, GKE};
 
 /// Commit and time of the recording, seconds since the Unix epoch.
 const RELEASE: (&str, u64) = ("38f2513", 1_797_982_745);
+const RELEASE_WITH_MESH: (&str, u64) = ("51573a5", 1_798_307_027);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -49,8 +52,29 @@ fn the_data_directory_of_an_earlier_release_can_be_used() {
 }
 
 #[test]
+fn the_keys_that_an_earlier_release_has_fetched_stay_valid() {
+    let mut clusterset = Clusterset::stored_by(RELEASE_WITH_MESH.0, RELEASE_WITH_MESH.1);
+    clusterset.up();
+    let token = fs::read_to_string(clusterset.path("token")).expect("the archive has a token");
+    let invoices = listener(&clusterset, AKS, "invoices");
+    // The issuer does not run any more.
+    wait_for(
+        200,
+        invoices,
+        "/",
+        &["-H", &format!("Authorization: Bearer {token}")],
+    );
+    wait_for(403, invoices, "/", &[]);
+}
+
+#[test]
 fn a_backup_of_an_earlier_release_can_be_restored() {
-    let clusterset = Clusterset::stored_by(RELEASE.0, RELEASE.1);
+    for (release, time) in [RELEASE, RELEASE_WITH_MESH] {
+        restore(&Clusterset::stored_by(release, time));
+    }
+}
+
+fn restore(clusterset: &Clusterset) {
     let restored = clusterset.path("restored");
     fs::create_dir_all(restored.join("data")).expect("a folder");
     let kek = clusterset.data_dir().join("brokers/1/data/kek");

@@ -90,6 +90,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn the_snapshot_of_an_earlier_release_can_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = tombolo_test_support::repository().join("tests/chaos/stored/51573a5-sidecar.bin");
+        std::fs::copy(stored, dir.path().join(FILE)).unwrap();
+        let cache = Cache::new(dir.path(), fixtures::cluster("home"), Seams::host());
+        let snapshot = cache.load().await.unwrap();
+        assert!(snapshot.imports.contains_key(&fixtures::key("shop/checkout")));
+        assert!(snapshot.addresses[&std::net::IpAddr::from([10, 1, 0, 7])].has_sidecar);
+    }
+
+    #[tokio::test]
     async fn a_restarted_sidecar_has_the_last_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let mut snapshot = fixtures::snapshot();
