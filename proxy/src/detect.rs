@@ -29,7 +29,7 @@ use crate::route::{Address, Application, Destination};
 /// How long a server that speaks first waits for a client that says nothing. A client that speaks first does so at once.
 const SILENCE: Duration = Duration::from_millis(10);
 
-/// How long a sidecar on a busy machine may need for its first bytes after the handshake. Where waiting harms nobody, it gets this time.
+/// How long to wait for a busy sidecar's first bytes if the server is unlikely to speak first.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// How long to wait for a caller that must begin a handshake.

@@ -28,7 +28,7 @@ pub struct Nodes {
     pub has_fargate: bool,
 }
 
-/// A node that stands for all with its operating system and kernel.
+/// One node of each operating system and kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
     /// Its name.

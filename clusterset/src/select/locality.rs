@@ -13,7 +13,7 @@ use crate::snapshot::{Scope, Snapshot};
 pub(crate) enum Preference {
     /// All are equal. This is the default of a Service.
     Equal,
-    /// Those in the client's zone come first, but each takes at most 1.4 times an even share. Nobody knows how many clients the
+    /// Those in the client's zone come first, but each takes at most 1.4 times an even share. It is unknown how many clients the
     /// zone has, and this limit holds even if it has all of them. This is the default of an import.
     Near,
     /// Those in the client's zone take all flows.

@@ -14,7 +14,7 @@ pub(crate) struct Pools {
     /// The own cluster takes all flows while it has a healthy endpoint.
     is_local_first: bool,
     by_rank: BTreeMap<Rank, Pool>,
-    /// The highest share of each cluster. [`Rank::Cluster`] stands for the own one.
+    /// The highest share of each cluster. [`Rank::Cluster`] means the caller's cluster.
     limits: BTreeMap<Rank, u32>,
     ejected: Vec<Candidate>,
 }

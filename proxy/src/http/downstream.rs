@@ -29,12 +29,12 @@ pub(crate) struct Downstream {
     pub(crate) going_away: Arc<Notify>,
     is_new: AtomicBool,
     application: OnceLock<Arc<Endpoint>>,
-    pinned: Mutex<Vec<Pinned>>,
+    pinned: Mutex<Vec<PinnedConnection>>,
 }
 
 /// An HTTP/1 connection that no other client may use: one to the application, or one with a login.
 #[derive(Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedConnection {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) connection: Box<Http1>,
     /// Whether the client's connection ends when this one does.
@@ -86,7 +86,7 @@ impl Downstream {
     }
 
     /// Keeps a connection for the next request of this client.
-    pub(crate) fn pin(&self, new: Pinned) {
+    pub(crate) fn pin(&self, new: PinnedConnection) {
         let mut pinned = self.pinned.lock();
         if pinned.len() >= PINNED_MAX {
             pinned.remove(0);
@@ -97,7 +97,7 @@ impl Downstream {
     }
 
     /// Takes the pinned connection to an endpoint that `fits`, if it is still open.
-    pub(crate) fn take(&self, fits: impl Fn(&Endpoint) -> bool) -> Option<Pinned> {
+    pub(crate) fn take(&self, fits: impl Fn(&Endpoint) -> bool) -> Option<PinnedConnection> {
         let mut pinned = self.pinned.lock();
         let at = pinned.iter().position(|one| fits(&one.endpoint))?;
         let mut found = pinned.remove(at);

@@ -248,7 +248,7 @@ fn denial(denied: wire::Denied) -> Option<LocalAnswer> {
     Some(answer)
 }
 
-/// `usual` is what happens to a header about which the authorizer says nothing.
+/// `usual` applies to a header for which the authorizer names no action.
 fn header_changes(all: &[wire::HeaderChange], usual: AppendAction) -> Result<Vec<HeaderChange>, String> {
     let mut changes = Vec::new();
     for change in all {

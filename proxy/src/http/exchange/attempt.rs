@@ -18,7 +18,7 @@ use super::upload::Upload;
 use super::{After, Context, Exchange, Retries, earlier, fault, gone};
 use crate::http::answer;
 use crate::http::body::{CopyError, copy};
-use crate::http::downstream::Pinned;
+use crate::http::downstream::PinnedConnection;
 use crate::http::endpoints::Endpoint;
 use crate::http::message::{Length, RequestHead, ResponseHead};
 use crate::http::record::RequestRecord;
@@ -105,7 +105,7 @@ impl<'t> Try<'t> {
                     endpoint.pool.put(connection, &downstream.owner, is_reserved, now);
                     self.target.port.counts.freed.notify_one();
                 } else if exchange.reply.is_http1() {
-                    downstream.pin(Pinned {
+                    downstream.pin(PinnedConnection {
                         endpoint,
                         connection,
                         ends_client,

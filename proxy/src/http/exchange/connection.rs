@@ -12,7 +12,7 @@ use super::failure::{Event, Failure};
 use super::target::Target;
 use super::{Called, Context, Running};
 use crate::connect;
-use crate::http::downstream::Pinned;
+use crate::http::downstream::PinnedConnection;
 use crate::http::endpoints::{Endpoint, Endpoints};
 use crate::http::message::RequestHead;
 use crate::http::pool::{IDLE_MAX, Wanted};
@@ -48,7 +48,7 @@ impl Connection {
         }
     }
 
-    fn pinned(pinned: Pinned) -> Self {
+    fn pinned(pinned: PinnedConnection) -> Self {
         Self {
             is_pinned: true,
             ..Self::reused(&pinned.endpoint, Upstream::Http1(pinned.connection))

@@ -61,7 +61,7 @@ impl Drop for Feedback<'_> {
     }
 }
 
-/// None if the outcome says nothing about the endpoint: servers close unused connections.
+/// None if the outcome does not show the endpoint's health. Healthy servers close unused connections too.
 fn observation(outcome: Outcome) -> Option<Observation> {
     match outcome {
         Outcome::NotProcessed | Outcome::LostReused => None,

@@ -59,7 +59,7 @@ impl Receiver {
         }
     }
 
-    /// Joins the frames that arrive while nobody reads. In `h2`, each waiting frame takes about 250 bytes, even if it carries one.
+    /// Joins the frames that arrive while the other side is not ready. In `h2`, each waiting frame takes about 250 bytes, even if it carries one.
     pub(crate) async fn gather(&mut self) -> Infallible {
         poll_fn(|cx| {
             while self.end.is_none() {
