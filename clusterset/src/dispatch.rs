@@ -87,13 +87,6 @@ impl Dispatch {
         self.pending.insert(number, now + hedge_after(rtt));
     }
 
-    /// The attempt after `number` starts at `due` or later, unless `number` fails or becomes suspect.
-    pub fn postpone_next(&mut self, number: usize, due: Instant) {
-        if let Some(before) = self.pending.get_mut(&number) {
-            *before = due.max(*before);
-        }
-    }
-
     /// The link of attempt `number` is no longer up. The next attempt starts immediately.
     pub fn on_suspect(&mut self, number: usize, now: Instant) {
         if let Some(due) = self.pending.get_mut(&number) {
@@ -167,18 +160,6 @@ mod tests {
         assert_eq!(begun, expected, "the seventh waits for one of them to fail");
         dispatch.on_failed(2, true);
         assert_eq!(dispatch.poll(now + HEDGE_DELAY), Step::Try(PENDING_MAX));
-    }
-
-    #[test]
-    fn a_postponed_attempt_starts_when_the_link_is_suspect() {
-        let start = Instant::now();
-        let mut dispatch = Dispatch::new(2, start);
-        assert_eq!(dispatch.poll(start), Step::Try(0));
-        dispatch.on_begun(0, None, start);
-        dispatch.postpone_next(0, start + 900 * MS);
-        assert_eq!(dispatch.poll(start + HEDGE_DELAY), Step::Wait(start + 900 * MS));
-        dispatch.on_suspect(0, start + 200 * MS);
-        assert_eq!(dispatch.poll(start + 200 * MS), Step::Try(1));
     }
 
     #[test]

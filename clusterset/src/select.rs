@@ -35,7 +35,7 @@ use crate::policy::is_local_first;
 use crate::reachability::{Link, Verdict};
 use crate::snapshot::{Import, ImportedCluster, Scope, Snapshot};
 
-pub use draw::{Draw, draw};
+pub use draw::{Draw, Located, draw, first_tier};
 pub(crate) use locality::Preference;
 pub use order::rtt_grains;
 pub(crate) use order::{nearest_first, verdict_over};
@@ -121,11 +121,11 @@ pub struct Candidate {
 
 /// Endpoints of one rank.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tier {
+pub struct Tier<C = Candidate> {
     /// Their rank.
     pub rank: Rank,
     /// Each endpoint appears once in the whole plan.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<C>,
     /// Share of new flows after spill, in parts per 10,000. The shares of a plan that is not empty add up to 10,000.
     pub share: u32,
 }

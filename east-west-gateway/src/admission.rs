@@ -4,49 +4,14 @@
 //! tunnel, and two gateways cannot send it back and forth. Sidecars of this cluster reach the others through its gateway.
 
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::snapshot::{LocalExport, Scope};
+use tombolo_clusterset::snapshot::LocalExport;
 use tombolo_clusterset::{ClusterId, ServicePort, Snapshot};
-use tombolo_daemon::Shutdown;
-use tombolo_proxy::Destination;
-use tombolo_proxy::authorize::{Authorize, Refused};
-use tombolo_proxy::plans::PortId;
-use tombolo_proxy::record::FlowInfo;
+use tombolo_proxy::PortId;
+use tombolo_proxy::telemetry::{ErrorKind, FlowError};
 use tombolo_tunnel::Refusal;
 
-/// The admission of a running gateway.
-#[derive(Debug)]
-pub struct Admission {
-    /// A gateway that drains takes no new flows.
-    pub shutdown: Shutdown,
-}
-
-impl Authorize for Admission {
-    fn check(&self, peer: &ClusterId, flow: &FlowInfo, snapshot: Option<&Snapshot>) -> Result<(), Refused> {
-        if self.shutdown.is_draining() {
-            return refuse(Refusal::Draining, "the gateway is shutting down".to_owned());
-        }
-        let Some(snapshot) = snapshot else {
-            return refuse(Refusal::NoEndpoint, "the gateway has no snapshot yet".to_owned());
-        };
-        let Some(target) = flow.destination.target() else {
-            return refuse(Refusal::NotExported, "only services can be called".to_owned());
-        };
-        let port = PortId {
-            scope: Scope::Clusterset,
-            service: target.service.clone(),
-            protocol: flow.protocol,
-            port: target.port,
-        };
-        if let Destination::Relayed(cluster, _) = &flow.destination {
-            return relay(cluster, &port, snapshot);
-        }
-        let endpoint = target.endpoint.as_ref().map(|(_, address)| *address);
-        admit(peer, &port, endpoint, snapshot)
-    }
-}
-
 /// Decides whether a sidecar of this cluster may reach `port` in `cluster`. That cluster's gateway checks the flow again.
-fn relay(cluster: &ClusterId, port: &PortId, snapshot: &Snapshot) -> Result<(), Refused> {
+pub(crate) fn relay(cluster: &ClusterId, port: &PortId, snapshot: &Snapshot) -> Result<(), FlowError> {
     let import = snapshot.imports.get(&port.service);
     let service_port = import.and_then(|import| import.port(port.protocol, port.port));
     let exporter = import.and_then(|import| import.clusters.get(cluster));
@@ -67,13 +32,13 @@ fn relay(cluster: &ClusterId, port: &PortId, snapshot: &Snapshot) -> Result<(), 
 /// The checks run in this order, so that a cluster without a grant learns nothing about ports and endpoints.
 ///
 /// # Errors
-/// [`Refused`] with the reason.
+/// The refusal with its reason.
 pub fn admit(
     peer: &ClusterId,
     port: &PortId,
     endpoint: Option<std::net::IpAddr>,
     snapshot: &Snapshot,
-) -> Result<(), Refused> {
+) -> Result<(), FlowError> {
     let (here, service) = (&snapshot.cluster, &port.service);
     if !snapshot.clusters.contains_key(peer) {
         let detail = format!("{peer} is not a member of the clusterset that {here} sees");
@@ -104,8 +69,8 @@ pub fn admit(
     }
 }
 
-fn refuse(refusal: Refusal, detail: String) -> Result<(), Refused> {
-    Err(Refused { refusal, detail })
+pub(crate) fn refuse(refusal: Refusal, detail: String) -> Result<(), FlowError> {
+    Err(FlowError::new(ErrorKind::Refused(refusal), detail))
 }
 
 fn serves(export: &LocalExport, port: &ServicePort, address: std::net::IpAddr) -> bool {
@@ -118,6 +83,7 @@ fn serves(export: &LocalExport, port: &ServicePort, address: std::net::IpAddr) -
 #[cfg(test)]
 mod tests {
     use tombolo_clusterset::ServiceKey;
+    use tombolo_clusterset::snapshot::Scope;
 
     use super::*;
     use crate::fixtures;
@@ -212,9 +178,9 @@ mod tests {
             let endpoint = endpoint.map(|text| text.parse().unwrap());
             let got = match admit(&peer, &port, endpoint, &snapshot) {
                 Ok(()) => None,
-                Err(Refused { refusal, detail }) => {
-                    assert!(!detail.is_empty());
-                    Some(refusal)
+                Err(refused) => {
+                    assert!(!refused.detail.is_empty());
+                    Some(refused.refusal())
                 }
             };
             assert_eq!(got, *expected, "{peer} {port:?} {endpoint:?}");

@@ -3,16 +3,12 @@
 
 pub mod plan;
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
 use tombolo_daemon::backoff::Backoff;
@@ -22,13 +18,13 @@ use tombolo_wire::v1;
 use tracing::{info, warn};
 
 use self::plan::{REQUEST_TIMEOUT, Response, Schedule};
-use crate::connect::Backend;
-use crate::identify::Caller;
-use crate::plans::PortId;
-use crate::proxy::Proxy;
-use crate::record::FlowInfo;
-use crate::route::Destination;
-use crate::{flow, http};
+use crate::callee::{Callee, PortId};
+use crate::gateway::Gateway;
+use crate::outbound::Outbound;
+use crate::outbound::own::{self, OWN_CLIENT};
+use crate::process::Process;
+use crate::upstream::backends::Side;
+use crate::upstream::{Route, Upstream, View};
 
 /// Attempts to send the report to the agent. With [`Backoff::default`] they take two minutes, and an agent restarts in
 /// seconds.
@@ -43,8 +39,23 @@ const LATE_MAX: Duration = Duration::from_secs(1);
 /// Bytes of a response that are read. A drill tests reachability, so a larger response counts as a success.
 const ANSWER_MAX: usize = 1024 * 1024;
 
-/// Client address of the drill's requests: this process itself.
-pub(crate) const DRILL_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+/// The process that sends the requests.
+#[derive(Debug, Clone)]
+pub enum Sender {
+    /// It opens a flow for each.
+    Gateway(Arc<Gateway>),
+    /// It routes each like a request of its workload.
+    Sidecar(Arc<Outbound>),
+}
+
+impl Sender {
+    fn upstream(&self) -> &Arc<Upstream> {
+        match self {
+            Self::Gateway(gateway) => &gateway.upstream,
+            Self::Sidecar(outbound) => &outbound.upstream,
+        }
+    }
+}
 
 /// Sends the requests of each drill with this cluster as its `from`, and reports them to `agent`. A report has at most `report_max`
 /// bytes.
@@ -52,68 +63,73 @@ pub(crate) const DRILL_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr:
 /// # Errors
 /// If the feed has ended.
 pub async fn send_traffic(
-    proxy: Arc<Proxy>,
+    sender: Sender,
     drills: DrillFeed,
     agent: AgentConnection,
     report_max: usize,
 ) -> TaskResult {
+    let process = &sender.upstream().process;
     let mut running = drills.receiver();
     let mut done: Option<DrillId> = None;
     loop {
         let mine = running
             .borrow_and_update()
             .clone()
-            .filter(|running| running.sends_traffic && sends(&proxy, &running.drill))
+            .filter(|running| running.sends_traffic && sends(&sender, &running.drill))
             .filter(|running| done != Some(running.drill.id));
         if let Some(drill) = mine {
             done = Some(drill.drill.id);
             let report = tokio::select! {
-                report = traffic(&proxy, &drill, &drills, report_max) => report,
-                () = proxy.shutdown.drain() => return Ok(()),
+                report = traffic(&sender, &drill, &drills, report_max) => report,
+                () = process.shutdown.drain() => return Ok(()),
             };
             let id = drill.drill.id.0;
             // A drill begins after the previous one has ended, so an older report is no longer needed.
             let is_next = |now: &Option<RunningDrill>| {
                 now.as_ref()
-                    .is_some_and(|now| sends(&proxy, &now.drill) && done != Some(now.drill.id))
+                    .is_some_and(|now| sends(&sender, &now.drill) && done != Some(now.drill.id))
             };
             tokio::select! {
-                () = send_report(&proxy, report, &agent) => {}
+                () = send_report(process, report, &agent) => {}
                 Ok(_) = running.wait_for(is_next) => {
                     warn!(drill = id, "drill report dropped: the next drill begins");
                 }
-                () = proxy.shutdown.drain() => return Ok(()),
+                () = process.shutdown.drain() => return Ok(()),
             }
             continue;
         }
         tokio::select! {
-            () = proxy.shutdown.drain() => return Ok(()),
+            () = process.shutdown.drain() => return Ok(()),
             changed = running.changed() => changed?,
         }
     }
 }
 
 /// Whether the requests of `drill` come from a process like this one.
-fn sends(proxy: &Proxy, drill: &Drill) -> bool {
+fn sends(sender: &Sender, drill: &Drill) -> bool {
     let needs_sidecar = matches!(drill.kind, DrillKind::HttpFault(_));
-    drill.from == proxy.cluster() && needs_sidecar == proxy.services.is_some()
+    drill.from == sender.upstream().process.cluster && needs_sidecar == matches!(sender, Sender::Sidecar(_))
 }
 
 /// Sends all requests of a drill, until it ends or is stopped.
 async fn traffic(
-    proxy: &Arc<Proxy>,
+    sender: &Sender,
     running: &RunningDrill,
     drills: &DrillFeed,
     report_max: usize,
 ) -> v1::DrillReport {
+    let process = &sender.upstream().process;
     let RunningDrill { drill, began, .. } = running;
     // A sidecar may not have called the service yet.
-    proxy.snapshots.know(&Need::Service(drill.service.clone())).await;
-    let received = proxy
+    process
+        .snapshots
+        .know(&Need::Service(drill.service.clone()))
+        .await;
+    let received = process
         .seams
         .clock
         .wall()
-        .checked_sub(running.age(proxy.seams.clock.now()));
+        .checked_sub(running.age(process.seams.clock.now()));
     let since_epoch = received
         .and_then(|at| at.duration_since(UNIX_EPOCH).ok())
         .unwrap_or_default();
@@ -122,7 +138,7 @@ async fn traffic(
         received_unix_us: micros(since_epoch),
         ..v1::DrillReport::default()
     };
-    let port = match port(proxy, drill) {
+    let port = match port(process, drill) {
         Ok(port) => port,
         Err(error) => {
             warn!(drill = drill.id.0, error, "drill cannot send");
@@ -133,7 +149,7 @@ async fn traffic(
     let schedule = Schedule::within(drill, report_max);
     // If this process learns of the drill late, it skips requests that are long past instead of sending them in a
     // burst.
-    let joined = running.age(proxy.seams.clock.now()).saturating_sub(LATE_MAX);
+    let joined = running.age(process.seams.clock.now()).saturating_sub(LATE_MAX);
     let first =
         (0..schedule.requests()).find(|number| schedule.due(*number).is_some_and(|due| due >= joined));
     info!(drill = drill.id.0, service = %drill.service, requests = schedule.requests(), "drill: sending");
@@ -149,8 +165,8 @@ async fn traffic(
             // The drill was stopped, or has ended.
             _ = feed.wait_for(is_over) => break,
         }
-        let (proxy, drill, port, began) = (Arc::clone(proxy), drill.clone(), port.clone(), *began);
-        requests.spawn(async move { sample(&proxy, &drill, port, began).await });
+        let (sender, drill, port, began) = (sender.clone(), drill.clone(), port.clone(), *began);
+        requests.spawn(async move { sample(&sender, &drill, port, began).await });
         while let Some(ended) = requests.try_join_next() {
             add_sample(&mut report, &schedule, ended);
         }
@@ -159,7 +175,7 @@ async fn traffic(
         add_sample(&mut report, &schedule, ended);
     }
     report.samples.sort_by_key(|sample| sample.started_us);
-    report.http_fault = proxy.faults.tally(drill.id);
+    report.http_fault = sender.upstream().telemetry.faults.tally(drill.id);
     let failed = report
         .samples
         .iter()
@@ -191,23 +207,23 @@ fn add_sample(
 }
 
 /// The service port that the requests call.
-fn port(proxy: &Proxy, drill: &Drill) -> Result<PortId, String> {
-    let snapshot = proxy.snapshots.current().ok_or("there is no snapshot yet")?;
+fn port(process: &Process, drill: &Drill) -> Result<PortId, String> {
+    let snapshot = process.snapshots.current().ok_or("there is no snapshot yet")?;
     let import = snapshot
         .imports
         .get(&drill.service)
-        .ok_or_else(|| format!("{} is not imported in {}", drill.service, proxy.cluster()))?;
-    Ok(PortId {
-        scope: Scope::Clusterset,
-        service: drill.service.clone(),
-        protocol: Protocol::Tcp,
-        port: plan::port(drill, import)?.port,
-    })
+        .ok_or_else(|| format!("{} is not imported in {}", drill.service, process.cluster))?;
+    Ok(PortId::tcp(
+        Scope::Clusterset,
+        drill.service.clone(),
+        plan::port(drill, import)?.port,
+    ))
 }
 
 /// Sends one request and measures it.
-async fn sample(proxy: &Arc<Proxy>, drill: &Drill, port: PortId, began: Instant) -> v1::DrillSample {
-    let since = || micros(proxy.seams.clock.now().saturating_duration_since(began));
+async fn sample(sender: &Sender, drill: &Drill, port: PortId, began: Instant) -> v1::DrillSample {
+    let (upstream, process) = (sender.upstream(), &sender.upstream().process);
+    let since = || micros(process.seams.clock.now().saturating_duration_since(began));
     let started_us = since();
     let host = format!(
         "{}.{}.svc.clusterset.local",
@@ -215,9 +231,11 @@ async fn sample(proxy: &Arc<Proxy>, drill: &Drill, port: PortId, began: Instant)
     );
     let path = drill.http_get.as_deref();
     let exchanged = tokio::time::timeout(REQUEST_TIMEOUT, async {
-        match drill.kind {
-            DrillKind::HttpFault(_) => http::get(proxy, port, path.unwrap_or("/"), &host).await,
-            _ => over_new_connection(proxy, port, path, &host).await,
+        match sender {
+            Sender::Sidecar(outbound) => {
+                own::get(outbound, port, &plan::http_request(path.unwrap_or("/"), &host)).await
+            }
+            Sender::Gateway(_) => over_new_connection(upstream, port, path, &host).await,
         }
     })
     .await;
@@ -225,9 +243,10 @@ async fn sample(proxy: &Arc<Proxy>, drill: &Drill, port: PortId, began: Instant)
     let served = exchanged.unwrap_or_else(|_| late());
     if !matches!(drill.kind, DrillKind::HttpFault(_)) {
         let took = Duration::from_micros(since() - started_us);
-        proxy
+        upstream
+            .telemetry
             .observer
-            .drilled(&drill.service, served.clone().ok(), took, proxy.now_unix());
+            .drilled(&drill.service, served.clone().ok(), took, process.now_unix());
     }
     let (served_by, failure) = match served {
         Ok(cluster) => (cluster.to_string(), String::new()),
@@ -243,35 +262,35 @@ async fn sample(proxy: &Arc<Proxy>, drill: &Drill, port: PortId, began: Instant)
 
 /// Sends one request over a new connection, without a retry. Endpoints of this cluster are excluded. Returns the cluster that served it.
 async fn over_new_connection(
-    proxy: &Arc<Proxy>,
+    upstream: &Arc<Upstream>,
     port: PortId,
     path: Option<&str>,
     host: &str,
 ) -> Result<ClusterId, String> {
-    let destination = Destination::Import {
-        scope: port.scope,
-        target: Target {
-            service: port.service,
-            port: port.port,
-            endpoint: None,
-        },
-        own_last: false,
-        hidden: BTreeSet::from([proxy.cluster()]),
+    let view = View {
+        snapshot: &upstream
+            .process
+            .snapshots
+            .current()
+            .ok_or("there is no snapshot yet")?,
+        side: Side::Import,
+        policies: None,
     };
-    let flow = FlowInfo::new(Protocol::Tcp, DRILL_CLIENT, destination);
-    let connected = flow::open(proxy, &Caller::default(), &flow, &BTreeSet::new())
+    let remote = upstream
+        .remote_port(view, &port)
+        .map_err(|error| error.to_string())?;
+    let attempts = upstream.balance(&remote, None, OWN_CLIENT.ip());
+    let route = Route::new(Callee::Service(port), OWN_CLIENT, attempts);
+    let connected = upstream
+        .connect(&route)
         .await
         .map_err(|error| error.to_string())?;
-    match connected.backend {
-        Backend::Flow(stream) => exchange(*stream, path, host).await,
-        Backend::Connection { stream, .. } => exchange(stream, path, host).await,
-        Backend::Datagrams(_) => Err("a drill sends TCP only".to_owned()),
-    }?;
-    Ok(connected
-        .attempt
-        .cluster()
-        .cloned()
-        .unwrap_or_else(|| proxy.cluster()))
+    let (stream, _own) = connected
+        .backend
+        .into_stream()
+        .map_err(|error| error.to_string())?;
+    exchange(stream, path, host).await?;
+    Ok(connected.attempt.labels(&upstream.process.cluster).cluster)
 }
 
 /// Sends one HTTP GET if there is a `path`; otherwise the connection itself is the test.
@@ -301,9 +320,9 @@ async fn exchange(
 }
 
 /// Sends the report to the agent, which forwards it to the broker.
-async fn send_report(proxy: &Proxy, report: v1::DrillReport, agent: &AgentConnection) {
+async fn send_report(process: &Process, report: v1::DrillReport, agent: &AgentConnection) {
     let mut client = agent.client();
-    let (mut backoff, mut rng) = (Backoff::default(), proxy.seams.entropy.rng());
+    let (mut backoff, mut rng) = (Backoff::default(), process.seams.entropy.rng());
     for _ in 0..REPORT_ATTEMPTS {
         let reason = match tokio::time::timeout(REPORT_TIMEOUT, client.report_drill(report.clone())).await {
             Ok(Ok(_)) => return,

@@ -1,159 +1,156 @@
-//! The way of one flow through the proxy, step by step.
+//! Flows whose content this process does not read. It copies their bytes or datagrams.
+//!
+//! The end of one direction (FIN) is passed on and leaves the other direction open. An error or a reset on one side resets the
+//! other side, because a flow that was cut off must never look complete.
 
-mod error;
+mod client;
+pub(crate) mod datagrams;
+pub(crate) mod detect;
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use self::error::FlowError;
-use crate::access::{self, Admission};
-use crate::client::Client;
-use crate::connect::{self, Connected};
-use crate::copy::{self, Copied};
-use crate::detect::{self, Detected};
-use crate::http::requests;
-use crate::identify::{self, Caller};
-use crate::proxy::Proxy;
-use crate::record::{End, FlowInfo, Record};
-use crate::route::{self, Destination, NoRoute};
-use crate::{accept, authorize, balance};
+use futures_util::future::BoxFuture;
+use tombolo_daemon::crowd::{Crowd, Full, Place};
+use tombolo_daemon::seam::net::Stream;
+use tombolo_daemon::shutdown::DrainGuard;
+use tombolo_tunnel::{Ended, Flow, forward_telling};
 
-/// Serves one flow until it ends. A drain resets it at its deadline.
-pub async fn serve(proxy: Arc<Proxy>, client: Client, destination: Destination) {
-    let mut record = Record::begin(&proxy, &client, destination);
-    let end = tokio::select! {
-        end = steps(&proxy, client, &mut record) => end,
-        () = proxy.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
-    };
-    record.end(end);
+use self::client::Channel;
+pub(crate) use self::client::Client;
+use self::datagrams::Relay;
+use crate::process::Process;
+use crate::stream::of_flow;
+use crate::telemetry::{End, FlowError, FlowRecord};
+use crate::upstream::{Attempt, Backend, Connected, Route, Upstream};
+
+/// A limit for flows, in all and for each source address.
+pub(crate) type Limit = Crowd<IpAddr>;
+
+/// Counts a flow against a limit. A drain waits until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    _place: Place<IpAddr>,
+    _guard: DrainGuard,
 }
 
-async fn steps(proxy: &Arc<Proxy>, client: Client, record: &mut Record) -> Result<End, FlowError> {
-    let mut place = match accept::place(proxy, &client, &record.flow().destination) {
-        Ok(place) => place,
-        Err(full) => return Err(Box::pin(client.refuse(full.into())).await),
-    };
-    // Short steps are boxed, so that their memory is free while the flow lasts.
-    let (mut client, mut protocol) =
-        Box::pin(detect::protocol(proxy, client, &record.flow().destination)).await?;
-    let mut caller = Caller::default();
-    loop {
-        if protocol == Detected::Mtls
-            && let Err(full) = place.handshake(&client, &record.flow().destination)
-        {
-            return Err(Box::pin(client.refuse(full.into())).await);
-        }
-        // Connections from tunnels are identified as well, whatever they carry.
-        if protocol == Detected::Mtls || !caller.is_authenticated() {
-            let identified = Box::pin(identify::caller(proxy, client, protocol)).await;
-            (client, caller) =
-                identified.inspect_err(|error| access::count_unauthenticated(proxy, record.flow(), error))?;
-        }
-        place.identified();
-        record.identified(&caller);
-        if protocol == Detected::Mtls {
-            (client, protocol) = Box::pin(detect::within_mtls(
-                proxy,
-                client,
-                &record.flow().destination,
-                false,
-            ))
-            .await?;
-        }
-        if let Detected::Http(version) = protocol {
-            return Ok(Box::pin(requests(proxy, client, &caller, version, record)).await);
-        }
-        match Box::pin(bytes(proxy, client, &caller, protocol, record)).await? {
-            Break(end) => return Ok(end),
-            Continue(detected) => (client, protocol) = detected,
-        }
+impl Permit {
+    pub(crate) fn new(process: &Process, limit: &Limit, source: IpAddr) -> Result<Self, Full> {
+        Ok(Self {
+            _place: limit.admit(source)?,
+            _guard: process.shutdown.guard("flow"),
+        })
     }
 }
 
-/// Connects a flow and copies its bytes. It continues if a client that was silent at first speaks a protocol that this process handles.
-async fn bytes(
-    proxy: &Arc<Proxy>,
-    client: Client,
-    caller: &Caller,
-    protocol: Detected,
-    record: &mut Record,
-) -> Result<ControlFlow<End, (Client, Detected)>, FlowError> {
-    // Subscribed before the rules are asked, so that no change is missed.
-    let mut policies = proxy.policy_changes.subscribe();
-    let admitting = access::admit(proxy, client, caller, protocol, record.flow());
-    let (mut client, mut rule) = match Box::pin(admitting).await? {
-        Admission::Admitted(client, rule) => (client, rule),
-        Admission::Detected(client, detected) => return Ok(Continue((client, detected))),
-    };
-    // Endpoints that refused a datagram of this flow. The next datagram goes to another endpoint.
-    let mut refused = BTreeSet::new();
+/// Connects a flow along `route`, and copies until it ends or `revoked` resolves. `limit` is the one that the flow counts against.
+pub(crate) async fn forward<F: Future<Output = End>>(
+    upstream: &Arc<Upstream>,
+    (mut client, limit): (Client, &Limit),
+    mut route: Box<Route>,
+    record: &mut FlowRecord<'_>,
+    revoked: impl Fn(Attempt) -> F,
+) -> Result<End, FlowError> {
+    let source = client.source(route.client);
     loop {
-        let opened = tokio::select! {
-            opened = Box::pin(open(proxy, caller, record.flow(), &refused)) => opened,
-            () = client.abandoned() => return Err(FlowError::Abandoned),
+        // Short steps are boxed, so that their memory is free while the flow lasts.
+        let connected = tokio::select! {
+            connected = Box::pin(upstream.connect(&route)) => connected,
+            () = client.abandoned() => return Err(FlowError::abandoned()),
         };
-        let mut connected = match opened {
+        let Connected {
+            attempt,
+            backend,
+            attempts,
+        } = match connected {
             Ok(connected) => connected,
-            // A late request gets an answer that lets the caller's sidecar try another endpoint.
-            Err(error) if protocol == Detected::Silent && caller.is_authenticated() => {
-                let late = detect::within_mtls(proxy, client, &record.flow().destination, true);
-                return match Box::pin(late).await? {
-                    (client, http @ Detected::Http(_)) => Ok(Continue((client, http))),
-                    (client, _) => Err(Box::pin(client.refuse(error)).await),
-                };
-            }
             Err(error) => return Err(Box::pin(client.refuse(error)).await),
         };
-        if protocol == Detected::Silent {
-            let speaks = detect::first_speaker(proxy, client, connected.backend, &record.flow().destination);
-            let (speaker, backend, detected) = Box::pin(speaks).await?;
-            if detected != Detected::Other {
-                return Ok(Continue((speaker, detected)));
+        record.connected(attempt.labels(&upstream.process.cluster), attempts);
+        reset_on_drop(&backend);
+        let revoked = Box::pin(revoked(attempt.clone()));
+        let (datagrams, backend) = match (Box::pin(client.accept()).await?, backend) {
+            (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
+            (client, backend) => {
+                drop(route);
+                return Ok(tokio::select! {
+                    end = copy(client, backend, record) => end,
+                    end = revoked => end,
+                });
             }
-            (client, connected.backend) = (speaker, backend);
+        };
+        let relay = Relay {
+            upstream,
+            endpoint: attempt.address(),
+            record,
+            is_crowded: &|| limit.is_crowded(&source),
+        };
+        // The next datagram goes to another endpoint if this one refuses.
+        client = tokio::select! {
+            relayed = Box::pin(relay.run(datagrams, backend)) => match relayed {
+                Ok(end) => return Ok(end),
+                Err(datagrams) => Client::Datagrams(datagrams),
+            },
+            end = revoked => return Ok(end),
+        };
+        route.attempts.retain(|other| *other != attempt);
+    }
+}
+
+/// Copies between a client's connection and its backend until both directions have ended.
+pub(crate) fn relay<'r>(client: Stream, backend: Backend, record: &'r FlowRecord<'_>) -> BoxFuture<'r, End> {
+    reset_on_drop(&backend);
+    copy(Channel::Connection(client), backend, record)
+}
+
+/// Makes sure that a flow that is cut off does not look complete to the backend.
+fn reset_on_drop(backend: &Backend) {
+    if let Backend::Connection(stream, _) = backend
+        && let Err(error) = stream.reset_on_drop(true)
+    {
+        tracing::trace!(%error, "the backend has closed the connection already");
+    }
+}
+
+/// The future is boxed, so that each flow takes only the memory that its kind needs.
+fn copy<'r>(client: Channel, backend: Backend, record: &'r FlowRecord<'_>) -> BoxFuture<'r, End> {
+    let count = |out, back| record.count(out, back);
+    match (client, backend) {
+        (Channel::Connection(client), Backend::Connection(backend, own)) => Box::pin(async move {
+            let _while_open = own;
+            between_connections(client, backend, count).await
+        }),
+        (Channel::Connection(client), Backend::Flow(flow)) => Box::pin(through_tunnel(client, flow, count)),
+        (Channel::Flow(flow), Backend::Connection(backend, _)) => {
+            Box::pin(through_tunnel(backend, flow, move |back, out| count(out, back)))
         }
-        record.connected(&connected, caller, rule.take());
-        connected.backend.reset_on_drop();
-        let Connected { attempt, backend, .. } = connected;
-        let accepted = Box::pin(client.accept()).await;
-        client = accepted.map_err(|_| FlowError::Abandoned)?;
-        let copied = tokio::select! {
-            copied = copy::both_ways(proxy, client, backend, &attempt, record) => copied,
-            reason = caller.revoked(&proxy.identity) => Copied::Ended(End::Revoked(reason)),
-            denied = access::revoked(proxy, caller, record.flow(), &attempt, &mut policies) => {
-                Copied::Ended(End::ResetByLocal(denied.to_string()))
-            }
-        };
-        client = match copied {
-            Copied::Ended(end) => return Ok(Break(end)),
-            Copied::Refused { client, endpoint } => {
-                refused.insert(endpoint);
-                client
-            }
-        };
+        // A gateway forwards a sidecar's flow to another cluster.
+        (Channel::Flow(client), Backend::Flow(flow)) => {
+            Box::pin(through_tunnel(of_flow(client), flow, count))
+        }
+        (Channel::Datagrams(_), _) | (_, Backend::Datagrams(_)) => {
+            Box::pin(async { End::ResetByLocal("a route cannot change the protocol".to_owned()) })
+        }
     }
 }
 
-/// Authorizes, routes, balances and connects a flow. The endpoints in `refused` are left out.
-pub(crate) async fn open(
-    proxy: &Arc<Proxy>,
-    caller: &Caller,
-    flow: &FlowInfo,
-    refused: &BTreeSet<SocketAddr>,
-) -> Result<Connected, FlowError> {
-    authorize::check(proxy, caller, flow)?;
-    let route = route::find(proxy, flow)?;
-    let client = caller.affinity(&proxy.identity, flow.client.ip());
-    let mut attempts = proxy.with_rng(|rng| balance::order(&route, client, rng));
-    attempts.retain(|attempt| attempt.endpoint().is_none_or(|one| !refused.contains(&one)));
-    access::keep_allowed(proxy, flow, &mut attempts)?;
-    if attempts.is_empty() {
-        return Err(NoRoute::NoEndpoint(flow.destination.to_string()).into());
+async fn between_connections(mut client: Stream, mut backend: Stream, count: impl Fn(u64, u64)) -> End {
+    if let Err(error) = tombolo_daemon::relay::relay(&mut client, &mut backend, count).await {
+        return End::ResetByLocal(error.to_string());
     }
-    Ok(connect::first(proxy, flow, &attempts).await?)
+    for stream in [&client, &backend] {
+        // Data in the socket's buffer must still be delivered.
+        if let Err(error) = stream.reset_on_drop(false) {
+            tracing::trace!(%error, "connection was closed already");
+        }
+    }
+    End::Completed
 }
 
-#[cfg(test)]
-mod tests;
+async fn through_tunnel(local: Stream, flow: Box<Flow>, count: impl Fn(u64, u64) + Send + Sync) -> End {
+    match forward_telling(local, flow, count).await.ended {
+        Ended::Normally => End::Completed,
+        Ended::ByLocal(reason) => End::ResetByLocal(reason),
+        Ended::ByFlow(reason) => End::ResetByTunnel(reason),
+    }
+}

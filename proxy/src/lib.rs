@@ -1,17 +1,17 @@
-//! The data plane of gateways and sidecars. Every TCP and UDP flow passes the same steps.
+//! The data plane of gateways and sidecars. A module imports only those below it.
 //!
 //! ```text
-//! accept → detect protocol → identify caller → authorize → route → balance → connect → copy → record
+//! drill                           sends the requests of drills
+//! inbound, outbound, gateway      one for each direction; each reads from top to bottom and owns its state
+//! listen                          accepts connections and datagrams
+//! http                            serves the requests of a connection, and tries each one until it has a response
+//! flow                            detects the protocol of a connection, and copies bytes and datagrams
+//! upstream                        endpoints, their health and their connections; the same for TCP and HTTP
+//! access                          asks access rules about a call
+//! telemetry                       one record for a flow or a request
+//! codec, mtls, mux                protocols
+//! process                         clock, identity, snapshot and policies
 //! ```
-//! [`flow`] calls the steps in this order. Each step has a module of its own.
-//!
-//! - Pure: [`backends`] (the endpoints of a service port in tiers), [`balance`] (the attempts of one flow), [`detect::guess`].
-//! - Computed when imports, links or health change, and only read by flows: [`plans`].
-//! - [`access`] asks the rules of the application behind a sidecar, for each connection and each request.
-//! - [`observe`] passes calls to the observer, writes the access log and exports spans.
-//! - Supplied by the role: [`connect::Tunnels`] (the tunnels to other clusters), [`authorize::Authorize`] (who may call),
-//!   [`record::Telemetry`] (its metrics).
-//! - [`drill`] sends the requests of drills on the same ways.
 #![cfg_attr(
     test,
     allow(
@@ -21,30 +21,24 @@
     )
 )]
 
-pub mod accept;
-pub mod access;
-pub mod authorize;
-pub mod backends;
-pub mod balance;
-pub mod calls;
-pub mod client;
-pub mod connect;
-pub mod copy;
-pub mod detect;
+mod access;
+mod callee;
+pub mod codec;
 pub mod drill;
-pub mod flow;
-pub mod health;
-pub mod http;
-pub mod identify;
+mod faults;
+mod flow;
+pub mod gateway;
+mod http;
+pub mod inbound;
 mod keyed_semaphore;
+pub mod listen;
 pub mod mtls;
-pub mod observe;
-pub mod plans;
+pub mod outbound;
 mod policies;
-mod proxy;
-pub mod record;
-pub mod route;
+mod process;
+mod stream;
+pub mod telemetry;
+pub mod upstream;
 
-pub use client::Client;
-pub use proxy::{Limits, Links, Proxy, Settings};
-pub use route::{Address, Application, Destination};
+pub use callee::{Callee, PortId};
+pub use process::Process;

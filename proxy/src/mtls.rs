@@ -1,20 +1,20 @@
 //! mTLS between workloads of one cluster.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::net::IpAddr;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tombolo_clusterset::Namespace;
-use tombolo_daemon::seam::net::{Duplex, Stream};
+use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::{frame, v1};
+
+use crate::stream::of_tls;
 
 /// The protocol between callers and sidecars (RFC 7301): the application's own protocol, within TLS.
 pub const ALPN: &[u8] = b"tombolo-sidecar/1";
@@ -54,7 +54,7 @@ pub(crate) async fn to_workload(
         let message = frame::encode(&v1::ForwardedCaller { source }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
     }
-    Ok(Stream::Other(Box::new(Encrypted(stream.into()))))
+    Ok(of_tls(stream))
 }
 
 /// Whether a handshake failed because the other side does not speak TLS.
@@ -66,7 +66,7 @@ pub fn is_plain(error: &io::Error) -> bool {
 
 /// An accepted connection.
 #[derive(Debug)]
-pub(crate) struct Accepted {
+pub(crate) struct Session {
     pub(crate) stream: Stream,
     /// The certificates of the other side.
     pub(crate) chain: Vec<CertificateDer<'static>>,
@@ -81,7 +81,7 @@ pub(crate) struct Accepted {
 ///
 /// # Errors
 /// The caller did not prove such an identity.
-pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Result<Accepted> {
+pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Result<Session> {
     let own = identity.id().cluster().cloned();
     let permit = Permit::custom("a workload, a sidecar or a gateway of this cluster", move |id| {
         let may_call = matches!(
@@ -107,8 +107,8 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
     if is_forwarded {
         caller = Some(forwarded(&mut stream, caller).await?);
     }
-    Ok(Accepted {
-        stream: Stream::Other(Box::new(Encrypted(stream.into()))),
+    Ok(Session {
+        stream: of_tls(stream),
         chain,
         caller,
         is_forwarded,
@@ -137,60 +137,4 @@ async fn forwarded(stream: &mut (impl AsyncRead + Unpin), peer: Option<SpiffeId>
         return Err(invalid(format!("{caller} is not of this clusterset")));
     }
     Ok(caller)
-}
-
-/// An encrypted connection.
-#[derive(Debug)]
-pub(crate) struct Encrypted(TlsStream<Stream>);
-
-impl Encrypted {
-    pub(crate) fn new(stream: TlsStream<Stream>) -> Self {
-        Self(stream)
-    }
-
-    fn socket(&self) -> &Stream {
-        self.0.get_ref().0
-    }
-}
-
-impl Duplex for Encrypted {
-    fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.socket().peer_addr()
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket().local_addr()
-    }
-
-    fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
-        self.socket().set_nodelay(nodelay)
-    }
-
-    fn reset_on_drop(&self, resets: bool) -> io::Result<()> {
-        self.socket().reset_on_drop(resets)
-    }
-}
-
-impl AsyncRead for Encrypted {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Encrypted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
 }

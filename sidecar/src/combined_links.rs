@@ -81,6 +81,7 @@ mod tests {
 
     fn table(state: LinkState, rtt_ms: u64) -> LinkTable {
         let report = LinkReport {
+            relay: None,
             cluster: cluster("gke"),
             state,
             rtt: Some(Duration::from_millis(rtt_ms)),

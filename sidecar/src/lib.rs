@@ -1,14 +1,13 @@
 //! The sidecar of one workload. It picks the endpoint for each flow itself and fails over when an endpoint or a cluster fails.
 //!
-//! Flows pass through [`tombolo_proxy`]. This crate adds what only a sidecar has:
+//! Flows pass through [`tombolo_proxy::outbound`] and [`tombolo_proxy::inbound`]. This crate adds what only a sidecar has:
 //! - Pure modules: [`config`], [`listeners`] (where to listen), [`pools`] (when to dial the gateways of other
 //!   clusters), [`combined_links`] (combines the link states from the gateway and from the sidecar's own tunnels).
 //! - `shell`: sockets, tunnels, traffic capture and tasks. [`run`] starts the sidecar.
 //!
 //! ```text
 //! workload ─▶ sidecar ─┬─▶ endpoint of this cluster (plain, or mTLS where the export requires it)
-//!                      ├─▶ tunnel to a gateway of another cluster
-//!                      └─▶ gateway of this cluster
+//!                      └─▶ tunnel to a gateway of this cluster, or without one to that of another cluster
 //! caller ──▶ sidecar (mTLS, or plain where permitted) ──▶ application
 //! ```
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]

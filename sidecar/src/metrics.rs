@@ -12,13 +12,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_proxy::Destination;
-use tombolo_proxy::access::DeniedCall;
-use tombolo_proxy::balance::Attempt;
-use tombolo_proxy::connect::Connected;
-use tombolo_proxy::flow::FlowError;
-use tombolo_proxy::record::{Bytes, End, FlowInfo, Telemetry};
+use tombolo_proxy::Callee;
+use tombolo_proxy::telemetry::{self, Bytes, DeniedCall, End, ErrorKind, FlowError, FlowInfo};
 use tombolo_traffic::access::Denial;
 
 /// Number of services with their own label, to limit the size of the metrics. All others are counted as `other`.
@@ -49,19 +46,6 @@ pub enum Way {
     EndpointMtls,
     /// Through a tunnel.
     Cluster,
-    /// Through the gateway of this cluster.
-    OwnGateway,
-}
-
-impl From<&Attempt> for Way {
-    fn from(attempt: &Attempt) -> Self {
-        match attempt {
-            Attempt::Endpoint { mtls: false, .. } => Self::Endpoint,
-            Attempt::Endpoint { mtls: true, .. } => Self::EndpointMtls,
-            Attempt::Cluster { .. } => Self::Cluster,
-            Attempt::OwnGateway(_) => Self::OwnGateway,
-        }
-    }
 }
 
 /// Result of an inbound connection.
@@ -248,28 +232,17 @@ impl Metrics {
             .inc();
     }
 
-    /// Counts a connection attempt.
-    pub fn attempt(&self, attempt: &Attempt, connected: bool) {
-        let labels = AttemptLabels {
-            way: attempt.into(),
-            connected,
-        };
-        self.attempts.get_or_create_owned(&labels).inc();
-    }
-
     /// Counts an inbound connection.
     pub fn inbound(&self, outcome: Inbound) {
         self.inbound.get_or_create_owned(&InboundLabels { outcome }).inc();
     }
 
     /// The label of an outbound flow. None: it goes to the application.
-    fn outbound(&self, destination: &Destination) -> Option<Arc<str>> {
-        match destination {
-            Destination::Import { target, .. }
-            | Destination::Export(target)
-            | Destination::Relayed(_, target) => Some(self.label(&target.service)),
-            Destination::Address(_) => Some(Arc::from(NO_SERVICE)),
-            Destination::Application(_) => None,
+    fn outbound(&self, callee: &Callee) -> Option<Arc<str>> {
+        match callee {
+            Callee::Service(id) => Some(self.label(&id.service)),
+            Callee::Address(_) => Some(Arc::from(NO_SERVICE)),
+            Callee::Application(_) => None,
         }
     }
 
@@ -289,21 +262,26 @@ impl Metrics {
     }
 }
 
-impl Telemetry for Metrics {
+impl telemetry::Metrics for Metrics {
     fn began(&self, flow: &FlowInfo) {
-        if !matches!(flow.destination, Destination::Application(_)) {
+        if !matches!(flow.callee, Callee::Application(_)) {
             self.flows_open.inc();
         }
     }
 
-    fn attempted(&self, flow: &FlowInfo, attempt: &Attempt, connected: bool) {
-        if !matches!(flow.destination, Destination::Application(_)) {
-            self.attempt(attempt, connected);
-        }
+    fn attempted(&self, path: Security, connected: bool) {
+        let way = match path {
+            Security::Plain => Way::Endpoint,
+            Security::Mtls => Way::EndpointMtls,
+            Security::Tunnel => Way::Cluster,
+        };
+        self.attempts
+            .get_or_create_owned(&AttemptLabels { way, connected })
+            .inc();
     }
 
-    fn connected(&self, flow: &FlowInfo, _connected: &Connected, after: Duration) -> Bytes {
-        match self.outbound(&flow.destination) {
+    fn connected(&self, flow: &FlowInfo, _: Option<Security>, _: usize, after: Duration) -> Bytes {
+        match self.outbound(&flow.callee) {
             Some(service) => self.flow(service, Outcome::Connected, after),
             None if flow.authenticated => self.inbound(Inbound::Mtls),
             None => self.inbound(Inbound::Plain),
@@ -311,38 +289,32 @@ impl Telemetry for Metrics {
         Bytes::default()
     }
 
-    fn ended(&self, flow: &FlowInfo, _by: Option<&Attempt>, end: &Result<End, FlowError>, after: Duration) {
-        if let Ok(End::ResetAtDrain) = end {
-            self.flows_reset_at_drain.inc();
+    fn ended(&self, flow: &FlowInfo, end: &Result<End, FlowError>, after: Duration) {
+        use ErrorKind::*;
+        let end = end.as_ref().map_err(|error| error.kind);
+        match (flow.callee.protocol(), end) {
+            (_, Ok(End::ResetAtDrain)) => drop(self.flows_reset_at_drain.inc()),
+            (Protocol::Udp, Err(OverLimit)) => drop(self.datagrams_dropped.inc()),
+            _ => {}
         }
-        if let (Protocol::Udp, Err(FlowError::OverLimit(_))) = (flow.protocol, end) {
-            self.datagrams_dropped.inc();
+        if let Callee::Application(_) = flow.callee {
+            return self.inbound(match end {
+                Ok(End::Revoked(_)) => Inbound::Evicted,
+                Ok(_) | Err(Abandoned) => return,
+                Err(OverLimit) => Inbound::Overloaded,
+                Err(PortCheck | Unauthenticated | Denied) => Inbound::Refused,
+                Err(_) => Inbound::TargetFailed,
+            });
         }
-        match &flow.destination {
-            Destination::Import { .. }
-            | Destination::Export(_)
-            | Destination::Relayed(..)
-            | Destination::Address(_) => {
-                self.flows_open.dec();
-                if let (Err(error), Some(service)) = (end, self.outbound(&flow.destination)) {
-                    self.flow(service, outcome(error), after);
-                }
-            }
-            Destination::Application(_) => match end {
-                Ok(End::Revoked(_)) => self.inbound(Inbound::Evicted),
-                Ok(_) | Err(FlowError::Abandoned) => {}
-                Err(FlowError::OverLimit(_)) => self.inbound(Inbound::Overloaded),
-                Err(FlowError::Unauthenticated(_) | FlowError::Denied(_)) => self.inbound(Inbound::Refused),
-                Err(_) => self.inbound(Inbound::TargetFailed),
-            },
-        }
-    }
-
-    fn carries_requests(&self, flow: &FlowInfo, after: Duration) {
-        match self.outbound(&flow.destination) {
-            Some(service) => self.flow(service, Outcome::Connected, after),
-            None if flow.authenticated => self.inbound(Inbound::Mtls),
-            None => self.inbound(Inbound::Plain),
+        self.flows_open.dec();
+        let outcome = match end {
+            Ok(_) => return,
+            Err(OverLimit) => Outcome::Overloaded,
+            Err(NoRoute) => Outcome::NoEndpoint,
+            Err(_) => Outcome::Failed,
+        };
+        if let Some(service) = self.outbound(&flow.callee) {
+            self.flow(service, outcome, after);
         }
     }
 
@@ -374,20 +346,11 @@ impl Telemetry for Metrics {
     }
 }
 
-fn outcome(error: &FlowError) -> Outcome {
-    match error {
-        FlowError::OverLimit(_) => Outcome::Overloaded,
-        FlowError::NoRoute(_) => Outcome::NoEndpoint,
-        _ => Outcome::Failed,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::places::Target;
-    use tombolo_daemon::crowd::Full;
-
     use tombolo_clusterset::snapshot::Scope;
+    use tombolo_proxy::PortId;
+    use tombolo_proxy::telemetry::{Direction, Metrics as _};
 
     use super::*;
 
@@ -418,26 +381,24 @@ mod tests {
     #[test]
     fn a_udp_flow_over_the_limit_is_a_dropped_datagram() {
         let metrics = Metrics::register(&mut Registry::default());
-        let target = Target {
-            service: ServiceKey::parse("shop/dns").unwrap(),
-            port: 53,
-            endpoint: None,
-        };
         let flow = FlowInfo {
-            destination: Destination::Import {
+            direction: Direction::Outbound,
+            callee: Callee::Service(PortId {
                 scope: Scope::Clusterset,
-                target,
-                own_last: false,
-                hidden: BTreeSet::new(),
-            },
-            protocol: Protocol::Udp,
+                service: ServiceKey::parse("shop/dns").unwrap(),
+                protocol: Protocol::Udp,
+                port: 53,
+            }),
             client: ([127, 0, 0, 1], 1).into(),
             authenticated: false,
-            source: None,
+            path: None,
         };
         metrics.began(&flow);
-        let end = Err(FlowError::OverLimit(Full::All { max: 1 }));
-        metrics.ended(&flow, None, &end, Duration::ZERO);
+        metrics.ended(
+            &flow,
+            &Err(FlowError::new(ErrorKind::OverLimit, "")),
+            Duration::ZERO,
+        );
         assert_eq!(
             (metrics.datagrams_dropped.get(), metrics.flows_open.get()),
             (1, 0)

@@ -1,4 +1,4 @@
-//! Decides when to dial, redial and close the tunnels to the gateways of other clusters.
+//! Decides when to dial, redial and close the tunnels to gateways.
 //!
 //! ```text
 //!          first flow              opened
@@ -22,6 +22,7 @@ use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::reachability::best_path;
 use tombolo_clusterset::{ClusterId, Link, LinkState, Snapshot};
 use tombolo_daemon::backoff::Backoff;
+use tombolo_wire::local::LinkTable;
 
 /// Pause after the first failed dial: about a round trip between regions.
 pub const REDIAL_BASE: Duration = Duration::from_millis(200);
@@ -33,7 +34,7 @@ pub const REDIAL_MAX: Duration = Duration::from_secs(5);
 /// round trips, and calls often come in bursts.
 pub const UNUSED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A gateway of another cluster.
+/// A gateway of this cluster, or of another one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gateway {
     /// The gateway's cluster.
@@ -45,8 +46,8 @@ pub struct Gateway {
 /// How a sidecar reaches other clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Way {
-    /// By tunnels to their gateways.
-    Direct,
+    /// Through the gateway on this machine, which reports its address with its links. Without it, by tunnels to their gateways.
+    Local,
     /// Through the gateways of its own cluster. They run in the pods behind the Service with one of these addresses.
     OwnGateways {
         /// The own cluster.
@@ -59,9 +60,10 @@ pub enum Way {
 impl Way {
     /// The gateways to which the sidecar may open tunnels.
     #[must_use]
-    pub fn gateways(&self, snapshot: &Snapshot) -> Vec<Gateway> {
+    pub fn gateways(&self, snapshot: &Snapshot, reported: &LinkTable) -> Vec<Gateway> {
         match self {
-            Self::Direct => {
+            Self::Local => {
+                let relay = reported.values().find_map(|link| link.relay.as_ref());
                 let others = snapshot.clusters.values();
                 let others = others.filter(|view| view.id != snapshot.cluster);
                 let gateway = |(cluster, address): (&ClusterId, &SocketAddr)| Gateway {
@@ -70,6 +72,7 @@ impl Way {
                 };
                 others
                     .flat_map(|view| view.gateways.iter().map(|address| (&view.id, address)))
+                    .chain(relay.map(|address| (&snapshot.cluster, address)))
                     .map(gateway)
                     .collect()
             }
@@ -85,6 +88,21 @@ impl Way {
                 };
                 ready.map(gateway).collect()
             }
+        }
+    }
+
+    /// The clusters whose gateways lead from `own` to `cluster`, best first.
+    #[must_use]
+    pub fn first_hops<'c>(
+        &self,
+        own: &'c ClusterId,
+        cluster: &'c ClusterId,
+        reported: &LinkTable,
+    ) -> Vec<&'c ClusterId> {
+        match (self, reported.get(cluster).map(|link| link.state)) {
+            (Self::OwnGateways { .. }, _) => vec![own],
+            (Self::Local, Some(LinkState::Suspect | LinkState::Down)) => vec![cluster, own],
+            (Self::Local, _) => vec![own, cluster],
         }
     }
 }
@@ -185,26 +203,23 @@ impl Pools {
         old.into_keys().collect()
     }
 
-    /// The gateways for a new flow to `cluster`: first open tunnels that answer, fastest first; then gateways that can
-    /// be dialled; then open tunnels that are suspect.
+    /// The gateways of `clusters` for a new flow. Suspect ones come last. Within a cluster, open tunnels come first, the fastest first.
     #[must_use]
-    pub fn choose(&self, cluster: &ClusterId, now: Instant) -> Choice {
+    pub fn choose(&self, clusters: &[&ClusterId], now: Instant) -> Choice {
         let mut usable = Vec::new();
         let mut pauses = Vec::new();
-        for (gateway, path) in self.of(cluster) {
+        let paths = |(order, cluster)| self.of(cluster).map(move |path| (order, path));
+        for (order, (gateway, path)) in clusters.iter().copied().enumerate().flat_map(paths) {
             let link = path.tracker.link();
             let doubtful = matches!(link.state, LinkState::Suspect | LinkState::Down)
                 || path.avoid_until.is_some_and(|until| now < until);
-            let rank = match path.phase {
-                Phase::Resting { until } if now < until => {
-                    pauses.push(until);
-                    continue;
-                }
-                Phase::Open if !doubtful => 0,
-                _ if !doubtful => 1,
-                Phase::Open => 2,
-                Phase::Idle | Phase::Dialling | Phase::Resting { .. } => 3,
-            };
+            if let Phase::Resting { until } = path.phase
+                && now < until
+            {
+                pauses.push(until);
+                continue;
+            }
+            let rank = (doubtful, order, path.phase != Phase::Open);
             let mut hasher = DefaultHasher::new();
             (self.seed, gateway.address).hash(&mut hasher);
             usable.push((rank, link.rtt.is_none(), link.rtt, hasher.finish(), gateway));

@@ -109,6 +109,12 @@ impl Tokens {
         Self(covering.collect())
     }
 
+    /// Whether no object names an issuer for the workload.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Checks the token of a request. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors

@@ -49,9 +49,10 @@ fn drawn(
     let flow = Draw {
         cluster: &world.snapshot.cluster,
         own_max: usize::MAX,
+        remote_max: 1,
         client,
     };
-    let drawn = draw(&plan, flow, &mut StdRng::seed_from_u64(seed));
+    let drawn = draw(&plan.tiers, flow, &mut StdRng::seed_from_u64(seed));
     Ok(drawn
         .iter()
         .map(|candidate| format!("{}:{}", candidate.endpoint.address, candidate.port))

@@ -21,9 +21,10 @@ fn drawn<'a>(plan: &'a Plan, client: Option<IpAddr>, rng: &mut StdRng) -> Vec<&'
     let flow = Draw {
         cluster: &id("home"),
         own_max: usize::MAX,
+        remote_max: 1,
         client,
     };
-    draw(plan, flow, rng)
+    draw(&plan.tiers, flow, rng)
 }
 
 fn zone(zone: &str) -> Locality {
@@ -570,8 +571,8 @@ proptest! {
         let plan = planned(&world, &zone("eu-1"));
         let home = id("home");
         let all = plan.candidates().filter(|candidate| candidate.cluster == home).count();
-        let flow = Draw { cluster: &home, own_max, client: None };
-        let drawn = draw(&plan, flow, &mut StdRng::seed_from_u64(seed));
+        let flow = Draw { cluster: &home, own_max, remote_max: 1, client: None };
+        let drawn = draw(&plan.tiers, flow, &mut StdRng::seed_from_u64(seed));
         let own = drawn.iter().filter(|candidate| candidate.cluster == home).count();
         prop_assert_eq!(own, own_max.min(all));
     }

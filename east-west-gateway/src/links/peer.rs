@@ -220,6 +220,7 @@ impl Peer {
             .min_by_key(|(_, path)| rank(&path.link()));
         let info = used.and_then(|(_, path)| path.tunnel());
         LinkReport {
+            relay: None,
             cluster: self.id.clone(),
             state: link.state,
             rtt: link.rtt,

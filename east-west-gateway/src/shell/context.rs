@@ -1,15 +1,14 @@
 //! State that the tasks of the gateway share.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::watch;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::{Seams, Shutdown};
-use tombolo_proxy::{Limits, Links, Proxy};
+use tombolo_proxy::gateway::Gateway;
+use tombolo_proxy::upstream::Links;
 use tombolo_tunnel::Tunnel;
 use tombolo_wire::convert::LinkReport;
 use tombolo_wire::local::{ClusterSite, SnapshotFeed};
@@ -17,10 +16,10 @@ use tombolo_wire::local::{ClusterSite, SnapshotFeed};
 use super::metrics::Metrics;
 
 /// Concurrent client flows. Each takes two descriptors and a few KiB, so a gateway at this limit takes about 1 GiB.
-const FLOWS_MAX: usize = 65_536;
+pub(super) const FLOWS_MAX: usize = 65_536;
 
 /// Concurrent flows from one address: a quarter, so that one client cannot use up the limit.
-const FLOWS_PER_SOURCE: usize = 16_384;
+pub(super) const FLOWS_PER_SOURCE: usize = 16_384;
 
 /// The links at one moment, and the tunnels behind them. They are published together, so that they always agree.
 #[derive(Debug, Default)]
@@ -42,7 +41,7 @@ pub(super) struct Context {
     pub(super) snapshots: SnapshotFeed,
     pub(super) links: watch::Receiver<Arc<LinkView>>,
     pub(super) metrics: Metrics,
-    pub(super) proxy: Arc<Proxy>,
+    pub(super) proxy: Arc<Gateway>,
 }
 
 impl Context {
@@ -52,16 +51,5 @@ impl Context {
 
     pub(super) fn link_view(&self) -> Arc<LinkView> {
         self.links.borrow().clone()
-    }
-}
-
-/// The limits of a gateway. TCP and UDP flows share one limit.
-pub(super) fn limits() -> Limits {
-    let crowd = || Crowd::<IpAddr>::new(FLOWS_MAX, FLOWS_PER_SOURCE);
-    let clients = crowd();
-    Limits {
-        connections: clients.clone(),
-        datagrams: clients,
-        inbound: crowd(),
     }
 }

@@ -4,14 +4,19 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
-use tombolo_clusterset::places::Target;
-use tombolo_proxy::{Client, Destination, Proxy, flow};
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_proxy::PortId;
+use tombolo_proxy::telemetry::FlowError;
 use tombolo_tunnel::{Accept, IncomingFlow, Kind, Refusal, Tunnel};
 use tracing::warn;
 
+use super::context::Context;
+use crate::admission::{admit, refuse, relay};
+
 /// The handler of all tunnels of this gateway.
 pub(super) struct Inbound {
-    pub(super) proxy: Arc<Proxy>,
+    pub(super) context: Arc<Context>,
     /// Receives the tunnels that other gateways dialled.
     pub(super) tunnels: mpsc::Sender<Tunnel>,
 }
@@ -29,27 +34,38 @@ impl Accept for Inbound {
     }
 
     fn flow(&self, flow: IncomingFlow) -> BoxFuture<'static, ()> {
-        let header = flow.header();
-        let own = self.proxy.cluster();
-        let other = header.cluster.clone().filter(|cluster| *cluster != own);
-        let target = |cluster| Target {
+        let other = (flow.header().cluster.clone()).filter(|cluster| *cluster != self.context.site.cluster);
+        let admission = self.admission(&flow, other.as_ref());
+        Box::pin(Arc::clone(&self.context.proxy).serve_peer(flow, other, admission))
+    }
+}
+
+impl Inbound {
+    /// Whether the peer may open `flow`, which goes to an export or to the cluster `other`.
+    fn admission(&self, flow: &IncomingFlow, other: Option<&ClusterId>) -> Result<(), FlowError> {
+        let (header, tunnel) = (flow.header(), flow.tunnel());
+        let is_own_sidecar =
+            tunnel.peer_kind() == Kind::Sidecar && *tunnel.cluster() == self.context.site.cluster;
+        // Otherwise two gateways could send a flow back and forth.
+        if other.is_some() && !is_own_sidecar {
+            let detail = "only sidecars of this cluster can reach other clusters through its gateway";
+            return refuse(Refusal::NotGranted, detail.to_owned());
+        }
+        if self.context.shutdown.is_draining() {
+            return refuse(Refusal::Draining, "the gateway is shutting down".to_owned());
+        }
+        let Some(snapshot) = self.context.snapshots.current() else {
+            return refuse(Refusal::NoEndpoint, "the gateway has no snapshot yet".to_owned());
+        };
+        let port = PortId {
+            scope: Scope::Clusterset,
             service: header.service.clone(),
+            protocol: header.protocol,
             port: header.port,
-            endpoint: header.endpoint.map(|address| (cluster, address)),
         };
-        let is_own_sidecar = flow.tunnel().peer_kind() == Kind::Sidecar && *flow.tunnel().cluster() == own;
-        let destination = match other {
-            None => Destination::Export(target(own)),
-            Some(other) if is_own_sidecar => Destination::Relayed(other.clone(), target(other)),
-            // Otherwise two gateways could send a flow back and forth.
-            Some(_) => {
-                return Box::pin(async move {
-                    let detail = "only sidecars of this cluster can reach other clusters through its gateway";
-                    flow.refuse(Refusal::NotGranted, detail).await;
-                });
-            }
-        };
-        let client = Client::Incoming(Box::new(flow));
-        Box::pin(flow::serve(Arc::clone(&self.proxy), client, destination))
+        match other {
+            Some(cluster) => relay(cluster, &port, &snapshot),
+            None => admit(tunnel.cluster(), &port, header.endpoint, &snapshot),
+        }
     }
 }

@@ -9,7 +9,7 @@ use tombolo_clusterset::{ServiceKey, Snapshot};
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
-use tombolo_proxy::accept::{Listeners as Open, REBIND_AFTER};
+use tombolo_proxy::listen::{Listeners as Open, REBIND_AFTER};
 use tracing::warn;
 
 use super::context::Context;
@@ -66,7 +66,7 @@ impl ListenerTask {
     async fn bind(&mut self) -> bool {
         let skipped = self.listeners.skipped();
         if skipped > 0 {
-            self.context.proxy.warn(|_| {
+            self.context.proxy.upstream.process.warn(|_| {
                 warn!(
                     skipped,
                     "this gateway does not listen for some services: there are too many, or their ports belonged to another service within the last 10 minutes"

@@ -1,6 +1,7 @@
 //! Serves `gateway.sock`: the links for the agent, DNS and the sidecars of this cluster, and the bound listeners for
 //! the agent.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
@@ -28,6 +29,7 @@ pub(super) struct LocalServer {
     /// Weak, because a reader's connection can outlast the gateway, and must not keep its tunnels open.
     links: Weak<watch::Sender<Arc<LinkView>>>,
     bound: Weak<watch::Sender<Arc<BoundPlaces>>>,
+    relay: String,
 }
 
 type Updates<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -48,9 +50,14 @@ impl Gateway for LocalServer {
         let links = self.links.upgrade().ok_or_else(stopped)?;
         // A slow reader skips updates and always gets the newest one, so nothing is queued.
         let updates = WatchStream::new(links.subscribe());
-        let update = |view: Arc<LinkView>| {
+        let relay = self.relay.clone();
+        let update = move |view: Arc<LinkView>| {
+            let link = |report| v1::Link {
+                relay: relay.clone(),
+                ..v1::Link::from(report)
+            };
             Ok(v1::LinksUpdate {
-                links: view.reports.values().map(v1::Link::from).collect(),
+                links: view.reports.values().map(link).collect(),
             })
         };
         Ok(Response::new(Box::pin(updates.map(update))))
@@ -72,9 +79,18 @@ impl Gateway for LocalServer {
     }
 }
 
-/// Serves until the process ends, because readers need the links during a drain too.
+/// A socket that listens on all addresses also accepts IPv4.
+fn on_this_machine(address: SocketAddr) -> SocketAddr {
+    match address.ip().is_unspecified() {
+        true => (Ipv4Addr::LOCALHOST, address.port()).into(),
+        false => address,
+    }
+}
+
+/// Serves until the process ends, because readers need the links during a drain too. Tunnels are accepted at `tunnels`.
 pub(super) async fn serve(
     socket: Socket,
+    tunnels: Option<SocketAddr>,
     links: Arc<watch::Sender<Arc<LinkView>>>,
     bound: Arc<watch::Sender<Arc<BoundPlaces>>>,
     shutdown: Shutdown,
@@ -84,6 +100,9 @@ pub(super) async fn serve(
         .add_service(GatewayServer::new(LocalServer {
             links: Arc::downgrade(&links),
             bound: Arc::downgrade(&bound),
+            relay: tunnels
+                .map(|address| on_this_machine(address).to_string())
+                .unwrap_or_default(),
         }))
         .serve_with_incoming_shutdown(
             incoming_uds(socket),

@@ -8,13 +8,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
-use tombolo_proxy::Destination;
-use tombolo_proxy::balance::Attempt;
-use tombolo_proxy::connect::Connected;
-use tombolo_proxy::flow::FlowError;
-use tombolo_proxy::record::{Bytes, End, FlowInfo, Telemetry};
+use tombolo_proxy::telemetry::{self, Bytes, End, ErrorKind, FlowError, FlowInfo};
 
 /// From a connection within the cluster to a flow that needed three attempts, in seconds.
 const OPEN_BUCKETS: [f64; 12] = [
@@ -241,21 +238,21 @@ impl Metrics {
     }
 }
 
-impl Telemetry for Metrics {
+impl telemetry::Metrics for Metrics {
     fn began(&self, flow: &FlowInfo) {
-        self.open(flow.protocol, direction(flow, None)).inc();
+        self.open(flow.callee.protocol(), direction(flow, None)).inc();
     }
 
-    fn connected(&self, flow: &FlowInfo, connected: &Connected, after: Duration) -> Bytes {
-        let before = direction(flow, None);
-        let direction = direction(flow, Some(&connected.attempt));
-        self.open(flow.protocol, before).dec();
-        self.open(flow.protocol, direction).inc();
+    fn connected(&self, flow: &FlowInfo, path: Option<Security>, attempts: usize, after: Duration) -> Bytes {
+        let before = direction(flow, flow.path);
+        let direction = direction(flow, path);
+        self.open(flow.callee.protocol(), before).dec();
+        self.open(flow.callee.protocol(), direction).inc();
         self.open_seconds
             .get_or_create_owned(&DirectionLabels { direction })
             .observe(after.as_secs_f64());
         // Only the gateway of the clients tries other clusters.
-        if connected.attempts > 1 && direction != Direction::Inbound {
+        if attempts > 1 && direction != Direction::Inbound {
             self.redispatched.inc();
         }
         let bytes = |towards| {
@@ -268,15 +265,15 @@ impl Telemetry for Metrics {
         }
     }
 
-    fn ended(&self, flow: &FlowInfo, by: Option<&Attempt>, end: &Result<End, FlowError>, _after: Duration) {
-        let direction = direction(flow, by);
-        self.open(flow.protocol, direction).dec();
+    fn ended(&self, flow: &FlowInfo, end: &Result<End, FlowError>, _after: Duration) {
+        let direction = direction(flow, flow.path);
+        self.open(flow.callee.protocol(), direction).dec();
         let outcome = outcome(direction, end);
         if let (Outcome::Refused, Err(error)) = (outcome, end) {
             let refusal = error.refusal().as_str();
             self.refused.get_or_create_owned(&RefusalLabels { refusal }).inc();
         }
-        let flows = match flow.protocol {
+        let flows = match flow.callee.protocol() {
             Protocol::Udp => &self.udp_flows,
             _ => &self.flows,
         };
@@ -291,15 +288,11 @@ impl Telemetry for Metrics {
 }
 
 /// The direction of a flow. Flows of clients count as outbound until they are connected.
-fn direction(flow: &FlowInfo, by: Option<&Attempt>) -> Direction {
-    match (&flow.destination, by) {
-        (Destination::Export(_) | Destination::Application(_), _) => Direction::Inbound,
-        (Destination::Import { .. } | Destination::Address(_), Some(Attempt::Endpoint { .. })) => {
-            Direction::Local
-        }
-        (Destination::Import { .. } | Destination::Relayed(..) | Destination::Address(_), _) => {
-            Direction::Outbound
-        }
+fn direction(flow: &FlowInfo, path: Option<Security>) -> Direction {
+    match (flow.direction, path) {
+        (telemetry::Direction::Inbound, _) => Direction::Inbound,
+        (telemetry::Direction::Outbound, Some(Security::Plain | Security::Mtls)) => Direction::Local,
+        (telemetry::Direction::Outbound | telemetry::Direction::Relayed, _) => Direction::Outbound,
     }
 }
 
@@ -309,9 +302,9 @@ fn outcome(direction: Direction, end: &Result<End, FlowError>) -> Outcome {
         Ok(End::ResetByLocal(_)) => Outcome::ResetByLocal,
         Ok(End::ResetByTunnel(_) | End::Revoked(_)) => Outcome::ResetByTunnel,
         Ok(End::ResetAtDrain) => Outcome::ResetAtDrain,
-        Err(FlowError::Abandoned) => Outcome::NotConnected,
+        Err(error) if error.kind == ErrorKind::Abandoned => Outcome::NotConnected,
         Err(_) if direction == Direction::Inbound => Outcome::Refused,
-        Err(FlowError::OverLimit(_)) => Outcome::OverLimit,
+        Err(error) if error.kind == ErrorKind::OverLimit => Outcome::OverLimit,
         Err(_) => Outcome::NotConnected,
     }
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
-use tombolo_proxy::Links;
+use tombolo_proxy::upstream::Links;
 use tombolo_tunnel::{Endpoint, TransportChoice, Tunnel, TunnelEvent};
 use tracing::{debug, info};
 

@@ -13,11 +13,10 @@ use tombolo_daemon::supervise::{SuperviseError, infallible};
 use tombolo_daemon::uds::UdsError;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::{Observer, report};
-use tombolo_proxy::accept::Listeners;
-use tombolo_proxy::backends::Via;
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
-use tombolo_proxy::observe;
-use tombolo_proxy::{Proxy, Settings, health};
+use tombolo_proxy::drill::{Sender, send_traffic};
+use tombolo_proxy::gateway::Gateway;
+use tombolo_proxy::upstream::Settings;
 use tombolo_tunnel::{
     BindError, Endpoint, EndpointConfig, IdentityConfig, LocalIdentity, LocalIdentityError, TransportChoice,
 };
@@ -31,7 +30,6 @@ use super::metrics::Metrics;
 use super::peers::{INBOUND_QUEUE, Peers};
 use super::tunnels::LinkTunnels;
 use super::{drill, local_server, state};
-use crate::admission::Admission;
 use crate::links::Links;
 use crate::listeners::{ListenOn, Listeners as Wanted};
 
@@ -200,7 +198,7 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     };
     let state: Arc<OnceLock<state::Reader>> = Arc::default();
     let observer = Observer::of_gateway(site.cluster.clone());
-    let started: Arc<OnceLock<Arc<Proxy>>> = Arc::default();
+    let started: Arc<OnceLock<Arc<Gateway>>> = Arc::default();
     let (counting, reporting) = (Arc::clone(&observer), Arc::clone(&started));
     startup.answer("/calls", move || json!(counting.counted_calls()));
     startup.answer(report::PATH, move || {
@@ -246,27 +244,21 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     let (view, views) = watch::channel(Arc::new(LinkView::default()));
     let (links_changed, links) = watch::channel(Arc::default());
     let view = Arc::new(view);
-    let proxy = Proxy::new(Settings {
+    let settings = Settings {
         cluster: site.cluster.clone(),
         locality: site.locality.clone(),
-        via: Via::Tunnels,
         seams: seams.clone(),
         shutdown: shutdown.clone(),
         identity: identity.clone(),
         snapshots: snapshots.clone(),
         links,
         tunnels: Arc::new(LinkTunnels(views.clone())),
-        authorize: Arc::new(Admission {
-            shutdown: shutdown.clone(),
-        }),
-        telemetry: Arc::new(metrics.clone()),
+        metrics: Arc::new(metrics.clone()),
         observer,
-        limits: context::limits(),
         own: None,
         pod: Vec::new(),
-        requests_of: None,
-        labels: Default::default(),
-    });
+    };
+    let proxy = Gateway::new(settings, context::FLOWS_MAX, context::FLOWS_PER_SOURCE);
     let context = Arc::new(Context {
         site,
         seams: seams.clone(),
@@ -276,14 +268,14 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
         metrics,
         proxy: Arc::clone(&proxy),
     });
-    let open = Listeners::new(Arc::clone(&proxy), own_ports);
+    let open = proxy.listeners(own_ports);
     // They are set only here, so this cannot fail.
     drop(started.set(Arc::clone(&proxy)));
     drop(state.set(state::reader(Arc::clone(&context), open.statuses())));
 
     let (inbound, inbound_tunnels) = mpsc::channel(INBOUND_QUEUE);
     let handler = Arc::new(Inbound {
-        proxy: Arc::clone(&proxy),
+        context: Arc::clone(&context),
         tunnels: inbound,
     });
     let profile = LinkProfile::from(section.profile);
@@ -313,14 +305,9 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     };
     supervisor.essential("links", peers.run());
     let published = Arc::new(watch::channel(Arc::default()).0);
-    let local = local_server::serve(links_socket, view, Arc::clone(&published), shutdown);
+    let local = local_server::serve(links_socket, listen, view, Arc::clone(&published), shutdown);
     supervisor.companion("local server", local);
-    supervisor.companion("health", infallible(health::keep(Arc::clone(&proxy))));
-    supervisor.companion(
-        "access",
-        infallible(tombolo_proxy::access::follow(Arc::clone(&proxy))),
-    );
-    supervisor.companion("observer", infallible(observe::keep(Arc::clone(&proxy))));
+    supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
     let listener_task = ListenerTask {
         context: Arc::clone(&context),
         listeners: Wanted::new(listen_on),
@@ -334,7 +321,7 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     supervisor.essential("drill cuts", cuts);
     supervisor.essential(
         "drill traffic",
-        tombolo_proxy::drill::send_traffic(proxy, drills, agent, REPORT_MAX_BYTES),
+        send_traffic(Sender::Gateway(proxy), drills, agent, REPORT_MAX_BYTES),
     );
     supervisor.essential("tunnels", drain(context, endpoint, drain_time));
     supervisor.run_until_shutdown().await.map(drop)?;

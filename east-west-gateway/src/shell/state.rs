@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
-use tombolo_proxy::accept::{Statuses, report};
+use tombolo_proxy::listen::{Statuses, report};
 
 use super::context::Context;
 
@@ -28,11 +28,10 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
         .collect();
     let ejected: Vec<String> = context
         .proxy
-        .health()
+        .upstream
         .ejected()
-        .values()
-        .flat_map(|ejected| ejected.iter())
-        .map(|(_, address, port)| std::net::SocketAddr::new(*address, *port).to_string())
+        .iter()
+        .map(|(_, address)| address.to_string())
         .collect();
     let (tcp, udp) = context.metrics.open_flows();
     json!({

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tombolo_clusterset::ClusterId;
-use tombolo_proxy::connect::{NoTunnel, Tunnels};
+use tombolo_proxy::upstream::{NoTunnel, Tunnels};
 use tombolo_tunnel::Tunnel;
 
 use super::context::LinkView;

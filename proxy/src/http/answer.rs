@@ -7,21 +7,18 @@ use tombolo_observability::call::Cause;
 use tombolo_traffic::Request;
 use tombolo_traffic::model::{Abort, Cors, DirectResponse, Redirect};
 
-use super::message::{Headers, Length, RequestHead, ResponseHead};
-
-/// The header that says who made an answer, and why.
-pub(crate) const REASON_HEADER: &str = "x-tombolo-reason";
+use crate::codec::message::{Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 
 /// An answer with its body.
 #[derive(Debug)]
-pub(crate) struct LocalAnswer {
+pub(crate) struct LocalResponse {
     pub(crate) head: ResponseHead,
     pub(crate) body: Bytes,
     /// Why it is an error.
     pub(crate) cause: Option<Cause>,
 }
 
-impl LocalAnswer {
+impl LocalResponse {
     pub(crate) fn because(self, cause: Cause) -> Self {
         Self {
             cause: Some(cause),
@@ -42,20 +39,20 @@ mod grpc {
 }
 
 /// An error. gRPC clients get a gRPC status, because they do not understand others.
-pub(crate) fn error(request: &RequestHead, status: u16, reason: &str) -> LocalAnswer {
+pub(crate) fn error(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
     let cause = match status {
         404 | 500 => Some(Cause::NoRoute),
         429 => Some(Cause::RateLimited),
         503 => Some(Cause::NoEndpoint),
         _ => None,
     };
-    LocalAnswer {
+    LocalResponse {
         cause,
         ..error_of(request, status, reason)
     }
 }
 
-fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalAnswer {
+fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
     if request.is_grpc() {
         let code = match status {
             400 => grpc::INTERNAL,
@@ -75,7 +72,7 @@ fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalAnswer {
 }
 
 /// A call that has failed with a gRPC status: a response without a body, whose headers are also its trailers.
-pub(crate) fn grpc_status(code: u16, reason: &str) -> LocalAnswer {
+pub(crate) fn grpc_status(code: u16, reason: &str) -> LocalResponse {
     let mut headers = Headers::default();
     headers.set("content-type", "application/grpc");
     headers.set("grpc-status", code.to_string());
@@ -88,7 +85,7 @@ pub(crate) fn grpc_status(code: u16, reason: &str) -> LocalAnswer {
         length: Length::Empty,
         upgrade: None,
     };
-    LocalAnswer {
+    LocalResponse {
         head,
         body: Bytes::new(),
         cause: None,
@@ -100,19 +97,19 @@ fn percent_encoded(text: &str) -> String {
     text.replace('%', "%25")
 }
 
-pub(crate) fn plain(status: u16, body: Bytes) -> LocalAnswer {
+pub(crate) fn plain(status: u16, body: Bytes) -> LocalResponse {
     let mut head = ResponseHead::new(status, body.len());
     if !body.is_empty() {
         head.headers.set("content-type", "text/plain; charset=utf-8");
     }
-    LocalAnswer {
+    LocalResponse {
         head,
         body,
         cause: None,
     }
 }
 
-pub(crate) fn redirect(redirect: &Redirect, request: &RequestHead, port: u16) -> LocalAnswer {
+pub(crate) fn redirect(redirect: &Redirect, request: &RequestHead, port: u16) -> LocalResponse {
     let mut answer = plain(redirect.status, Bytes::new());
     let location = redirect.location(request, port);
     // A location with characters that end the line cannot come from a valid request.
@@ -121,12 +118,12 @@ pub(crate) fn redirect(redirect: &Redirect, request: &RequestHead, port: u16) ->
     answer
 }
 
-pub(crate) fn direct(response: &DirectResponse) -> LocalAnswer {
+pub(crate) fn direct(response: &DirectResponse) -> LocalResponse {
     plain(response.status, Bytes::copy_from_slice(response.body.as_bytes()))
 }
 
 /// The error that a rule injects.
-pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalAnswer {
+pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalResponse {
     const REASON: &str = "a rule injects this error";
     let answer = match abort {
         Abort::Http(status) => error_of(request, status, REASON),
@@ -136,7 +133,7 @@ pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalAnswer {
 }
 
 /// The answer to a preflight request that `cors` covers. Others are for the application.
-pub(crate) fn preflight(cors: &Cors, request: &RequestHead) -> Option<LocalAnswer> {
+pub(crate) fn preflight(cors: &Cors, request: &RequestHead) -> Option<LocalResponse> {
     let origin = allowed_origin(cors, request)?;
     let method = request.header("access-control-request-method")?;
     if !request.is("OPTIONS") {

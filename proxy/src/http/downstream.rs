@@ -1,24 +1,37 @@
 //! What belongs to the connection of one client, and ends with it.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::endpoints::Endpoint;
-use super::pool::Owner;
-use super::upstream::Http1;
-use crate::balance::Attempt;
+use crate::codec::Version;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
+use crate::upstream::connection::Http1;
+use crate::upstream::endpoints::Endpoint;
+use crate::upstream::pool::Owner;
+use crate::upstream::{Attempt, Upstream};
 
 /// Most backend connections that are pinned to one client. It needs one for each backend at which it has logged in.
 const PINNED_MAX: usize = 8;
 
-/// The state of a client's connection.
+/// What all requests of a client's connection share.
+#[derive(Debug, Clone)]
+pub(crate) struct Session {
+    pub(crate) upstream: Arc<Upstream>,
+    pub(crate) client: SocketAddr,
+    /// The address by which session affinity knows the client.
+    pub(crate) affinity: IpAddr,
+    /// The version that the client speaks.
+    pub(crate) version: Version,
+    pub(crate) downstream: Arc<Downstream>,
+}
+
+/// The backend connections of one client.
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
@@ -28,7 +41,6 @@ pub(crate) struct Downstream {
     /// The application takes no further HTTP/2 requests over this connection.
     pub(crate) going_away: Arc<Notify>,
     is_new: AtomicBool,
-    application: OnceLock<Arc<Endpoint>>,
     pinned: Mutex<Vec<PinnedConnection>>,
 }
 
@@ -49,20 +61,12 @@ impl Default for Downstream {
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
             is_new: AtomicBool::new(false),
-            application: OnceLock::new(),
             pinned: Mutex::default(),
         }
     }
 }
 
 impl Downstream {
-    /// The application at `address`, with connections for this client alone.
-    pub(crate) fn application(&self, address: SocketAddr) -> &Arc<Endpoint> {
-        let attempt = Attempt::Endpoint { address, mtls: false };
-        self.application
-            .get_or_init(|| Arc::new(Endpoint::new(attempt, None)))
-    }
-
     /// Waits until no other request dials `endpoint`, because HTTP/2 requests can use its connection. None: such a dial has ended meanwhile.
     /// If it has failed, the waiting requests all dial at once, so that they do not fail one after the other.
     pub(crate) async fn turn_to_dial(&self, endpoint: &Endpoint) -> Option<Permit<Attempt>> {

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::body::{Body, CopyError, Sink, copy};
-use super::message::{Frame, Headers};
+use crate::codec::body::{Body, CopyError, Sink, copy};
+use crate::codec::message::{Frame, Headers};
 
 /// Longest body that can be sent again, bytes. Linkerd has the same limit. A longer one is sent once.
 const KEPT_MAX: usize = 64 * 1024;

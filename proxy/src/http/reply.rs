@@ -5,12 +5,12 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::answer::LocalAnswer;
-use super::body::{Sink, cancellation};
-use super::h1::connection::Writer;
-use super::h1::head::Connection;
-use super::h2::{self as convert, of_h2};
-use super::message::{Frame, Length, ResponseHead};
+use super::answer::LocalResponse;
+use crate::codec::body::{Sink, cancellation};
+use crate::codec::h1::connection::Writer;
+use crate::codec::h1::head::Connection;
+use crate::codec::h2::{self as convert, of_h2};
+use crate::codec::message::{Frame, Length, ResponseHead};
 
 /// Where the response to one request goes.
 #[derive(Debug)]
@@ -70,8 +70,8 @@ impl Reply<'_> {
     }
 
     /// Sends an answer of this process.
-    pub(crate) async fn answer(&mut self, answer: LocalAnswer, is_head_request: bool) -> io::Result<()> {
-        let LocalAnswer { mut head, body, .. } = answer;
+    pub(crate) async fn answer(&mut self, answer: LocalResponse, is_head_request: bool) -> io::Result<()> {
+        let LocalResponse { mut head, body, .. } = answer;
         if is_head_request {
             head.length = Length::Empty;
         }

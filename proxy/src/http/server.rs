@@ -10,15 +10,18 @@ use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
-use super::body::Body;
-use super::exchange::{After, Context, Exchange};
-use super::h1::body::Remaining;
-use super::h1::connection::{HeadError, Reader, Writer, join, split};
-use super::h1::head::{Malformed, TOO_LARGE};
-use super::h2::body::Receiver;
-use super::h2::{self as convert, of_h2, settings};
+use super::downstream::Session;
+use super::exchange::{After, Exchange};
 use super::reply::Reply;
 use super::{answer, boxed, upgrade};
+use crate::codec::Version;
+use crate::codec::body::Body;
+use crate::codec::h1::body::Remaining;
+use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
+use crate::codec::h1::head::{Malformed, TOO_LARGE};
+use crate::codec::h2::body::Receiver;
+use crate::codec::h2::{self as convert, of_h2, settings};
+use crate::telemetry::End;
 
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -32,36 +35,51 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 /// A client that pauses for so long sends no more.
 const LINGER_PAUSE: Duration = Duration::from_secs(1);
 
-/// The version that a client speaks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
-    /// HTTP/1.0 or HTTP/1.1.
-    Http1,
-    /// HTTP/2 without negotiation.
-    Http2,
-}
+/// Serves the requests of one connection for a direction.
+pub(crate) trait Handler: Send + Sync + 'static {
+    fn session(&self) -> &Session;
 
-/// Serves all requests of a connection.
-pub(crate) async fn serve(context: Context, stream: Stream) -> io::Result<()> {
-    match context.http2 {
-        false => http1(&context, stream).await,
-        true => http2(context, stream).await,
+    /// Serves one request. An error means that the client's connection has failed.
+    fn serve(&self, exchange: &mut Exchange<'_>) -> impl Future<Output = io::Result<After>> + Send;
+
+    /// Whether a policy decides about single requests, which a client must not avoid by a CONNECT.
+    fn checks_requests(&self) -> bool {
+        false
     }
 }
 
-async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
+/// Serves all requests of a connection.
+pub(crate) async fn serve(handler: impl Handler, stream: Stream) -> End {
+    let served = match handler.session().version {
+        Version::Http1 => http1(&handler, stream).await,
+        Version::Http2 => Box::pin(http2(handler, stream)).await,
+    };
+    served.map_or_else(|error| End::ResetByLocal(error.to_string()), |()| End::Completed)
+}
+
+/// Runs one request.
+#[expect(
+    clippy::manual_async_fn,
+    reason = "the future of an `async fn` would contain `exchange` twice"
+)]
+fn run<'e>(handler: &'e impl Handler, mut exchange: Exchange<'e>) -> impl Future<Output = io::Result<After>> {
+    async move { handler.serve(&mut exchange).await }
+}
+
+async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
+    let session = handler.session();
     let (mut reader, mut writer) = split(stream);
-    let shutdown = &context.proxy.shutdown;
+    let shutdown = &session.upstream.process.shutdown;
     let mut drain = pin!(shutdown.drain());
     // A timer for each request would take time. This one is moved when it has run out.
     let mut idle = pin!(sleep(IDLE_MAX));
-    let mut used = context.proxy.now();
-    context.downstream.set_new(true);
+    let mut used = session.upstream.process.now();
+    session.downstream.set_new(true);
     loop {
         let begins = tokio::select! {
             biased;
             begins = reader.begins() => begins?,
-            () = context.downstream.ended() => false,
+            () = session.downstream.ended() => false,
             () = &mut drain => false,
             () = &mut idle => {
                 let until = (used + IDLE_MAX).into();
@@ -102,20 +120,15 @@ async fn http1(context: &Context, stream: Stream) -> io::Result<()> {
                 connection,
             },
         };
-        match boxed(|| exchange.run(context)).await? {
+        match boxed(|| run(handler, exchange)).await? {
             After::Continue if remaining == Remaining::Nothing => {
-                context.downstream.set_new(false);
-                used = context.proxy.now();
+                session.downstream.set_new(false);
+                used = session.upstream.process.now();
             }
             After::Continue | After::Close => return end(reader, writer).await,
             After::Tunnel { backend, is_connect } => {
-                return Box::pin(upgrade::relay(
-                    context,
-                    join(reader, writer),
-                    *backend,
-                    is_connect,
-                ))
-                .await;
+                let refuses_requests = is_connect && handler.checks_requests();
+                return Box::pin(upgrade::relay(join(reader, writer), *backend, refuses_requests)).await;
             }
         }
     }
@@ -140,33 +153,34 @@ async fn end(mut reader: Reader, mut writer: Writer) -> io::Result<()> {
     join(reader, writer).0.reset_on_drop(false)
 }
 
-async fn http2(context: Context, stream: Stream) -> io::Result<()> {
+async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     // HTTP/2 has its own way to tell that a request was cut off.
     stream.reset_on_drop(false)?;
-    let context = Arc::new(context);
+    let handler = Arc::new(handler);
+    let session = handler.session();
     let gathered = Gathered::new(stream);
     let handshake = gathered.drive(settings::server().handshake::<_, Bytes>(gathered.clone()));
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
     let accept = async {
-        let mut drain = pin!(context.proxy.shutdown.drain());
-        let mut going_away = pin!(context.downstream.going_away.notified());
+        let mut drain = pin!(session.upstream.process.shutdown.drain());
+        let mut going_away = pin!(session.downstream.going_away.notified());
         let mut check = pin!(sleep(HEAD_TIMEOUT));
-        let (mut drains, mut used) = (false, context.proxy.now());
+        let (mut drains, mut used) = (false, session.upstream.process.now());
         loop {
             tokio::select! {
                 accepted = connection.accept() => {
                     let Some(accepted) = accepted else { return Ok(()) };
                     let (request, respond) = accepted.map_err(of_h2)?;
-                    let context = Arc::clone(&context);
-                    used = context.proxy.now();
+                    let handler = Arc::clone(&handler);
+                    used = session.upstream.process.now();
                     // The runtime moves the future of a task several times.
-                    tokio::spawn(boxed(|| stream_of(context, request, respond)));
+                    tokio::spawn(boxed(|| stream_of(handler, request, respond)));
                     continue;
                 }
                 () = &mut drain, if !drains => {}
                 () = &mut going_away, if !drains => {}
                 () = &mut check => {
-                    let now = context.proxy.now();
+                    let now = session.upstream.process.now();
                     check.as_mut().reset(Instant::from(now + HEAD_TIMEOUT));
                     if connection.has_streams() {
                         used = now;
@@ -184,7 +198,7 @@ async fn http2(context: Context, stream: Stream) -> io::Result<()> {
             connection.graceful_shutdown();
             check
                 .as_mut()
-                .reset(Instant::from(context.proxy.now() + HEAD_TIMEOUT));
+                .reset(Instant::from(session.upstream.process.now() + HEAD_TIMEOUT));
             drains = true;
         }
     };
@@ -193,7 +207,7 @@ async fn http2(context: Context, stream: Stream) -> io::Result<()> {
 
 /// Serves one HTTP/2 request.
 async fn stream_of(
-    context: Arc<Context>,
+    handler: Arc<impl Handler>,
     request: http::Request<h2::RecvStream>,
     respond: h2::server::SendResponse<Bytes>,
 ) {
@@ -203,7 +217,7 @@ async fn stream_of(
         reply.answer(answer, head.is("HEAD")).await
     } else {
         let body = Body::Http2(Receiver::new(request.into_body()));
-        Exchange { head, body, reply }.run(&context).await.map(drop)
+        handler.serve(&mut Exchange { head, body, reply }).await.map(drop)
     };
     if let Err(error) = served {
         tracing::debug!(%error, "an HTTP/2 request ended early");

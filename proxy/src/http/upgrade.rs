@@ -6,38 +6,29 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tombolo_daemon::seam::net::Stream;
 
-use super::exchange::{Called, Context};
-use super::h1::connection::join;
-use super::upstream::Http1;
-use crate::detect::{Guess, guess};
+use crate::codec::h1::connection::join;
+use crate::flow::detect::{Guess, guess};
+use crate::upstream::connection::Http1;
 
 /// Size of a read while the first bytes of a tunnel are checked.
 const READ_SIZE: usize = 16 * 1024;
 
 /// Copies between client and backend until both have ended. `from_client` was read already.
 pub(super) async fn relay(
-    context: &Context,
     (mut client, mut from_client): (Stream, BytesMut),
     backend: Http1,
-    is_connect: bool,
+    refuses_requests: bool,
 ) -> io::Result<()> {
     let (mut backend, from_backend) = join(backend.reader, backend.writer);
     backend.reset_on_drop(true)?;
     send(&mut client, &from_backend).await?;
-    if is_connect && checks_requests(context) {
+    if refuses_requests {
         refuse_requests(&mut client, &mut from_client, &mut backend).await?;
     }
     send(&mut backend, &from_client).await?;
     tombolo_daemon::relay::relay(&mut client, &mut backend, |_, _| {}).await?;
     client.reset_on_drop(false)?;
     backend.reset_on_drop(false)
-}
-
-fn checks_requests(context: &Context) -> bool {
-    let Called::Application(application) = &context.called else {
-        return false;
-    };
-    (application.requests.terms(&context.proxy)).is_none_or(|terms| terms.checks_requests())
 }
 
 /// Fails if the client's first bytes are HTTP. Many servers answer 200 to any method, and read on. Their next requests would pass no rule.

@@ -24,7 +24,7 @@ fn pools() -> Pools {
     // With this seed, the lower address comes first.
     let mut pools = Pools::new(LinkProfile::LAN, 0);
     assert_eq!(
-        pools.set_gateways(Way::Direct.gateways(&fixtures::snapshot())),
+        pools.set_gateways(Way::Local.gateways(&fixtures::snapshot(), &LinkTable::new())),
         []
     );
     pools
@@ -43,18 +43,18 @@ fn open_tunnels_come_first_and_suspect_ones_last() {
     let now = Instant::now();
     let mut pools = pools();
     let [first, second] = gke();
-    assert_eq!(pools.choose(&cluster("gke"), now), Choice::Try(gke().to_vec()));
-    assert_eq!(pools.choose(&cluster("kind"), now), Choice::None);
+    assert_eq!(pools.choose(&[&cluster("gke")], now), Choice::Try(gke().to_vec()));
+    assert_eq!(pools.choose(&[&cluster("kind")], now), Choice::None);
     open(&mut pools, &second, now);
     assert_eq!(
-        pools.choose(&cluster("gke"), now),
+        pools.choose(&[&cluster("gke")], now),
         Choice::Try(vec![second.clone(), first.clone()])
     );
     let later = now + 400 * MS;
     pools.on_pinged(&second, now + 50 * MS);
     assert_eq!(pools.poll(&second, later), Some(LinkState::Suspect));
     assert_eq!(
-        pools.choose(&cluster("gke"), later),
+        pools.choose(&[&cluster("gke")], later),
         Choice::Try(vec![first, second])
     );
     assert_eq!(pools.links(later)[&cluster("gke")].state, LinkState::Suspect);
@@ -76,7 +76,7 @@ fn a_lost_path_is_dialled_again_while_it_is_in_use() {
     loop {
         pools.on_lost(&eks, "refused".to_owned(), now, &mut rng);
         pools.poll(&eks, now);
-        let Choice::Rest { until } = pools.choose(&cluster("eks"), now) else {
+        let Choice::Rest { until } = pools.choose(&[&cluster("eks")], now) else {
             panic!("expected a pause");
         };
         assert!((REDIAL_BASE..=REDIAL_MAX).contains(&(until - now)));
@@ -93,7 +93,10 @@ fn a_lost_path_is_dialled_again_while_it_is_in_use() {
     assert!(redials >= 20, "{redials}");
     assert_eq!(pools.begin_redials(now), [], "no longer in use");
     assert_eq!(state(&pools, now), LinkState::Unknown);
-    assert_eq!(pools.choose(&cluster("eks"), now), Choice::Try(vec![eks.clone()]));
+    assert_eq!(
+        pools.choose(&[&cluster("eks")], now),
+        Choice::Try(vec![eks.clone()])
+    );
     assert!(pools.begin_dial(&eks, now));
 }
 
@@ -110,7 +113,7 @@ fn unused_tunnels_and_removed_gateways_are_reported() {
     let mut snapshot = fixtures::snapshot();
     snapshot.clusters.get_mut("gke").unwrap().gateways.remove(0);
     assert_eq!(
-        pools.set_gateways(Way::Direct.gateways(&snapshot)),
+        pools.set_gateways(Way::Local.gateways(&snapshot, &LinkTable::new())),
         vec![first.clone()]
     );
     assert!(
@@ -118,7 +121,7 @@ fn unused_tunnels_and_removed_gateways_are_reported() {
         "the gateway was removed during the dial"
     );
     pools.on_replaced(&second);
-    assert_eq!(pools.choose(&cluster("gke"), later), Choice::Try(vec![second]));
+    assert_eq!(pools.choose(&[&cluster("gke")], later), Choice::Try(vec![second]));
 }
 
 #[test]
@@ -165,17 +168,20 @@ fn a_gateway_that_is_going_away_is_dialled_last() {
     open(&mut pools, &first, now);
     pools.on_going_away(&first, now);
     let others_first = Choice::Try(vec![second.clone(), first.clone()]);
-    assert_eq!(pools.choose(&cluster("gke"), now), others_first);
+    assert_eq!(pools.choose(&[&cluster("gke")], now), others_first);
     let later = now + REDIAL_MAX;
-    assert_eq!(pools.choose(&cluster("gke"), later), Choice::Try(gke().to_vec()));
+    assert_eq!(
+        pools.choose(&[&cluster("gke")], later),
+        Choice::Try(gke().to_vec())
+    );
 }
 
 #[test]
 fn sidecars_spread_over_equal_gateways() {
     let first = |seed| {
         let mut pools = Pools::new(LinkProfile::LAN, seed);
-        pools.set_gateways(Way::Direct.gateways(&fixtures::snapshot()));
-        match pools.choose(&cluster("gke"), Instant::now()) {
+        pools.set_gateways(Way::Local.gateways(&fixtures::snapshot(), &LinkTable::new()));
+        match pools.choose(&[&cluster("gke")], Instant::now()) {
             Choice::Try(gateways) => gateways[0].clone(),
             other => panic!("{other:?}"),
         }
@@ -203,7 +209,7 @@ fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
             cluster: cluster("home"),
             service: vec![ip.parse().unwrap()],
         };
-        way.gateways(&snapshot)
+        way.gateways(&snapshot, &LinkTable::new())
     };
     let expected = Gateway {
         cluster: cluster("home"),

@@ -3,7 +3,7 @@
 //! The rule must exempt the sidecar's own connections. The sidecar resets its own connections if they arrive here,
 //! because serving them would create a loop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::places::{Place, Target};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_proxy::Destination;
-use tombolo_proxy::connect::OwnConnections;
+use tombolo_proxy::outbound::Destination;
+use tombolo_proxy::upstream::OwnConnections;
 use tombolo_wire::local::SnapshotFeed;
 
 use crate::listeners;
@@ -74,12 +74,7 @@ impl Capture {
             ends(stream, client).map_err(|error| format!("cannot read the original destination: {error}"))?;
         let snapshot = self.snapshots.current().ok_or("there is no snapshot yet")?;
         let target = target(ends, &self.own, self.index.lock().of(snapshot))?;
-        Ok(Destination::Import {
-            scope: Scope::Clusterset,
-            target,
-            own_last: false,
-            hidden: BTreeSet::new(),
-        })
+        Ok(Destination::Service(Scope::Clusterset, target))
     }
 }
 

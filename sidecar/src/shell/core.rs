@@ -6,23 +6,17 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tombolo_clusterset::{ClusterId, LinkProfile, Namespace, Snapshot};
-use tombolo_daemon::crowd::Crowd;
+use tombolo_clusterset::{LinkProfile, Namespace};
 use tombolo_daemon::ready::Blocker;
-use tombolo_daemon::seam::net::Listener;
+use tombolo_daemon::seam::net::{Listener, Stream};
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{Supervisor, infallible};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_observability::workload::Workload;
 use tombolo_observability::{Observer, report};
-use tombolo_proxy::accept::{self, Statuses};
-use tombolo_proxy::authorize::{Authorize, Refused};
-use tombolo_proxy::backends::Via;
-use tombolo_proxy::connect::OwnConnections;
-use tombolo_proxy::health::{self, Member};
-use tombolo_proxy::record::FlowInfo;
-use tombolo_proxy::{Limits, Links, Proxy, Settings};
-use tombolo_proxy::{http, observe};
+use tombolo_proxy::listen::{self, Statuses};
+use tombolo_proxy::outbound::{self, Outbound};
+use tombolo_proxy::upstream::{Links, OwnConnections, Settings};
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, LocalIdentity, LocalIdentityError, Metrics as TunnelMetrics, NoFlows,
 };
@@ -35,12 +29,6 @@ use super::tunnels::OwnTunnels;
 use super::{drills, links, tap, tcp_probes};
 use crate::metrics::Metrics;
 use crate::pools::Way;
-
-/// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
-const CONNECTIONS_MAX: usize = 16_384;
-
-/// Concurrent outbound UDP flows, each with one descriptor.
-const DATAGRAM_FLOWS_MAX: usize = 8_192;
 
 /// Updates from the agent and the gateway.
 #[derive(Debug, Clone)]
@@ -77,7 +65,7 @@ pub(super) struct Setup {
 /// A sidecar that has its identity and can serve flows.
 #[derive(Debug)]
 pub(super) struct Core {
-    pub(super) proxy: Arc<Proxy>,
+    pub(super) proxy: Arc<Outbound>,
     pub(super) metrics: Metrics,
     pub(super) observer: Arc<Observer>,
     pub(super) supervisor: Supervisor,
@@ -160,30 +148,29 @@ impl Core {
             ..EndpointConfig::sidecar(setup.site.cluster.clone())
         };
         let endpoint = Endpoint::bind(endpoint, identity.clone(), seams.clone(), Arc::new(NoFlows)).await?;
-        let gateways = Gateways::new(endpoint.clone(), setup.way.clone(), setup.profile, seams.clone());
+        let gateways = Gateways::new(
+            endpoint.clone(),
+            (setup.site.cluster.clone(), setup.way.clone()),
+            setup.profile,
+            seams.clone(),
+        );
         let (published, links) = watch::channel(Arc::default());
-        let proxy = Proxy::new(Settings {
+        let settings = Settings {
             cluster: setup.site.cluster.clone(),
             locality: setup.site.locality.clone(),
-            via: match setup.way {
-                Way::Direct => Via::OwnGateway,
-                Way::OwnGateways { .. } => Via::Relay,
-            },
             seams: seams.clone(),
             shutdown: shutdown.clone(),
             identity,
             snapshots: feeds.snapshots.clone(),
             links: links.clone(),
             tunnels: Arc::new(OwnTunnels(Arc::clone(&gateways))),
-            authorize: Arc::new(AnyCaller),
-            telemetry: Arc::new(metrics.clone()),
+            metrics: Arc::new(metrics.clone()),
             observer: Arc::clone(&observer),
-            limits: limits(),
             own: setup.own,
             pod: setup.pod,
-            requests_of: Some(setup.namespace),
-            labels: setup.labels,
-        });
+        };
+        let (namespace, labels) = (setup.namespace, setup.labels);
+        let proxy = Outbound::new(settings, outbound::Workload { namespace, labels });
         let link_task = links::LinkTask {
             snapshots: feeds.snapshots.clone(),
             reported: feeds.links,
@@ -192,13 +179,7 @@ impl Core {
             seams: seams.clone(),
         };
         supervisor.companion("links", infallible(link_task.run()));
-        supervisor.companion("health", infallible(health::keep(Arc::clone(&proxy))));
-        supervisor.companion(
-            "access",
-            infallible(tombolo_proxy::access::follow(Arc::clone(&proxy))),
-        );
-        supervisor.companion("requests", infallible(http::keep(Arc::clone(&proxy))));
-        supervisor.companion("observer", infallible(observe::keep(Arc::clone(&proxy))));
+        supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
         let apply = drills::apply(
             feeds.drills,
             feeds.snapshots,
@@ -226,10 +207,28 @@ impl Core {
         Ok(Some((core, has_snapshot)))
     }
 
+    /// Hands the connections of `listener` to `serve`, from when `start` resolves until the drain begins.
+    pub(super) fn accept<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        (name, listener): (&'static str, Listener),
+        start: impl Future + Send + 'static,
+        serve: impl Fn(Stream, SocketAddr) -> Result<F, String> + Send + 'static,
+    ) {
+        let (process, shutdown) = (Arc::clone(&self.proxy.upstream.process), self.shutdown.clone());
+        self.supervisor.essential(name, async move {
+            tokio::select! {
+                _ = start => {}
+                () = shutdown.drain() => return Ok(()),
+            }
+            listen::connections(&process, listener, shutdown.drain(), serve).await;
+            Ok(())
+        });
+    }
+
     /// Runs until the shutdown has drained.
     pub(super) async fn run(self) -> Result<(), Error> {
         let drained = self.supervisor.run_until_shutdown().await;
-        observe::flush(&self.proxy).await;
+        self.proxy.flush().await;
         // All flows have ended or were reset. Wait until the gateways confirm that they have no flows left, so that the
         // last bytes arrive.
         let until = self.shutdown.deadline().unwrap_or_else(|| self.seams.clock.now());
@@ -239,31 +238,10 @@ impl Core {
     }
 }
 
-/// The TLS handshake has checked the caller. The application decides what it may do.
-#[derive(Debug)]
-struct AnyCaller;
-
-impl Authorize for AnyCaller {
-    fn check(&self, _: &ClusterId, _: &FlowInfo, _: Option<&Snapshot>) -> Result<(), Refused> {
-        Ok(())
-    }
-}
-
-/// The limits of a sidecar for flows of its workload. Its clients share an address, so no limit is per address.
-fn limits() -> Limits {
-    let in_all = |max| Crowd::new(max, max);
-    Limits {
-        connections: in_all(CONNECTIONS_MAX),
-        datagrams: in_all(DATAGRAM_FLOWS_MAX),
-        // Sidecars accept no flows from tunnels.
-        inbound: in_all(0),
-    }
-}
-
 /// The parts that the admin server reports.
 #[derive(Debug)]
 pub(super) struct Parts {
-    pub(super) proxy: Arc<Proxy>,
+    pub(super) proxy: Arc<Outbound>,
     links: watch::Receiver<Arc<Links>>,
     gateways: Arc<Gateways>,
 }
@@ -300,7 +278,7 @@ fn state(setup: &Setup, feeds: &Feeds, parts: Option<&Parts>, listeners: Option<
         "drill": feeds.drills.current().map(|running| format!("{:?}", running.drill.kind)),
         "links": parts.map(links),
         "gateways": parts.map(paths),
-        "listeners": listeners.map(accept::report),
+        "listeners": listeners.map(listen::report),
         "ejected": parts.map(ejected),
     })
 }
@@ -331,11 +309,6 @@ fn paths(parts: &Parts) -> Value {
 }
 
 fn ejected(parts: &Parts) -> Value {
-    let ejected = parts.proxy.health().ejected();
-    let endpoint = |(cluster, address, port): &Member| json!({ "cluster": cluster, "endpoint": SocketAddr::new(*address, *port) });
-    ejected
-        .values()
-        .flat_map(|ejected| ejected.iter())
-        .map(endpoint)
-        .collect()
+    let endpoint = |(cluster, address)| json!({ "cluster": cluster, "endpoint": address });
+    parts.proxy.upstream.ejected().into_iter().map(endpoint).collect()
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
-use tombolo_proxy::Proxy;
+use tombolo_proxy::outbound::Outbound;
 use tombolo_tunnel::Endpoint;
 use tombolo_wire::local::{DrillFeed, RunningDrill, SnapshotFeed};
 
@@ -17,7 +17,7 @@ pub(super) async fn apply(
     drills: DrillFeed,
     snapshots: SnapshotFeed,
     endpoint: Endpoint,
-    proxy: Arc<Proxy>,
+    proxy: Arc<Outbound>,
     seams: Seams,
 ) {
     let mut running = drills.receiver();

@@ -1,4 +1,4 @@
-//! The tunnels to remote gateways: one for each, dialled when a flow needs it.
+//! The tunnels to gateways: one for each, dialled when a flow needs it.
 
 mod follow;
 
@@ -14,6 +14,7 @@ use tombolo_clusterset::{ClusterId, Link, LinkProfile, Snapshot};
 use tombolo_daemon::Seams;
 use tombolo_tunnel::limits::TUNNEL_AGE_MAX;
 use tombolo_tunnel::{Endpoint, TransportChoice, Tunnel};
+use tombolo_wire::local::LinkTable;
 
 use crate::pools::{Choice, Gateway, PathReport, Pools, Way};
 
@@ -23,6 +24,7 @@ const REMOVED_GRACE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Gateways {
     endpoint: Endpoint,
+    cluster: ClusterId,
     way: Way,
     inner: Mutex<Inner>,
     /// Notified when a path changes its state.
@@ -33,6 +35,8 @@ pub(super) struct Gateways {
 #[derive(Debug)]
 struct Inner {
     pools: Pools,
+    /// The links of the gateway on this machine.
+    reported: Arc<LinkTable>,
     slots: BTreeMap<Gateway, Slot>,
     rng: StdRng,
 }
@@ -47,15 +51,22 @@ enum Slot {
 type Dialled = watch::Receiver<Option<Result<Tunnel, Arc<str>>>>;
 
 impl Gateways {
-    pub(super) fn new(endpoint: Endpoint, way: Way, profile: LinkProfile, seams: Seams) -> Arc<Self> {
+    pub(super) fn new(
+        endpoint: Endpoint,
+        (cluster, way): (ClusterId, Way),
+        profile: LinkProfile,
+        seams: Seams,
+    ) -> Arc<Self> {
         let mut rng: StdRng = seams.entropy.rng();
         let inner = Inner {
             pools: Pools::new(profile, rng.random()),
+            reported: Arc::default(),
             slots: BTreeMap::new(),
             rng,
         };
         Arc::new(Self {
             endpoint,
+            cluster,
             way,
             inner: Mutex::new(inner),
             changes: watch::Sender::new(()),
@@ -80,10 +91,11 @@ impl Gateways {
     }
 
     /// Applies the gateways of a snapshot. Tunnels to removed gateways are closed.
-    pub(super) fn set_snapshot(&self, snapshot: &Snapshot) {
+    pub(super) fn set_snapshot(&self, snapshot: &Snapshot, reported: Arc<LinkTable>) {
         let gone: Vec<Slot> = {
             let mut inner = self.inner.lock();
-            let gone = inner.pools.set_gateways(self.way.gateways(snapshot));
+            let gone = inner.pools.set_gateways(self.way.gateways(snapshot, &reported));
+            inner.reported = reported;
             gone.iter()
                 .filter_map(|gateway| inner.slots.remove(gateway))
                 .collect()
@@ -97,12 +109,11 @@ impl Gateways {
 
     /// The gateways for a new flow to `cluster`.
     pub(super) fn choose(&self, cluster: &ClusterId) -> Choice {
-        let now = self.now();
-        let cluster = match &self.way {
-            Way::Direct => cluster,
-            Way::OwnGateways { cluster: own, .. } => own,
-        };
-        self.inner.lock().pools.choose(cluster, now)
+        let inner = self.inner.lock();
+        (inner.pools).choose(
+            &self.way.first_hops(&self.cluster, cluster, &inner.reported),
+            self.now(),
+        )
     }
 
     /// A flow uses the tunnel to `gateway`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tombolo_daemon::Seams;
-use tombolo_proxy::Links;
+use tombolo_proxy::upstream::Links;
 use tombolo_wire::local::{LinksFeed, SnapshotFeed};
 
 use super::gateways::Gateways;
@@ -36,7 +36,7 @@ impl LinkTask {
             reported.mark_unchanged();
             own.mark_unchanged();
             if let Some(snapshot) = snapshots.borrow_and_update().clone() {
-                self.gateways.set_snapshot(&snapshot);
+                self.gateways.set_snapshot(&snapshot, self.reported.current());
             }
             self.gateways.redial();
             let again = self.publish(&mut combined);

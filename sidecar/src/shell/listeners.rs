@@ -4,7 +4,7 @@ use tombolo_daemon::Seams;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
-use tombolo_proxy::accept::{Listeners, REBIND_AFTER};
+use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
 use tombolo_wire::local::SnapshotFeed;
 
 use crate::config::Mirror;

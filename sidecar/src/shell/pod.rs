@@ -7,6 +7,7 @@ mod outbound;
 mod reports;
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -14,18 +15,17 @@ use tokio::sync::watch;
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT, SIDECAR_ADMIN_PORT};
 use tombolo_clusterset::snapshot::Interest;
 use tombolo_clusterset::{LinkProfile, Locality};
-use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::workload::Workload;
-use tombolo_proxy::connect::OwnConnections;
-use tombolo_proxy::{accept, drill};
+use tombolo_proxy::drill::{Sender, send_traffic};
+use tombolo_proxy::upstream::OwnConnections;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity};
 use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, Needs, POD_REQUEST_MAX, SnapshotFeed};
 
 use self::cache::Cache;
 use self::inbound::Applications;
-use self::outbound::Outbound;
+use self::outbound::Destinations;
 use super::core::{Core, Feeds, Setup, listen};
 use super::run::Error;
 use crate::pod::{PodConfig, labels};
@@ -121,15 +121,8 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     )
     .await?;
     let applications = Applications::new(&config, Arc::clone(&core.proxy), snapshots.clone(), &seams).await;
-    let applications = Arc::new(applications);
-    let followed = Arc::clone(&applications);
-    core.supervisor
-        .companion("modes", infallible(async move { followed.follow().await }));
-    let (proxy, drain) = (Arc::clone(&core.proxy), shutdown.clone());
-    core.supervisor.essential("inbound", async move {
-        let destination = |stream: &Stream, client| applications.destination(stream, client);
-        accept::connections(proxy, incoming, destination, drain.drain()).await;
-        Ok(())
+    core.accept(("inbound", incoming), ready(()), move |stream, client| {
+        Ok(applications.called(&stream, client)?.serve(stream, client))
     });
     let outgoing = listen(
         "the port for outgoing connections",
@@ -139,14 +132,17 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     .await?;
     core.supervisor.essential(
         "drill traffic",
-        drill::send_traffic(Arc::clone(&core.proxy), drills, watching.clone(), POD_REQUEST_MAX),
+        send_traffic(
+            Sender::Sidecar(Arc::clone(&core.proxy)),
+            drills,
+            watching.clone(),
+            POD_REQUEST_MAX,
+        ),
     );
-    let outbound = Outbound::new(snapshots.clone(), own);
-    let (proxy, drain) = (Arc::clone(&core.proxy), shutdown.clone());
-    core.supervisor.essential("outbound", async move {
-        let destination = |stream: &Stream, client| outbound.destination(stream, client);
-        accept::connections(proxy, outgoing, destination, drain.drain()).await;
-        Ok(())
+    let (destinations, proxy) = (Destinations::new(snapshots.clone(), own), Arc::clone(&core.proxy));
+    core.accept(("outbound", outgoing), ready(()), move |stream, client| {
+        let (destination, proxy) = (destinations.find(&stream, client)?, Arc::clone(&proxy));
+        Ok(async move { proxy.serve(stream, client, destination.await).await })
     });
     core.supervisor
         .companion("cache", infallible(cache.keep(snapshots.clone())));

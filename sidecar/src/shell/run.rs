@@ -1,19 +1,16 @@
 //! Starts the sidecar of a workload outside of Kubernetes.
 
+use std::future::ready;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tombolo_daemon::crowd::Crowd;
-use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::supervise::SuperviseError;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::workload::Workload;
-use tombolo_proxy::accept::{self, Listeners};
-use tombolo_proxy::connect::OwnConnections;
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
-use tombolo_proxy::http::inbound::Inbound;
-use tombolo_proxy::{Application, Destination, drill};
+use tombolo_proxy::drill::{Sender, send_traffic};
+use tombolo_proxy::inbound::{Application, Inbound};
+use tombolo_proxy::upstream::OwnConnections;
 use tombolo_tunnel::{BindError, IdentityConfig, LocalIdentity, LocalIdentityError};
 use tombolo_wire::local::{DrillFeed, LinksFeed, SnapshotFeed};
 
@@ -22,16 +19,6 @@ use super::core::{Core, Feeds, Setup, listen};
 use super::{listeners, tap};
 use crate::config::{Config, ConfigError, Mirror, Mode};
 use crate::pools::Way;
-
-/// Concurrent inbound connections of one application. Further connections are reset.
-const INBOUND_MAX: usize = 8_192;
-
-/// Inbound connections that are not authenticated yet.
-const UNIDENTIFIED_MAX: usize = INBOUND_MAX / 2;
-
-/// Unauthenticated connections from one host, so that one host cannot block others. A gateway with many clients is one
-/// host.
-pub(super) const UNIDENTIFIED_PER_SOURCE: usize = UNIDENTIFIED_MAX / 16;
 
 /// Where the leaf certificate is cached, below the data directory.
 const CACHE: &str = "leaf";
@@ -115,7 +102,7 @@ pub(super) async fn serve(
         workload: Workload::of_account(config.section.service_account.0.as_str()),
         labels: Default::default(),
         admin: config.section.admin,
-        way: Way::Direct,
+        way: Way::Local,
         profile: config.profile,
         own: config.section.capture.map(|_| own.clone()),
         pod: Vec::new(),
@@ -135,43 +122,45 @@ pub(super) async fn serve(
     );
     for inbound in config.section.inbound {
         let listener = listen("sidecar.inbound", inbound.listen, &seams).await?;
-        let destination = Destination::Application(application(
-            inbound.listen,
-            inbound.target,
-            inbound.mode == Mode::Permissive,
-            false,
-            Vec::new(),
-        ));
-        let (proxy, drain, snapshots) = (Arc::clone(&core.proxy), shutdown.clone(), snapshots.clone());
-        core.supervisor.essential("inbound", async move {
-            // The access rules come with the first snapshot.
-            tokio::select! {
-                _ = snapshots.first() => {}
-                () = drain.drain() => return Ok(()),
-            }
-            let destination = |_: &Stream, _| Ok(destination.clone());
-            accept::connections(proxy, listener, destination, drain.drain()).await;
-            Ok(())
+        let application = Application {
+            listen: inbound.listen,
+            address: inbound.target,
+            is_strict: inbound.mode == Mode::Strict,
+            keeps_caller_address: false,
+            probes: Vec::new(),
+        };
+        let (inbound, snapshots) = (
+            Inbound::new(Arc::clone(&core.proxy), application),
+            snapshots.clone(),
+        );
+        // The access rules come with the first snapshot.
+        let has_rules = async move { snapshots.first().await };
+        core.accept(("inbound", listener), has_rules, move |stream, client| {
+            Ok(Arc::clone(&inbound).serve(stream, client))
         });
     }
     if let Some(address) = config.section.capture {
         let listener = listen("sidecar.capture", address, &seams).await?;
         let capture = Capture::new(snapshots.clone(), own);
-        let (proxy, drain) = (Arc::clone(&core.proxy), shutdown.clone());
-        core.supervisor.essential("capture", async move {
-            let destination = |stream: &Stream, client| capture.destination(stream, client);
-            accept::connections(proxy, listener, destination, drain.drain()).await;
-            Ok(())
+        let proxy = Arc::clone(&core.proxy);
+        core.accept(("capture", listener), ready(()), move |stream, client| {
+            let destination = capture.destination(&stream, client)?;
+            Ok(Arc::clone(&proxy).serve(stream, client, destination))
         });
     }
     core.supervisor.essential(
         "drill traffic",
-        drill::send_traffic(Arc::clone(&core.proxy), drills, agent, REPORT_MAX_BYTES),
+        send_traffic(
+            Sender::Sidecar(Arc::clone(&core.proxy)),
+            drills,
+            agent,
+            REPORT_MAX_BYTES,
+        ),
     );
     let listener_task = listeners::ListenerTask {
         snapshots,
         mirror,
-        open: Listeners::new(Arc::clone(&core.proxy), false),
+        open: core.proxy.listeners(),
         metrics: core.metrics.clone(),
         has_snapshot,
     };
@@ -181,23 +170,4 @@ pub(super) async fn serve(
         listener_task.run(shutdown.drain(), seams).await
     });
     core.run().await
-}
-
-/// The application at `target`, whose callers connect to `listen`.
-pub(super) fn application(
-    listen: SocketAddr,
-    target: SocketAddr,
-    plain_text: bool,
-    keeps_caller_address: bool,
-    open_paths: Vec<Arc<str>>,
-) -> Arc<Application> {
-    Arc::new(Application {
-        address: target,
-        requests: Inbound::new(listen, target),
-        plain_text: plain_text.into(),
-        keeps_caller_address,
-        open_paths,
-        connections: Crowd::new(INBOUND_MAX, INBOUND_MAX),
-        unidentified: Crowd::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),
-    })
 }

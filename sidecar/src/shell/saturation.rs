@@ -17,7 +17,11 @@ pub(super) struct Saturation(pub(super) Arc<OnceLock<Parts>>);
 impl Collector for Saturation {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut services: BTreeMap<String, [i64; 2]> = BTreeMap::new();
-        let mut ports = self.0.get().map(|parts| parts.proxy.load()).unwrap_or_default();
+        let mut ports = self
+            .0
+            .get()
+            .map(|parts| parts.proxy.upstream.load())
+            .unwrap_or_default();
         ports.sort();
         for (service, running, waiting) in ports {
             let has_room = services.len() < SERVICES_LABELLED_MAX;

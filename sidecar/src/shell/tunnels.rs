@@ -1,4 +1,4 @@
-//! Provides tunnels to the gateways of other clusters to the proxy, and dials them when a flow needs one.
+//! Provides tunnels to the proxy, and dials them when a flow needs one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tombolo_clusterset::ClusterId;
-use tombolo_proxy::connect::{NoTunnel, Tunnels};
+use tombolo_daemon::seam::clock::at;
+use tombolo_proxy::upstream::{NoTunnel, Tunnels};
 use tombolo_tunnel::Tunnel;
 
 use super::gateways::Gateways;
 use crate::pools::Choice;
+
+/// How long a flow waits for a tunnel to the gateway on this machine, if it can go directly instead. A handshake takes a few milliseconds.
+const RELAY_WAIT: Duration = Duration::from_millis(500);
 
 /// The tunnels of this sidecar.
 #[derive(Debug)]
@@ -56,11 +60,19 @@ impl OwnTunnels {
             }
         };
         let mut reason = "no gateway accepts the flow".to_owned();
-        for gateway in gateways {
-            match self.0.tunnel(&gateway).await {
+        for gateway in &gateways {
+            let can_go_directly =
+                gateway.cluster != *cluster && gateways.last().is_some_and(|last| last.cluster == *cluster);
+            let limit = can_go_directly.then(|| (self.0.now() + RELAY_WAIT).into());
+            let dialled = tokio::select! {
+                biased;
+                dialled = self.0.tunnel(gateway) => dialled,
+                () = at(limit) => continue,
+            };
+            match dialled {
                 Ok(tunnel) if tried.contains(&tunnel.id()) => {}
                 Ok(tunnel) => {
-                    self.0.used(&gateway);
+                    self.0.used(gateway);
                     return Ok(tunnel);
                 }
                 Err(error) => reason = error.to_string(),

@@ -46,7 +46,7 @@ fn a_backend_reads_what_the_client_has_sent() {
             }
         }
         input.truncate(TARGET.input_max);
-        accepted += u32::from(tombolo_proxy::http::forwarded(&input).is_some());
+        accepted += u32::from(tombolo_proxy::codec::forwarded(&input).is_some());
         let ran = std::panic::catch_unwind(|| (TARGET.run)(&input));
         assert!(
             ran.is_ok(),

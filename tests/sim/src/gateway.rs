@@ -16,7 +16,7 @@ use tombolo_clusterset::{
 };
 use tombolo_dns::zone::{Zone, ZoneBuilder};
 use tombolo_gateway::links::Links;
-use tombolo_proxy::balance::Attempt;
+use tombolo_proxy::upstream::Attempt;
 use tombolo_wire::convert::SnapshotBatch;
 use tombolo_wire::local::{Interest, snapshot_changes, snapshot_events};
 use tombolo_wire::v1;

@@ -518,6 +518,8 @@ pub struct LinkReport {
     pub reversed: bool,
     /// The reason if the link is not Up; empty otherwise.
     pub reason: String,
+    /// Where sidecars on this machine can open flows to the cluster. None if the gateway accepts no tunnels.
+    pub relay: Option<std::net::SocketAddr>,
 }
 
 impl TryFrom<&v1::Link> for LinkReport {
@@ -531,6 +533,7 @@ impl TryFrom<&v1::Link> for LinkReport {
             peer: text("peer", &link.peer)?,
             reversed: link.reversed,
             reason: text("reason", &link.reason)?,
+            relay: link.relay.parse().ok(),
         })
     }
 }
@@ -547,6 +550,7 @@ impl From<&LinkReport> for v1::Link {
             peer: link.peer.clone(),
             reversed: link.reversed,
             reason: link.reason.clone(),
+            relay: link.relay.map(|relay| relay.to_string()).unwrap_or_default(),
         }
     }
 }

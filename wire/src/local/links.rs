@@ -97,6 +97,7 @@ fn without_gateway(table: &LinkTable) -> LinkTable {
         peer: String::new(),
         transport: String::new(),
         reason: "the gateway of this cluster is not connected".to_owned(),
+        relay: None,
         ..report.clone()
     };
     table

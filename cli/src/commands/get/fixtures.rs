@@ -165,6 +165,7 @@ pub(crate) fn west() -> ObservedCluster {
     };
     snapshot.imports = [(key(), Arc::new(import))].into_iter().collect();
     let link = LinkReport {
+        relay: None,
         cluster: id("east"),
         state: LinkState::Up,
         rtt: Some(Duration::from_micros(1_500)),

@@ -5,30 +5,29 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::Outcome;
 
-use super::connection::{self, Connection};
-use super::failure::{Failed, Failure, UNPROCESSED_HEADER};
+use super::connection::{self, Lease};
+use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
-use super::target::Target;
 use super::upload::Upload;
-use super::{After, Context, Exchange, Retries, earlier, fault, gone};
-use crate::http::answer;
-use crate::http::body::{CopyError, copy};
-use crate::http::downstream::PinnedConnection;
-use crate::http::endpoints::Endpoint;
-use crate::http::message::{Length, RequestHead, ResponseHead};
-use crate::http::record::RequestRecord;
+use super::{After, Exchange, Retries, earlier, fault, gone};
+use crate::codec::Version;
+use crate::codec::body::{CopyError, copy};
+use crate::codec::message::{Length, ResponseHead};
+use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
-use crate::http::upstream::{Unanswered, Upstream};
+use crate::http::target::Target;
+use crate::telemetry::Record;
+use crate::upstream::connection::{Connection, SendError};
+use crate::upstream::endpoints::Endpoint;
 
 /// One try.
 pub(super) struct Try<'t> {
-    context: &'t Context,
-    target: &'t Target,
+    session: &'t Session,
+    target: &'t Target<'t>,
     /// When the time of this try is over.
     until: Option<Instant>,
     /// When the time of the whole request is over.
@@ -47,12 +46,15 @@ enum Transfer {
 }
 
 impl<'t> Try<'t> {
-    pub(super) fn begin(context: &'t Context, target: &'t Target, deadline: Option<Instant>) -> Self {
+    pub(super) fn begin(session: &'t Session, target: &'t Target<'t>, deadline: Option<Instant>) -> Self {
         let each_try = target.timeouts().each_try.filter(|limit| !limit.is_zero());
         Self {
-            context,
+            session,
             target,
-            until: earlier(deadline, each_try.map(|limit| context.proxy.now() + limit)),
+            until: earlier(
+                deadline,
+                each_try.map(|limit| session.upstream.process.now() + limit),
+            ),
             deadline,
         }
     }
@@ -63,44 +65,45 @@ impl<'t> Try<'t> {
         exchange: &mut Exchange<'_>,
         replay: &mut Replay<'_>,
         retries: &mut Retries<'_>,
-        record: &mut RequestRecord<'_>,
-    ) -> Result<After, Failed> {
-        if record.fault().is_some() {
-            match Box::pin(fault::of_drill(self.context, exchange, record, self.until)).await {
+        record: &mut Record<'_>,
+    ) -> Result<After, TryError> {
+        if record.fault.is_some() {
+            match Box::pin(fault::of_drill(self.session, exchange, record, self.until)).await {
                 Some(Outcome::TimedOut) => return Err(self.timed_out(retries)),
                 Some(outcome) => return Err(Failure::of_drill(outcome).retried(retries.again(outcome))),
                 None => {}
             }
         }
-        let mut connection = tokio::select! {
+        let mut lease = tokio::select! {
             biased;
-            error = gone(&mut exchange.body, &mut exchange.reply) => return Err(Failed::Client(error)),
-            found = connection::find(self.context, self.target, &exchange.head, &mut retries.visited) => found?,
+            error = gone(&mut exchange.body, &mut exchange.reply) => return Err(TryError::Client(error)),
+            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited) => found?,
             () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };
-        record.sends(&connection.endpoint, &mut exchange.head);
+        record.sends(&lease.endpoint.labels, &mut exchange.head);
         // A caller's sidecar keeps its connection. Its next request can then be answered with a refusal, which is safe to repeat.
-        let ends_client = connection.is_pinned && !record.is_from_sidecar();
-        let transfer = self.transfer(exchange, &mut connection, ends_client, replay, retries, record);
+        let ends_client = lease.is_pinned && !record.is_from_sidecar();
+        let transfer = self.transfer(exchange, &mut lease, ends_client, replay, retries, record);
         let transfer = match transfer.await {
             Ok(transfer) => transfer,
             Err(failed) => {
-                if matches!(&failed, Failed::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof) {
-                    connection.upstream.reset();
+                if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
+                {
+                    lease.connection.reset();
                 }
                 return Err(failed);
             }
         };
-        let (endpoint, is_pinned) = (connection.endpoint, connection.is_pinned);
-        match (transfer, connection.upstream) {
-            (Transfer::Upgrade, Upstream::Http1(backend)) => {
+        let (endpoint, is_pinned) = (lease.endpoint, lease.is_pinned);
+        match (transfer, lease.connection) {
+            (Transfer::Upgrade, Connection::Http1(backend)) => {
                 let is_connect = exchange.head.is("CONNECT");
                 return Ok(After::Tunnel { backend, is_connect });
             }
-            (Transfer::Complete, Upstream::Http1(connection)) if connection.can_serve_another() => {
-                let downstream = &self.context.downstream;
+            (Transfer::Complete, Connection::Http1(connection)) if connection.can_serve_another() => {
+                let downstream = &self.session.downstream;
                 if !is_pinned {
-                    let now = self.context.proxy.now();
+                    let now = self.session.upstream.process.now();
                     let is_reserved = downstream.is_new() && exchange.head.length != Length::Empty;
                     endpoint.pool.put(connection, &downstream.owner, is_reserved, now);
                     self.target.port.counts.freed.notify_one();
@@ -126,33 +129,33 @@ impl<'t> Try<'t> {
     async fn transfer(
         &self,
         exchange: &mut Exchange<'_>,
-        connection: &mut Connection,
+        lease: &mut Lease,
         ends_client: bool,
         replay: &mut Replay<'_>,
         retries: &Retries<'_>,
-        record: &mut RequestRecord<'_>,
-    ) -> Result<Transfer, Failed> {
+        record: &mut Record<'_>,
+    ) -> Result<Transfer, TryError> {
         let Exchange { head, body, reply } = exchange;
-        let (endpoint, is_reused) = (&connection.endpoint, connection.is_reused);
-        let mut feedback = Feedback::begin(self.context, self.target, endpoint);
+        let (endpoint, is_reused) = (&lease.endpoint, lease.is_reused);
+        let mut feedback = Feedback::begin(self.session, self.target, endpoint);
         let upload = Upload::new(head.length == Length::Empty);
-        let lost = |feedback: &mut Feedback<'_>, error: Unanswered| {
+        let lost = |feedback: &mut Feedback<'_>, error: SendError| {
             if upload.has_client_ended() {
-                return Failed::Client(io::ErrorKind::UnexpectedEof.into());
+                return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
             let outcome = error.outcome(is_reused);
             feedback.report(outcome);
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
-        let sent = connection.upstream.send(head).await;
+        let sent = lease.connection.send(head).await;
         let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
         let mut uploading = pin!(upload.run(replay, body, sink, retries.running));
         let mut response = loop {
             tokio::select! {
-                error = &mut uploading => return Err(Failed::of_request_body(error)),
-                error = reply.cancelled() => return Err(Failed::Client(error)),
+                error = &mut uploading => return Err(TryError::of_request_body(error)),
+                error = reply.cancelled() => return Err(TryError::Client(error)),
                 answered = answer.head(head) => match answered {
-                    Ok(early) if early.is_informational() => reply.inform(&early).await.map_err(Failed::Client)?,
+                    Ok(early) if early.is_informational() => reply.inform(&early).await.map_err(TryError::Client)?,
                     Ok(response) => break response,
                     Err(error) => return Err(lost(&mut feedback, error)),
                 },
@@ -173,7 +176,7 @@ impl<'t> Try<'t> {
             return Err(Failure::answered(response.status).retried(Some(again)));
         }
         record.answered(&mut response);
-        prepare(self.target, head, &mut response);
+        self.target.prepare(head, &mut response);
         if !ends_client {
             response.headers.remove("keep-alive");
         }
@@ -181,7 +184,7 @@ impl<'t> Try<'t> {
             reply.close();
         }
         let shows_truncation = reply.shows_truncation(&response);
-        let mut client = reply.head(&response).map_err(Failed::Client)?;
+        let mut client = reply.head(&response).map_err(TryError::Client)?;
         let mut download = answer.body();
         let downloading = async {
             match response.length {
@@ -201,15 +204,15 @@ impl<'t> Try<'t> {
         if let Err(error) = copied {
             record.cut_off(&error);
             return match error {
-                CopyError::To(error) => Err(Failed::Client(error)),
+                CopyError::To(error) => Err(TryError::Client(error)),
                 CopyError::From(error) => {
                     let told = client.abort(error, head.is_grpc(), shows_truncation);
-                    told.map(|()| Transfer::Partial).map_err(Failed::Client)
+                    told.map(|()| Transfer::Partial).map_err(TryError::Client)
                 }
             };
         }
         let is_tunnel = head.is("CONNECT") && (200..300).contains(&response.status);
-        if !self.context.http2 && (is_tunnel || response.status == 101) {
+        if self.session.version == Version::Http1 && (is_tunnel || response.status == 101) {
             return Ok(Transfer::Upgrade);
         }
         if upload.runs() && shows_truncation {
@@ -218,7 +221,7 @@ impl<'t> Try<'t> {
             retries.running.end();
             drop(feedback);
             tokio::select! {
-                sent = upload.finished(uploading) => sent.map_err(Failed::Client)?,
+                sent = upload.finished(uploading) => sent.map_err(TryError::Client)?,
                 _ = download.peer_ended() => {}
                 () = at(self.deadline.map(Into::into)) => {}
             }
@@ -230,8 +233,8 @@ impl<'t> Try<'t> {
     }
 
     /// The time of the whole request, or only of this try, is over.
-    fn timed_out(&self, retries: &Retries<'_>) -> Failed {
-        let now = self.context.proxy.now();
+    fn timed_out(&self, retries: &Retries<'_>) -> TryError {
+        let now = self.session.upstream.process.now();
         let is_last = self.deadline.is_some_and(|deadline| now >= deadline);
         Failure::timed_out().retried(retries.again(Outcome::TimedOut).filter(|_| !is_last))
     }
@@ -246,19 +249,5 @@ fn outcome(response: &ResponseHead) -> Outcome {
 
 /// Whether the sidecar of `endpoint` says that its application has not got the request. The client does not see this header.
 fn is_unprocessed(endpoint: &Arc<Endpoint>, response: &mut ResponseHead) -> bool {
-    response.headers.take(UNPROCESSED_HEADER).is_some() && endpoint.about.security == Security::Mtls
-}
-
-/// Changes the head of a response before the client gets it.
-fn prepare(target: &Target, request: &RequestHead, response: &mut ResponseHead) {
-    target.change(&mut response.headers);
-    if let Some(cors) = target.cors()
-        && let Some(origin) = answer::allowed_origin(cors, request)
-    {
-        answer::expose(cors, &origin, &mut response.headers);
-    }
-    if let Some(cookie) = &target.new_cookie {
-        let cookie = Bytes::copy_from_slice(cookie.line.as_bytes());
-        response.headers.push(Bytes::from_static(b"set-cookie"), cookie);
-    }
+    response.headers.take(UNPROCESSED_HEADER).is_some() && endpoint.labels.security == Security::Mtls
 }

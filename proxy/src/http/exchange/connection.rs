@@ -1,147 +1,153 @@
 //! Finds a connection for one try: one that is pinned to the client, one that was used before, or a new one.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::Target as Place;
 use tombolo_observability::call::Cause;
 
 use super::failure::{Event, Failure};
-use super::target::Target;
-use super::{Called, Context, Running};
-use crate::connect;
-use crate::http::downstream::PinnedConnection;
-use crate::http::endpoints::{Endpoint, Endpoints};
-use crate::http::message::RequestHead;
-use crate::http::pool::{IDLE_MAX, Wanted};
-use crate::http::services::{Open, Port};
-use crate::http::upstream::Upstream;
-use crate::record::FlowInfo;
-use crate::route::{Application, Destination};
+use crate::callee::Callee;
+use crate::codec::Version;
+use crate::codec::message::RequestHead;
+use crate::http::downstream::{PinnedConnection, Session};
+use crate::http::target::Target;
+use crate::telemetry::ErrorKind;
+use crate::upstream::Route;
+use crate::upstream::connection::Connection;
+use crate::upstream::counts::{ConnectionPermit, RequestPermit};
+use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
+use crate::upstream::pool::{Demand, IDLE_MAX};
+use crate::upstream::port::Port;
 
 /// A connection for one try.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct Lease {
     pub(super) endpoint: Arc<Endpoint>,
-    pub(super) upstream: Upstream,
+    pub(super) connection: Connection,
     pub(super) is_reused: bool,
     /// No other client may use it afterwards.
     pub(super) is_pinned: bool,
 }
 
-impl Connection {
-    fn new(endpoint: &Arc<Endpoint>, upstream: Upstream) -> Self {
+impl Lease {
+    fn new(endpoint: &Arc<Endpoint>, connection: Connection) -> Self {
         Self {
             endpoint: Arc::clone(endpoint),
-            upstream,
+            connection,
             is_reused: false,
             is_pinned: false,
         }
     }
 
-    fn reused(endpoint: &Arc<Endpoint>, upstream: Upstream) -> Self {
+    fn reused(endpoint: &Arc<Endpoint>, connection: Connection) -> Self {
         Self {
             is_reused: true,
-            ..Self::new(endpoint, upstream)
+            ..Self::new(endpoint, connection)
         }
     }
 
     fn pinned(pinned: PinnedConnection) -> Self {
         Self {
             is_pinned: true,
-            ..Self::reused(&pinned.endpoint, Upstream::Http1(pinned.connection))
+            ..Self::reused(&pinned.endpoint, Connection::Http1(pinned.connection))
         }
     }
 
-    fn pooled(context: &Context, endpoint: &Arc<Endpoint>, wanted: Wanted<'_>) -> Option<Self> {
-        let upstream = endpoint.pool.take(wanted, context.proxy.now())?;
-        Some(Self::reused(endpoint, upstream))
+    fn pooled(session: &Session, endpoint: &Arc<Endpoint>, demand: Demand<'_>) -> Option<Self> {
+        let connection = endpoint.pool.take(demand, session.upstream.process.now())?;
+        Some(Self::reused(endpoint, connection))
     }
 }
 
 /// A connection for the request. The endpoints in `visited` were tried before; the chosen one is added.
 pub(super) async fn find(
-    context: &Context,
-    target: &Target,
+    session: &Session,
+    target: &Target<'_>,
     head: &RequestHead,
     visited: &mut Vec<Arc<Endpoint>>,
-) -> Result<Connection, Failure> {
-    let (proxy, port) = (&context.proxy, &target.port);
-    let wanted = Wanted {
-        owner: &context.downstream.owner,
-        http2: context.http2,
+) -> Result<Lease, Failure> {
+    let (process, port) = (&session.upstream.process, &target.port);
+    let demand = Demand {
+        owner: &session.downstream.owner,
+        http2: target.version == Version::Http2,
         is_idempotent: head.is_idempotent(),
-        is_first: context.downstream.is_new(),
+        is_first: session.downstream.is_new(),
         idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
     };
-    if let Called::Application(application) = &context.called {
-        return match context.downstream.take(|_| true) {
-            Some(pinned) => Ok(Connection::pinned(pinned)),
-            None => to_application(context, application, wanted).await,
+    if let Some(endpoint) = target.dedicated {
+        return match session.downstream.take(|_| true) {
+            Some(pinned) => Ok(Lease::pinned(pinned)),
+            None => dedicated(session, endpoint, target.version, demand).await,
         };
     }
     let none = || {
         let reason = format!("no endpoint of {} is ready and reachable", port.id.service);
         Failure::new(503, Some(Cause::NoEndpoint), reason)
     };
-    let endpoints = port.endpoints(target.subset.as_deref()).ok_or_else(none)?;
+    let endpoints = port
+        .endpoints(target.subset().map(AsRef::as_ref))
+        .ok_or_else(none)?;
     let fits = |pinned: &Endpoint| endpoints.iter().any(|one| std::ptr::eq(&**one, pinned));
-    if let Some(pinned) = context.downstream.take(fits) {
+    if let Some(pinned) = session.downstream.take(fits) {
         visited.push(Arc::clone(&pinned.endpoint));
-        return Ok(Connection::pinned(pinned));
+        return Ok(Lease::pinned(pinned));
     }
-    let (how, selector, now) = (
-        &target.policy().balancing,
-        target.selector(context, head),
-        proxy.now(),
-    );
-    let chosen = proxy.with_rng(|rng| endpoints.choose(how, selector, visited, now, rng));
+    let choice = Choice {
+        how: &target.policy().balancing,
+        key: target.selector(session, head),
+        now: process.now(),
+    };
+    let chosen = endpoints.choose(choice, visited, &mut process.rng());
     let chosen = chosen.ok_or_else(none)?;
     visited.push(Arc::clone(&chosen));
-    let mut connection = match Connection::pooled(context, &chosen, wanted) {
-        Some(connection) => connection,
+    let mut lease = match Lease::pooled(session, &chosen, demand) {
+        Some(lease) => lease,
         // Boxed, because handshakes make this future large, and most requests do not get here.
-        None => Box::pin(open(context, target, endpoints, &chosen, wanted)).await?,
+        None => Box::pin(open(session, target, endpoints, (&chosen, choice.key), demand)).await?,
     };
-    if !Arc::ptr_eq(&chosen, &connection.endpoint) {
-        visited.push(Arc::clone(&connection.endpoint));
+    if !Arc::ptr_eq(&chosen, &lease.endpoint) {
+        visited.push(Arc::clone(&lease.endpoint));
     }
-    connection.is_pinned = head.authenticates_connection();
-    Ok(connection)
+    lease.is_pinned = head.authenticates_connection();
+    Ok(lease)
 }
 
-/// A connection to the application behind this sidecar. It comes from the caller's address, and belongs to the caller's connection.
-async fn to_application(
-    context: &Context,
-    application: &Application,
-    wanted: Wanted<'_>,
-) -> Result<Connection, Failure> {
-    let (proxy, downstream) = (&context.proxy, &context.downstream);
-    let endpoint = downstream.application(application.address);
-    if let Some(connection) = Connection::pooled(context, endpoint, wanted) {
-        return Ok(connection);
+/// A connection that belongs to the client's connection.
+async fn dedicated(
+    session: &Session,
+    endpoint: &Arc<Endpoint>,
+    version: Version,
+    demand: Demand<'_>,
+) -> Result<Lease, Failure> {
+    let downstream = &session.downstream;
+    if let Some(lease) = Lease::pooled(session, endpoint, demand) {
+        return Ok(lease);
     }
     let dial = async {
         let _turn = downstream.turn_to_dial(endpoint).await;
-        if let Some(connection) = Connection::pooled(context, endpoint, wanted) {
-            return Ok(connection);
+        if let Some(lease) = Lease::pooled(session, endpoint, demand) {
+            return Ok(lease);
         }
         let refused = |reason: String| Failure {
             event: Some(Event::Refusal),
-            ..Failure::unreachable(format!("the application was not reached: {reason}"))
+            ..Failure::unreachable(reason)
         };
-        let backend = connect::application(proxy, application, context.client.ip()).await;
+        let callee = Callee::Application(endpoint.address);
+        let route = Route::new(callee, session.client, vec![endpoint.attempt.clone()]);
+        let connected = session.upstream.connect(&route).await;
         downstream.has_dialled();
-        let backend = backend.map_err(|error| refused(error.to_string()))?;
+        let backend = connected.map_err(|error| refused(error.detail))?.backend;
         let going_away = Some(Arc::clone(&downstream.going_away));
-        let upstream = Upstream::new(backend, context.http2, None, going_away).await;
-        let upstream = upstream.map_err(|error| refused(error.to_string()))?;
-        endpoint.pool.share(&upstream, wanted.owner, proxy.now());
-        Ok(Connection {
+        let connection = Connection::new(backend, version, None, going_away).await;
+        let connection = connection.map_err(|error| refused(error.to_string()))?;
+        endpoint
+            .pool
+            .share(&connection, demand.owner, session.upstream.process.now());
+        Ok(Lease {
             is_pinned: true,
-            ..Connection::new(endpoint, upstream)
+            ..Lease::new(endpoint, connection)
         })
     };
     Box::pin(dial).await
@@ -149,64 +155,57 @@ async fn to_application(
 
 /// Opens a connection within the limits of the service. The result can also be one that another request has opened or left meanwhile.
 async fn open(
-    context: &Context,
-    target: &Target,
+    session: &Session,
+    target: &Target<'_>,
     endpoints: &Endpoints,
-    chosen: &Arc<Endpoint>,
-    wanted: Wanted<'_>,
-) -> Result<Connection, Failure> {
+    (chosen, key): (&Arc<Endpoint>, Option<IpAddr>),
+    demand: Demand<'_>,
+) -> Result<Lease, Failure> {
     let (port, policy) = (&target.port, target.policy());
-    let Some(_waiting) = Running::begin(&port.counts.pending, policy.limits.pending) else {
+    let Some(_waiting) = RequestPermit::begin(&port.counts.pending, policy.limits.pending) else {
         let reason = "too many requests wait for a connection to the service";
         return Err(Failure::new(503, Some(Cause::Overloaded), reason));
     };
     let mut turn = None;
-    if wanted.http2 {
-        turn = context.downstream.turn_to_dial(chosen).await;
-        let mut found = Connection::pooled(context, chosen, wanted);
+    if demand.http2 {
+        turn = session.downstream.turn_to_dial(chosen).await;
+        let mut found = Lease::pooled(session, chosen, demand);
         if turn.is_none() {
             // The dial before this one may have ended at another endpoint.
-            let other = |one| Connection::pooled(context, one, wanted);
+            let other = |one| Lease::pooled(session, one, demand);
             found = found.or_else(|| endpoints.iter().find_map(other));
         }
-        if let Some(connection) = found {
-            return Ok(connection);
+        if let Some(lease) = found {
+            return Ok(lease);
         }
     }
-    let open = match room(context, port, endpoints, policy.limits.connections, wanted).await {
-        Room::Open(open) => open,
-        Room::Used(connection) => return Ok(connection),
+    let open = match room(session, port, endpoints, policy.limits.connections, demand).await {
+        Room::New(open) => open,
+        Room::Used(lease) => return Ok(lease),
     };
-    let dialled = dial(context, target, endpoints, chosen, wanted, open).await;
-    context.downstream.has_dialled();
+    let dialled = dial(session, target, endpoints, (chosen, key), demand, open).await;
+    session.downstream.has_dialled();
     drop(turn);
     dialled
 }
 
 /// Connects to `chosen`, or to the next endpoint that accepts.
 async fn dial(
-    context: &Context,
-    target: &Target,
+    session: &Session,
+    target: &Target<'_>,
     endpoints: &Endpoints,
-    chosen: &Arc<Endpoint>,
-    wanted: Wanted<'_>,
-    open: Open,
-) -> Result<Connection, Failure> {
-    let (proxy, port) = (&context.proxy, &target.port);
-    let candidates = proxy.with_rng(|rng| endpoints.after(chosen, rng));
-    let attempts: Vec<_> = candidates.iter().map(|one| one.attempt.clone()).collect();
-    let destination = Destination::Import {
-        scope: port.id.scope,
-        target: Place {
-            service: port.id.service.clone(),
-            port: port.id.port,
-            endpoint: None,
-        },
-        own_last: false,
-        hidden: Default::default(),
+    (chosen, key): (&Arc<Endpoint>, Option<IpAddr>),
+    demand: Demand<'_>,
+    open: ConnectionPermit,
+) -> Result<Lease, Failure> {
+    let (process, port) = (&session.upstream.process, &target.port);
+    let candidates = endpoints.beginning_with(chosen, key, &mut process.rng());
+    let attempts = candidates.iter().map(|one| one.attempt.clone()).collect();
+    let route = Route {
+        version: Some(target.version),
+        ..Route::new(Callee::Service(port.id.clone()), session.client, attempts)
     };
-    let flow = FlowInfo::new(Protocol::Tcp, context.client, destination);
-    let connecting = connect::first(proxy, &flow, &attempts);
+    let connecting = session.upstream.connect(&route);
     let connected = match limit(target.timeouts().connect) {
         None => connecting.await,
         Some(limit) => timeout(limit, connecting).await.map_err(|_| {
@@ -214,27 +213,21 @@ async fn dial(
             Failure::unreachable(format!("no endpoint accepted a connection within {ms} ms"))
         })?,
     };
-    let connected = connected.map_err(|error| match error.is_denied() {
-        true => Failure::new(403, None, error.to_string()),
-        false => Failure::unreachable(error.to_string()),
+    let connected = connected.map_err(|error| match error.kind {
+        ErrorKind::Forbidden => Failure::new(403, None, error.detail),
+        _ => Failure::unreachable(error.detail),
     })?;
-    let endpoint = candidates.iter().find(|one| one.attempt == connected.attempt);
+    let endpoint = candidates
+        .into_iter()
+        .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
-    let backend = match (&port.tls, &proxy.services) {
-        (Some(name), Some(services)) => {
-            let encrypted = services.external.encrypt(connected.backend, name, context.http2);
-            let failed = |error| format!("TLS to {} failed: {error}", port.id.service.name);
-            encrypted.await.map_err(failed).map_err(Failure::unreachable)?
-        }
-        _ => connected.backend,
-    };
-    let upstream = Upstream::new(backend, context.http2, Some(open), None).await;
-    let upstream = upstream.map_err(|error| Failure::unreachable(error.to_string()))?;
-    endpoint.pool.share(&upstream, wanted.owner, proxy.now());
-    if wanted.http2 {
+    let connection = Connection::new(connected.backend, target.version, Some(open), None).await;
+    let connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
+    endpoint.pool.share(&connection, demand.owner, process.now());
+    if demand.http2 {
         port.counts.freed.notify_one();
     }
-    Ok(Connection::new(endpoint, upstream))
+    Ok(Lease::new(endpoint, connection))
 }
 
 /// A time limit. Zero switches it off.
@@ -245,36 +238,36 @@ fn limit(limit: Option<Duration>) -> Option<Duration> {
 /// How a request gets a connection while the number of connections is limited.
 enum Room {
     /// It may open one.
-    Open(Open),
+    New(ConnectionPermit),
     /// It gets one that another request has left.
-    Used(Connection),
+    Used(Lease),
 }
 
 /// Waits until the service may have another connection, or one is free.
 async fn room(
-    context: &Context,
+    session: &Session,
     port: &Port,
     endpoints: &Endpoints,
     most: Option<u32>,
-    wanted: Wanted<'_>,
+    demand: Demand<'_>,
 ) -> Room {
     loop {
         if let Some(open) = port.counts.open(most) {
-            return Room::Open(open);
+            return Room::New(open);
         }
         let free = endpoints.iter().find_map(|one| {
-            let crowded = || Some(Connection::reused(one, one.pool.crowded(wanted)?));
-            Connection::pooled(context, one, wanted).or_else(crowded)
+            let shared = || Some(Lease::reused(one, one.pool.take_shared(demand)?));
+            Lease::pooled(session, one, demand).or_else(shared)
         });
-        if let Some(connection) = free {
-            if wanted.http2 {
+        if let Some(lease) = free {
+            if demand.http2 {
                 // The next request that waits can share the connection too.
                 port.counts.freed.notify_one();
             }
-            return Room::Used(connection);
+            return Room::Used(lease);
         }
         // Connections that this request cannot use make room for a new one.
-        if !endpoints.iter().any(|one| one.pool.close_useless(wanted)) {
+        if !endpoints.iter().any(|one| one.pool.close_useless(demand)) {
             port.counts.freed.notified().await;
         }
     }

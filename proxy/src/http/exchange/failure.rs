@@ -5,15 +5,15 @@ use std::io;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::retry::{Again, Outcome};
 
-use crate::http::h1::body::MalformedBody;
-use crate::http::upstream::Unanswered;
+use crate::codec::h1::body::MalformedBody;
+use crate::upstream::connection::SendError;
 
 /// With this header, a sidecar tells the caller's sidecar that its application has not got the request.
 pub(super) const UNPROCESSED_HEADER: &str = "x-tombolo-unprocessed";
 
 /// The side that has failed.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum TryError {
     /// The client's connection has failed.
     Client(io::Error),
     /// There is no response, or none that may be passed on.
@@ -45,7 +45,7 @@ pub(super) enum Event {
     Reset(h2::Reason),
 }
 
-impl Failed {
+impl TryError {
     /// The body of the request cannot be read.
     pub(super) fn of_request_body(error: io::Error) -> Self {
         match error
@@ -58,7 +58,7 @@ impl Failed {
     }
 }
 
-impl From<Failure> for Failed {
+impl From<Failure> for TryError {
     fn from(failure: Failure) -> Self {
         Self::Backend(failure)
     }
@@ -87,12 +87,12 @@ impl Failure {
         Self::new(status, None, format!("the backend answered {status}"))
     }
 
-    pub(super) fn unanswered(error: &Unanswered, is_reused: bool) -> Self {
+    pub(super) fn unanswered(error: &SendError, is_reused: bool) -> Self {
         let event = match error {
-            Unanswered::Lost(_) if is_reused => Some(Event::IdleClose),
-            Unanswered::Lost(_) => Some(Event::Close),
-            Unanswered::Reset(code) => Some(Event::Reset(*code)),
-            Unanswered::NotProcessed(_) | Unanswered::Invalid(_) => None,
+            SendError::Lost(_) if is_reused => Some(Event::IdleClose),
+            SendError::Lost(_) => Some(Event::Close),
+            SendError::Reset(code) => Some(Event::Reset(*code)),
+            SendError::NotProcessed(_) | SendError::Invalid(_) => None,
         };
         Self {
             event,
@@ -108,7 +108,7 @@ impl Failure {
         Self::new(status, Some(Cause::Injected), "a drill injects this error")
     }
 
-    pub(super) fn retried(self, again: Option<Again>) -> Failed {
+    pub(super) fn retried(self, again: Option<Again>) -> TryError {
         Self { again, ..self }.into()
     }
 }

@@ -1,39 +1,25 @@
-//! Delays and errors that rules and drills inject.
+//! Delays and errors that drills inject.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::model::Fault;
 use tombolo_traffic::retry::Outcome;
 
-use super::{Context, Exchange};
-use crate::http::answer::{self, LocalAnswer};
-use crate::http::message::RequestHead;
-use crate::http::record::RequestRecord;
-
-/// Delays the request, and returns the error that a rule injects. As in Istio, timeouts and retries apply to neither.
-pub(super) async fn of_rule(context: &Context, fault: &Fault, head: &RequestHead) -> Option<LocalAnswer> {
-    let (delay, abort) = context.proxy.with_rng(|rng| {
-        let delay = fault.delay.filter(|(_, share)| share.draw(rng));
-        (delay, fault.abort.filter(|(_, share)| share.draw(rng)))
-    });
-    if let Some((delay, _)) = delay {
-        tokio::time::sleep(delay).await;
-    }
-    Some(answer::aborted(abort?.0, head))
-}
+use super::Exchange;
+use crate::http::downstream::Session;
+use crate::telemetry::Record;
 
 /// Delays the try, and returns the error that a drill injects. Timeouts and retries treat it like one of the backend.
 pub(super) async fn of_drill(
-    context: &Context,
+    session: &Session,
     exchange: &mut Exchange<'_>,
-    record: &mut RequestRecord<'_>,
+    record: &mut Record<'_>,
     until: Option<Instant>,
 ) -> Option<Outcome> {
-    let drilled = Arc::clone(record.fault()?);
-    let faults = &context.proxy.faults;
-    if !faults.is_active(&drilled) || !context.proxy.with_rng(|rng| drilled.draw(rng)) {
+    let drilled = Arc::clone(record.fault.as_ref()?);
+    let faults = &session.upstream.telemetry.faults;
+    if !faults.is_active(&drilled) || !drilled.draw(&mut session.upstream.process.rng()) {
         return None;
     }
     let fault = drilled.fault();

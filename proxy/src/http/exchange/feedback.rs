@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use tombolo_clusterset::health::Observation;
 use tombolo_traffic::retry::Outcome;
 
-use super::Context;
-use super::target::Target;
-use crate::http::endpoints::Endpoint;
-use crate::http::load::Sample;
+use crate::http::downstream::Session;
+use crate::http::target::Target;
+use crate::upstream::endpoints::Endpoint;
+use crate::upstream::load::Sample;
 
 /// gRPC's codes for trouble of the server: UNKNOWN, UNIMPLEMENTED, INTERNAL and DATA_LOSS. Their HTTP status is 500 or 501.
 const GRPC_SERVER_ERRORS: [u16; 4] = [2, 12, 13, 15];
@@ -18,21 +18,21 @@ const GRPC_EXHAUSTED: u16 = 8;
 
 /// Counts a request to the load of an endpoint until it is dropped.
 pub(super) struct Feedback<'f> {
-    context: &'f Context,
-    target: &'f Target,
+    session: &'f Session,
+    target: &'f Target<'f>,
     endpoint: &'f Endpoint,
     /// None after the report.
     began: Option<Instant>,
 }
 
 impl<'f> Feedback<'f> {
-    pub(super) fn begin(context: &'f Context, target: &'f Target, endpoint: &'f Endpoint) -> Self {
+    pub(super) fn begin(session: &'f Session, target: &'f Target<'f>, endpoint: &'f Endpoint) -> Self {
         endpoint.load.begin();
         Self {
-            context,
+            session,
             target,
             endpoint,
-            began: Some(context.proxy.now()),
+            began: Some(session.upstream.process.now()),
         }
     }
 
@@ -40,12 +40,17 @@ impl<'f> Feedback<'f> {
         let (Some(began), Some(observation)) = (self.began.take(), observation(outcome)) else {
             return;
         };
-        let (proxy, ejection) = (&self.context.proxy, &self.target.policy().ejection);
-        let now = proxy.now();
+        let (upstream, ejection) = (&self.session.upstream, &self.target.policy().ejection);
+        let now = upstream.process.now();
         let sample = sample(outcome, now.saturating_duration_since(began));
         self.endpoint.load.observe(sample, now);
-        if let Some(member) = self.endpoint.member.as_ref().filter(|_| ejection.enabled) {
-            proxy.report_request(&self.target.port.id, member, ejection, observation);
+        if ejection.enabled
+            && self.target.dedicated.is_none()
+            && (observation != Observation::Success || upstream.health.has_failures())
+            && let Some(snapshot) = upstream.process.snapshots.current()
+        {
+            let (port, member) = (&self.target.port.id, self.endpoint.member());
+            (upstream.health).report_member(&snapshot, port, &member, Some(ejection), observation, now);
         }
     }
 }
@@ -54,7 +59,7 @@ impl Drop for Feedback<'_> {
     fn drop(&mut self) {
         self.endpoint.load.end();
         if let Some(began) = self.began {
-            let now = self.context.proxy.now();
+            let now = self.session.upstream.process.now();
             let waited = now.saturating_duration_since(began);
             self.endpoint.load.observe(Sample::Cancellation(waited), now);
         }

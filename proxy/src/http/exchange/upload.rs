@@ -7,9 +7,9 @@ use std::task::Poll;
 
 use parking_lot::Mutex;
 
-use super::Running;
-use crate::http::body::{Body, CopyError, Sink};
+use crate::codec::body::{Body, CopyError, Sink};
 use crate::http::replay::Replay;
+use crate::upstream::counts::RequestPermit;
 
 /// How far the request has come. It can be asked while [`Upload::run`] runs.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Upload {
         replay: &mut Replay<'_>,
         body: &mut Body<'_>,
         mut sink: Sink<'_>,
-        running: &Running<'_>,
+        running: &RequestPermit<'_>,
     ) -> io::Error {
         if self.runs() {
             let state = match replay.send(body, &mut sink).await {

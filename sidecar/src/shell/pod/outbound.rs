@@ -1,9 +1,10 @@
 //! Outgoing connections of the pod. Those to a Service or an import get the whole path of the proxy. All others pass unchanged.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
@@ -11,9 +12,8 @@ use tombolo_clusterset::places::{Target, places_of};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Import, Namespace, Snapshot};
 use tombolo_daemon::seam::net::Stream;
-use tombolo_proxy::accept::Meant;
-use tombolo_proxy::connect::OwnConnections;
-use tombolo_proxy::{Address, Destination};
+use tombolo_proxy::outbound::Destination;
+use tombolo_proxy::upstream::OwnConnections;
 use tombolo_wire::local::{Need, SnapshotFeed};
 
 use crate::shell::capture::{Ends, ends};
@@ -117,44 +117,36 @@ impl Index {
     fn destination(&self, to: SocketAddr) -> Option<Destination> {
         let snapshot = self.of.as_ref()?;
         if let Some((scope, target)) = self.services.get(&to) {
-            return Some(Destination::Import {
-                scope: *scope,
-                target: target.clone(),
-                own_last: false,
-                hidden: BTreeSet::new(),
-            });
+            return Some(Destination::Service(*scope, target.clone()));
         }
         if let Some(sidecar) = self.external.get(&to).cloned() {
-            return Some(Destination::Address(Address { to, sidecar }));
+            return Some(Destination::Address(to, sidecar));
         }
         let sidecar = match self.pods.get(&to.ip()) {
             Some(pod) => pod.sidecar(&snapshot.cluster, to.port()),
             None if snapshot.addresses.contains_key(&to.ip()) => return None,
             None => None,
         };
-        Some(Destination::Address(Address { to, sidecar }))
+        Some(Destination::Address(to, sidecar))
     }
 
     /// The destination when nobody has sent details. The platform finds the endpoint, and mTLS is used if a sidecar answers there.
     fn without_details(&self, to: SocketAddr) -> Destination {
         let known = self.of.as_ref().and_then(|of| of.addresses.get(&to.ip()));
         let known = known.filter(|known| known.has_sidecar);
-        Destination::Address(Address {
-            to,
-            sidecar: known.map(|known| known.namespace.clone()),
-        })
+        Destination::Address(to, known.map(|known| known.namespace.clone()))
     }
 }
 
 /// Finds the destinations of outgoing connections.
 #[derive(Debug, Clone)]
-pub(super) struct Outbound {
+pub(super) struct Destinations {
     snapshots: SnapshotFeed,
     own: OwnConnections,
     index: Arc<Mutex<Index>>,
 }
 
-impl Outbound {
+impl Destinations {
     pub(super) fn new(snapshots: SnapshotFeed, own: OwnConnections) -> Self {
         let index = Arc::default();
         Self {
@@ -164,11 +156,15 @@ impl Outbound {
         }
     }
 
-    /// The destination of a connection that the pod's application has opened.
+    /// The destination of a connection that the pod's application has opened. It is ready at once unless `mesh` must be asked.
     ///
     /// # Errors
     /// The reason to reset the connection.
-    pub(super) fn destination(&self, stream: &Stream, client: SocketAddr) -> Result<Meant, String> {
+    pub(super) fn find(
+        &self,
+        stream: &Stream,
+        client: SocketAddr,
+    ) -> Result<BoxFuture<'static, Destination>, String> {
         let Ends { original, local, .. } =
             ends(stream, client).map_err(|error| format!("cannot read the original destination: {error}"))?;
         if self.own.contains(client, original) {
@@ -182,18 +178,18 @@ impl Outbound {
         }
         let index = self.index().ok_or("there is no snapshot yet")?;
         if let Some(destination) = index.destination(original) {
-            return Ok(destination.into());
+            return Ok(Box::pin(async { destination }));
         }
         drop(index);
         let outbound = self.clone();
-        Ok(Meant::Asked(Box::pin(async move {
+        Ok(Box::pin(async move {
             outbound.snapshots.know(&Need::Address(original.ip())).await;
             let index = outbound.index();
             let index = index.unwrap_or_else(|| outbound.index.lock());
             index
                 .destination(original)
                 .unwrap_or_else(|| index.without_details(original))
-        })))
+        }))
     }
 
     /// What the addresses of the newest snapshot mean. None if there is no snapshot.
@@ -232,7 +228,7 @@ mod tests {
 
         let index = Index::new(&Arc::new(snapshot));
         let scope = |to| match index.destination(to) {
-            Some(Destination::Import { scope, target, .. }) => Some((scope, target.service)),
+            Some(Destination::Service(scope, target)) => Some((scope, target.service)),
             _ => None,
         };
         assert_eq!(
@@ -242,7 +238,7 @@ mod tests {
         let cluster_ip = "10.96.0.1:80".parse().unwrap();
         assert_eq!(scope(cluster_ip), Some((Scope::Cluster, key("shop/checkout"))));
         let sidecar = |to| match index.destination(to) {
-            Some(Destination::Address(address)) => address.sidecar.map(|namespace| namespace.to_string()),
+            Some(Destination::Address(_, sidecar)) => sidecar.map(|namespace| namespace.to_string()),
             _ => panic!("{to} is no service"),
         };
         assert_eq!(sidecar(pod).as_deref(), Some("shop"));
@@ -269,14 +265,11 @@ mod tests {
             slices.truncate(1);
             slices[0].endpoints = labels.iter().map(labelled).collect();
             snapshot.services.insert(service.key.clone(), Arc::new(service));
-            let Some(Destination::Address(address)) = Index::new(&Arc::new(snapshot)).destination(to) else {
+            let Some(Destination::Address(_, sidecar)) = Index::new(&Arc::new(snapshot)).destination(to)
+            else {
                 panic!("the platform chooses the endpoint");
             };
-            assert_eq!(
-                address.sidecar.as_ref().map(AsRef::as_ref),
-                expected,
-                "{labels:?}"
-            );
+            assert_eq!(sidecar.as_ref().map(AsRef::as_ref), expected, "{labels:?}");
         }
     }
 
@@ -298,13 +291,10 @@ mod tests {
                 index.destination(to).is_none(),
                 "the sidecar asks for details first"
             );
-            let Destination::Address(address) = index.without_details(to) else {
+            let Destination::Address(address, sidecar) = index.without_details(to) else {
                 panic!("{to} is no service");
             };
-            assert_eq!(
-                (address.to, address.sidecar.as_ref().map(AsRef::as_ref)),
-                (to, expected)
-            );
+            assert_eq!((address, sidecar.as_ref().map(AsRef::as_ref)), (to, expected));
         }
     }
 }

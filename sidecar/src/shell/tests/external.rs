@@ -1,6 +1,5 @@
 //! Requests of a pod to hosts outside the clusterset, which ServiceEntries describe.
 
-use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,7 +16,7 @@ use tokio::sync::watch;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, Locality, Snapshot};
 use tombolo_daemon::{Seams, Shutdown};
-use tombolo_proxy::{Address, Destination, accept};
+use tombolo_proxy::outbound::Destination;
 use tombolo_traffic::{Kind, Object};
 use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
@@ -70,7 +69,7 @@ impl Pod {
         let setup = Setup {
             workload: tombolo_observability::workload::Workload::of_account("client"),
             labels: [("app".to_owned(), "client".to_owned())].into(),
-            way: Way::Direct,
+            way: Way::Local,
             site: ClusterSite {
                 cluster: cluster("home"),
                 locality: Locality::default(),
@@ -88,7 +87,7 @@ impl Pod {
         let identity = World::new().identity("home", "ns/shop/sa/client");
         let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));
         let core = Core::start(setup, feeds, async { Ok(identity) }, seams.clone(), shutdown);
-        let (core, has_snapshot) = core.await.unwrap().unwrap();
+        let (mut core, has_snapshot) = core.await.unwrap().unwrap();
         has_snapshot.mark_ready();
         let listener = seams
             .network
@@ -96,17 +95,10 @@ impl Pod {
             .await
             .unwrap();
         let listen = listener.local_addr().unwrap();
-        let address = Address {
-            to: called,
-            sidecar: None,
-        };
-        let destination = move |_: &_, _| Ok(Destination::Address(address.clone()));
-        tokio::spawn(accept::connections(
-            Arc::clone(&core.proxy),
-            listener,
-            destination,
-            pending(),
-        ));
+        let proxy = Arc::clone(&core.proxy);
+        core.accept(("outbound", listener), async {}, move |stream, client| {
+            Ok(Arc::clone(&proxy).serve(stream, client, Destination::Address(called, None)))
+        });
         tokio::spawn(core.run());
         Self {
             listen,

@@ -11,7 +11,7 @@ use tombolo_clusterset::dispatch::HEDGE_DELAY;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkProfile, LinkState, Snapshot};
 use tombolo_daemon::Seams;
-use tombolo_proxy::connect::Tunnels;
+use tombolo_proxy::upstream::Tunnels;
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, FlowHeader, LocalIdentity, NoFlows, OpenError, Refusal, Tunnel,
 };
@@ -71,14 +71,14 @@ impl Caller {
         let endpoint = Endpoint::bind(config, identity.clone(), Seams::host(), Arc::new(NoFlows));
         let gateways = Gateways::new(
             endpoint.await.unwrap(),
-            Way::Direct,
+            (cluster("home"), Way::Local),
             LinkProfile::LAN,
             Seams::host(),
         );
         let mut snapshot = Snapshot::empty(cluster("home"));
         let view = fixtures::view("gke", &[gke.address]);
         snapshot.clusters.insert(cluster("gke"), view);
-        gateways.set_snapshot(&snapshot);
+        gateways.set_snapshot(&snapshot, Arc::default());
         Self {
             world,
             gke,

@@ -15,7 +15,7 @@ use tombolo_wire::{frame, v1};
 use super::log;
 use super::site::{Site, World, backend, exchange, in_time, name_of, retry, unused_address};
 use crate::config::Mode;
-use crate::shell::run::UNIDENTIFIED_PER_SOURCE;
+use tombolo_proxy::inbound::UNIDENTIFIED_PER_SOURCE;
 
 async fn plain(site: &Site) -> TcpStream {
     in_time(retry(|| TcpStream::connect(site.inbound()))).await

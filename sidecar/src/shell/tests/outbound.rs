@@ -1,5 +1,6 @@
 //! Outbound flows: their backends, and failover.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpStream, UdpSocket};
 use tombolo_clusterset::LinkState;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::seam::net::{Accept, FaultyNetwork, Listener, Stream};
@@ -200,24 +201,43 @@ async fn new_flows_fail_over_after_a_silent_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_cannot_be_dialled_is_reached_through_the_local_gateway() {
-    let mut site = Site::start(&World::new());
+async fn other_clusters_are_reached_through_the_own_gateway_and_directly_without_it() {
+    let world = World::new();
+    let mut site = Site::start(&world);
+    let mut own = Remote::start(&world, "home", None).await;
+    let gke = Remote::start(&world, "gke", None).await;
+    site.member("gke", &[gke.address]);
     site.member("kind", &[]);
-    site.import(
-        "shop/checkout",
-        1,
-        Protocol::Tcp,
-        &[("kind", &["10.0.0.7:80".parse().unwrap()])],
+    let pod = ["10.0.0.7:80".parse().unwrap()];
+    site.import("shop/checkout", 1, Protocol::Tcp, &[("gke", &pod)]);
+    site.import("shop/hidden", 2, Protocol::Tcp, &[("kind", &pod)]);
+    site.link_through(
+        Some(own.address),
+        &[("gke", LinkState::Up, 5), ("kind", LinkState::Up, 5)],
     );
-    let gateway = TcpListener::bind(site.vip(1)).await.unwrap();
     site.publish().await;
-    let mut client = TcpStream::connect(site.listener(1)).await.unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = gateway.accept().await {
-            drop(tokio::io::AsyncWriteExt::write_all(&mut stream, b"own gateway\n").await);
-        }
+    site.wait_for_admin("/state", &own.address.to_string()).await;
+    // This cluster cannot be dialled, so the flow waits for the tunnel to the own gateway.
+    assert_eq!(reached(site.listener(2)).await.as_deref(), Some("home"));
+    assert_eq!(reached(site.listener(1)).await.as_deref(), Some("home"));
+    let relayed = std::iter::from_fn(|| own.headers.try_recv().ok()).map(|header| {
+        assert!(
+            header.source.to_string().ends_with("/ns/shop/sa/client"),
+            "{}",
+            header.source
+        );
+        header.cluster.expect("the header names the cluster")
     });
-    assert_eq!(name_of(&mut client).await.as_deref(), Some("own gateway"));
+    assert_eq!(
+        relayed.collect::<BTreeSet<_>>(),
+        [cluster("gke"), cluster("kind")].into()
+    );
+
+    own.endpoint
+        .drain(tombolo_daemon::Seams::host().clock.now())
+        .await;
+    drop(own);
+    assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

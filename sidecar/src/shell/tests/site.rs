@@ -269,6 +269,11 @@ impl Site {
     }
 
     pub(super) fn link(&self, states: &[(&str, LinkState, u64)]) {
+        self.link_through(None, states);
+    }
+
+    /// The gateway of this cluster reports these links, and accepts tunnels at `relay`.
+    pub(super) fn link_through(&self, relay: Option<SocketAddr>, states: &[(&str, LinkState, u64)]) {
         let report = |(id, state, rtt): &(&str, LinkState, u64)| {
             let report = LinkReport {
                 cluster: cluster(id),
@@ -278,6 +283,7 @@ impl Site {
                 peer: String::new(),
                 reversed: false,
                 reason: String::new(),
+                relay,
             };
             (cluster(id), report)
         };

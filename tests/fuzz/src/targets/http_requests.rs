@@ -52,7 +52,7 @@ fn run(input: &[u8]) {
     thread_local! {
         static RUNTIME: Runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     }
-    let Some(forwarded) = tombolo_proxy::http::forwarded(input) else {
+    let Some(forwarded) = tombolo_proxy::codec::forwarded(input) else {
         return;
     };
     RUNTIME.with(|runtime| {

@@ -1,7 +1,7 @@
 //! New flows, from this cluster and from other clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use tombolo_clusterset::select::Signals;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, ImportedCluster, ServiceKey};
 use tombolo_gateway::admission::admit;
-use tombolo_proxy::backends::{Via, of_export, of_import};
-use tombolo_proxy::balance::{Attempt, Balanced, attempts};
-use tombolo_proxy::plans::PortId;
+use tombolo_proxy::PortId;
+use tombolo_proxy::upstream::Attempt;
+use tombolo_proxy::upstream::backends::{of_export, of_import};
+use tombolo_proxy::upstream::endpoints::{Choice, Endpoints};
 
 use super::{FLOWS_MAX, Flow, Gateway, Outcome, Request, TUNNEL_TIMEOUT};
 use crate::environment::{Environment, Fact};
@@ -44,7 +45,7 @@ impl Gateway {
             let open = export.filter(|_| env.has(Mutant::NoAdmissionCheck));
             match open.and_then(|export| export.spec.ports.first()) {
                 Some(opened) => port.port = opened.port,
-                None => return (false, refused.refusal.may_move()),
+                None => return (false, refused.refusal().may_move()),
             }
         }
         let (at, from, key) = (self.number, peer.clone(), service.clone());
@@ -76,17 +77,13 @@ impl Gateway {
             ..Signals::default()
         };
         let port = import.spec.ports.first()?;
-        let backends = of_import(
-            &snapshot,
-            (Scope::Clusterset, import),
-            port,
-            &self.from,
-            &signals,
-            Via::Tunnels,
-        );
-        let client = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let own_last = false;
-        let hops = attempts(&backends, Balanced { client, own_last }, &mut env.rng);
+        let backends = of_import(&snapshot, (Scope::Clusterset, import), port, &self.from, &signals);
+        let choice = Choice {
+            how: &Default::default(),
+            key: None,
+            now: env.instant(),
+        };
+        let hops = Endpoints::of(&backends).attempts(choice, &mut env.rng);
         if hops.is_empty() {
             let ends = |(id, imported): (&ClusterId, &ImportedCluster)| {
                 (

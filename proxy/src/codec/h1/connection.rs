@@ -1,0 +1,253 @@
+//! The two directions of an HTTP/1 connection.
+//!
+//! A direction has a buffer only while it has data, so that a waiting connection takes little memory.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
+use tombolo_daemon::seam::net::Stream;
+
+use super::body::{Encoding, Next, Remaining};
+use super::head::{self, Connection, Malformed, Search};
+use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
+
+/// Most bytes of one read.
+const READ_MAX: usize = 64 * 1024;
+
+/// Data of at least this size is sent from where it is, not through the buffer.
+const COPIED_MAX: usize = 16 * 1024;
+
+/// Room for a usual head.
+const USUAL_HEAD: usize = 1024;
+
+thread_local! {
+    /// All connections of a thread read into this buffer. It is borrowed for one read, never across an await.
+    static SCRATCH: RefCell<Box<[MaybeUninit<u8>]>> = RefCell::new(Box::new_uninit_slice(READ_MAX));
+}
+
+/// Splits a connection into its directions.
+pub(crate) fn split(stream: Stream) -> (Reader, Writer) {
+    let (reader, writer) = tokio::io::split(stream);
+    (
+        Reader {
+            half: reader,
+            input: BytesMut::new(),
+            search: Search::default(),
+        },
+        Writer {
+            half: writer,
+            output: BytesMut::new(),
+        },
+    )
+}
+
+/// Joins the directions again. Returns the bytes that were read but not used.
+pub(crate) fn join(reader: Reader, writer: Writer) -> (Stream, BytesMut) {
+    (reader.half.unsplit(writer.half), reader.input)
+}
+
+/// The incoming direction.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    half: ReadHalf<Stream>,
+    input: BytesMut,
+    search: Search,
+}
+
+/// A head could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeadError {
+    /// It is not valid.
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    /// The connection failed, or ended within the head.
+    #[error(transparent)]
+    Connection(#[from] io::Error),
+}
+
+impl Reader {
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        SCRATCH.with_borrow_mut(|scratch| {
+            let mut buffer = ReadBuf::uninit(scratch);
+            ready!(Pin::new(&mut self.half).poll_read(cx, &mut buffer))?;
+            self.input.extend_from_slice(buffer.filled());
+            Poll::Ready(Ok(buffer.filled().len()))
+        })
+    }
+
+    /// Reads more. Returns how much; 0 at the end.
+    async fn fill(&mut self) -> io::Result<usize> {
+        poll_fn(|cx| self.poll_fill(cx)).await
+    }
+
+    /// Waits for the next message. False if the peer has ended the connection.
+    pub(crate) async fn begins(&mut self) -> io::Result<bool> {
+        Ok(!self.input.is_empty() || self.fill().await? > 0)
+    }
+
+    /// Whether the peer has neither sent anything nor ended the connection.
+    pub(crate) fn is_quiet(&mut self, cx: &mut Context<'_>) -> bool {
+        self.input.is_empty() && self.poll_fill(cx).is_pending()
+    }
+
+    /// Resolves when the peer ends the connection without a further message. One that it sends meanwhile is kept.
+    pub(crate) async fn ended(&mut self) -> io::Result<()> {
+        // Some clients send an empty line after a body.
+        while self.input.len() <= USUAL_HEAD && self.input.iter().all(u8::is_ascii_whitespace) {
+            if self.fill().await? == 0 {
+                return Ok(());
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The head of the next request, if all of it has arrived.
+    pub(crate) fn arrived_request(&mut self) -> Result<Option<(RequestHead, Connection)>, Malformed> {
+        head::take_request(&mut self.input, &mut self.search)
+    }
+
+    /// The head of the next request. None if the peer has ended the connection before.
+    pub(crate) async fn request(&mut self) -> Result<Option<(RequestHead, Connection)>, HeadError> {
+        loop {
+            if let Some(found) = self.arrived_request()? {
+                return Ok(Some(found));
+            }
+            if self.fill().await? == 0 {
+                // Some clients end a connection with an empty line.
+                let is_empty = self.input.iter().all(u8::is_ascii_whitespace);
+                return match is_empty {
+                    true => Ok(None),
+                    false => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                };
+            }
+        }
+    }
+
+    /// The head of the next response.
+    pub(crate) async fn response(&mut self, method: &[u8]) -> Result<(ResponseHead, Connection), HeadError> {
+        loop {
+            if let Some(found) = head::take_response(&mut self.input, &mut self.search, method)? {
+                return Ok(found);
+            }
+            if self.fill().await? == 0 {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+        }
+    }
+
+    /// Whether any byte of the next message has arrived.
+    pub(crate) fn has_begun(&self) -> bool {
+        !self.input.is_empty()
+    }
+
+    /// Reads and drops what the peer sends next. False if it has ended the connection.
+    pub(crate) async fn discard(&mut self) -> io::Result<bool> {
+        self.input.clear();
+        Ok(self.fill().await? > 0)
+    }
+
+    /// The next part of a body. None at its end.
+    pub(crate) async fn frame(&mut self, remaining: &mut Remaining) -> io::Result<Option<Frame>> {
+        loop {
+            match remaining.take(&mut self.input).map_err(io::Error::other)? {
+                Next::Frame(frame) => return Ok(Some(frame)),
+                Next::End => return Ok(None),
+                Next::More => {}
+            }
+            if self.fill().await? == 0 {
+                if !remaining.may_end_with_connection() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                *remaining = Remaining::Nothing;
+                return Ok(None);
+            }
+        }
+    }
+}
+
+/// The outgoing direction. What it writes waits until [`Writer::flush`].
+#[derive(Debug)]
+pub(crate) struct Writer {
+    half: WriteHalf<Stream>,
+    output: BytesMut,
+}
+
+impl Writer {
+    /// Makes room for a head and a short body, so that the buffer does not grow in many steps.
+    fn reserve(&mut self, length: Length) {
+        let body = match length {
+            Length::Known(length) if length < COPIED_MAX as u64 => length as usize,
+            _ => 0,
+        };
+        self.output.reserve(USUAL_HEAD + body);
+    }
+
+    pub(crate) fn request(&mut self, head: &RequestHead) {
+        self.reserve(head.length);
+        head::write_request(head, &mut self.output);
+    }
+
+    /// Writes the head of a response. Returns how its body is written.
+    pub(crate) fn response(&mut self, head: &ResponseHead, connection: Connection) -> Encoding {
+        self.reserve(head.length);
+        match head::write_response(head, connection, &mut self.output) {
+            true => Encoding::Chunked,
+            false => Encoding::Plain,
+        }
+    }
+
+    /// Writes an answer to a request that cannot be read. The connection must end after it.
+    pub(crate) fn refuse(&mut self, status: u16, reason: &str) {
+        let body = format!("{reason}\n");
+        let mut head = ResponseHead::new(status, body.len());
+        head.headers.set(REASON_HEADER, reason);
+        let connection = Connection {
+            keeps_alive: false,
+            is_old: false,
+            is_chunked: false,
+        };
+        self.response(&head, connection);
+        self.output.extend_from_slice(body.as_bytes());
+    }
+
+    pub(crate) async fn data(&mut self, data: Bytes, encoding: Encoding) -> io::Result<()> {
+        encoding.begin(data.len(), &mut self.output);
+        if data.len() < COPIED_MAX {
+            self.output.extend_from_slice(&data);
+        } else {
+            self.flush().await?;
+            self.half.write_all(&data).await?;
+        }
+        encoding.end(&mut self.output);
+        if self.output.len() >= COPIED_MAX {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(&mut self, trailers: Option<&Headers>, encoding: Encoding) {
+        encoding.finish(trailers, &mut self.output);
+    }
+
+    /// Sends everything that waits.
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        if self.output.is_empty() {
+            return Ok(());
+        }
+        let output = std::mem::take(&mut self.output);
+        self.half.write_all(&output).await?;
+        self.half.flush().await
+    }
+
+    /// Ends the direction.
+    pub(crate) async fn end(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        self.half.shutdown().await
+    }
+}

@@ -1,0 +1,48 @@
+//! The limits of HTTP/2 connections.
+
+use crate::codec::h1::head::HEAD_MAX;
+
+/// Most requests at once on one connection of a client.
+pub(crate) const STREAMS_MAX: u32 = 1024;
+
+/// Flow control window of one request: enough for 100 MB/s at 10 ms.
+const WINDOW_OF_STREAM: u32 = 1 << 20;
+
+/// The window of a connection has room for the windows of all its streams, so that unread streams never stop another one.
+const WINDOW_OF_CONNECTION: u32 = STREAMS_MAX * WINDOW_OF_STREAM;
+
+/// Memory for small frames that no task has taken yet, bytes: a window of the smallest gRPC messages.
+const SMALL_FRAMES_MAX: usize = 64 << 20;
+
+/// For connections of clients.
+pub(crate) fn server() -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(WINDOW_OF_STREAM)
+        .initial_connection_window_size(WINDOW_OF_CONNECTION)
+        .data_frame_budget(SMALL_FRAMES_MAX)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEAD_MAX as u32)
+        // A client may cancel all its calls at once.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .max_concurrent_reset_streams(STREAMS_MAX as usize)
+        // WebSocket (RFC 8441). A server without it resets such a request.
+        .enable_connect_protocol();
+    builder
+}
+
+/// For connections to backends.
+pub(crate) fn client() -> h2::client::Builder {
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(WINDOW_OF_STREAM)
+        .initial_connection_window_size(WINDOW_OF_CONNECTION)
+        .data_frame_budget(SMALL_FRAMES_MAX)
+        // Requests wait until the server has said how many it takes. Otherwise it would refuse those of a burst.
+        .initial_max_send_streams(0)
+        .max_concurrent_reset_streams(STREAMS_MAX as usize)
+        // Late frames of cancelled calls count as errors, and a connection can live for weeks.
+        .max_local_error_reset_streams(None)
+        .enable_push(false);
+    builder
+}

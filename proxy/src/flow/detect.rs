@@ -1,0 +1,130 @@
+//! Detects from a connection's first bytes what the caller speaks.
+//!
+//! Some protocols let the server speak first (MySQL, SMTP, SSH). Their clients send nothing, so a silent client gets its backend after
+//! [`SILENCE`]. The side that speaks first then decides.
+
+mod first_bytes;
+mod guess;
+mod hosts;
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::AsyncReadExt;
+use tombolo_clusterset::ServicePort;
+use tombolo_daemon::seam::clock::at;
+use tombolo_daemon::seam::net::Stream;
+
+use self::first_bytes::FirstBytes;
+pub(crate) use self::first_bytes::{Expectation, Protocol};
+pub(crate) use self::guess::{Guess, guess};
+pub(crate) use self::hosts::Hosts;
+use crate::process::Process;
+use crate::stream::rewound;
+use crate::telemetry::FlowError;
+use crate::upstream::Backend;
+
+/// How long a server that speaks first waits for a client that says nothing. A client that speaks first does so at once.
+pub(crate) const SILENCE: Duration = Duration::from_millis(10);
+
+/// Size of the read for the first words of a server.
+const GREETING_MAX: usize = 4096;
+
+/// Detects what a client speaks. It counts as silent if it sends nothing for `silence`.
+pub(crate) async fn protocol(
+    process: &Process,
+    mut stream: Stream,
+    expectation: Expectation,
+    silence: Option<Duration>,
+) -> Result<(Stream, Protocol), FlowError> {
+    let silence = at(silence.map(|silence| process.seams.clock.now() + silence));
+    let mut first = FirstBytes::new(expectation);
+    let protocol = first.read(&mut stream, silence).await;
+    Ok((
+        rewound(first.head, stream),
+        protocol.map_err(|_| FlowError::abandoned())?,
+    ))
+}
+
+/// Waits until client or backend speaks. Returns what the client speaks; [`Protocol::Other`] if the backend was first.
+pub(crate) async fn first_speaker(
+    mut client: Stream,
+    mut backend: Backend,
+    expectation: Expectation,
+) -> Result<(Stream, Backend, Protocol), FlowError> {
+    let mut first = FirstBytes::new(expectation);
+    let mut greeting = BytesMut::with_capacity(GREETING_MAX);
+    let greets = async {
+        match &mut backend {
+            Backend::Connection(stream, _) => stream.read_buf(&mut greeting).await,
+            Backend::Flow(flow) => flow.read_buf(&mut greeting).await,
+            Backend::Datagrams(_) => Ok(0),
+        }
+    };
+    let protocol = tokio::select! {
+        protocol = first.read(&mut client, std::future::pending()) => protocol,
+        spoken = greets => spoken.map(|_| Protocol::Other),
+    };
+    let protocol = match protocol.map_err(|_| FlowError::abandoned())? {
+        Protocol::Nothing => Protocol::Other,
+        protocol => protocol,
+    };
+    if !greeting.is_empty() {
+        let (stream, own) = backend.into_stream().map_err(|_| FlowError::abandoned())?;
+        backend = Backend::Connection(rewound(greeting, stream), own);
+    }
+    Ok((rewound(first.head, client), backend, protocol))
+}
+
+/// What the Service says about a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppProtocol {
+    Http,
+    Other,
+    Unknown,
+}
+
+/// Reads `appProtocol`, or else the beginning of the port's name, as Istio and Gateway API do.
+pub(crate) fn app_protocol(port: &ServicePort) -> AppProtocol {
+    let word = match port.app_protocol.as_str() {
+        "" => port.name.split('-').next().unwrap_or_default(),
+        declared => declared,
+    };
+    match word.to_ascii_lowercase().as_str() {
+        "http" | "http2" | "grpc" | "kubernetes.io/h2c" | "kubernetes.io/ws" => AppProtocol::Http,
+        "tcp" | "tls" | "https" | "kubernetes.io/wss" | "linkerd.io/opaque" | "linkerd.io/tcp" | "mongo"
+        | "mysql" | "redis" | "postgres" | "postgresql" => AppProtocol::Other,
+        _ => AppProtocol::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_tells_its_protocol() {
+        let port = |name: &str, app_protocol: &str| ServicePort {
+            name: name.to_owned(),
+            protocol: tombolo_clusterset::endpoint::Protocol::Tcp,
+            port: 80,
+            app_protocol: app_protocol.to_owned(),
+        };
+        let table = [
+            ("http", "", AppProtocol::Http),
+            ("grpc-web", "", AppProtocol::Http),
+            ("tcp-db", "", AppProtocol::Other),
+            ("web", "", AppProtocol::Unknown),
+            ("", "", AppProtocol::Unknown),
+            ("tcp", "http", AppProtocol::Http),
+            ("http", "kubernetes.io/wss", AppProtocol::Other),
+        ];
+        for (name, app_protocol, expected) in table {
+            assert_eq!(
+                super::app_protocol(&port(name, app_protocol)),
+                expected,
+                "{name} {app_protocol}"
+            );
+        }
+    }
+}

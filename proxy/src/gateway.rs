@@ -1,0 +1,223 @@
+//! The flows of a gateway: from clients of this cluster to imports, and from tunnels to exports or on to another cluster.
+//!
+//! ```text
+//! limit ─▶ route ─▶ access rules of the endpoints ─▶ connect ─▶ copy
+//! ```
+
+mod endpoint_rules;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::places::Target;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_daemon::crowd::Crowd;
+use tombolo_observability::report::Report;
+use tombolo_trust::SpiffeId;
+use tombolo_tunnel::IncomingFlow;
+
+use self::endpoint_rules::EndpointRules;
+use crate::callee::{Callee, PortId};
+use crate::flow::{self, Client, Permit};
+use crate::listen::Listeners;
+use crate::telemetry::{Direction, End, FlowError, FlowRecord};
+use crate::upstream::backends::Side;
+use crate::upstream::endpoints::affinity_key;
+use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
+
+/// The data path of a gateway.
+#[derive(Debug)]
+pub struct Gateway {
+    /// The process and its backends.
+    pub upstream: Arc<Upstream>,
+    /// Flows of clients in this cluster.
+    clients: Crowd<IpAddr>,
+    /// Flows from tunnels.
+    peers: Crowd<IpAddr>,
+    rules: EndpointRules,
+}
+
+/// Where a flow goes.
+#[derive(Debug, Clone)]
+enum Destination {
+    /// An import. With `own_last`, the platform has sent the flow here because it is meant for another cluster.
+    Import { own_last: bool },
+    /// An export of this cluster.
+    Export,
+    /// The gateway of this other cluster.
+    Relay(ClusterId),
+}
+
+impl Gateway {
+    /// Flows of clients and flows from tunnels each have the limit `flows_max`, and `per_source` for one address.
+    #[must_use]
+    pub fn new(settings: Settings, flows_max: usize, per_source: usize) -> Arc<Self> {
+        Arc::new(Self {
+            upstream: Upstream::new(settings, None),
+            clients: Crowd::new(flows_max, per_source),
+            peers: Crowd::new(flows_max, per_source),
+            rules: EndpointRules::default(),
+        })
+    }
+
+    /// Keeps everything up to date for as long as the process runs.
+    pub async fn run(self: Arc<Self>) {
+        self.upstream.run().await;
+    }
+
+    /// The listeners for imports. With `own_last`, endpoints of this cluster come last.
+    #[must_use]
+    pub fn listeners(self: &Arc<Self>, own_last: bool) -> Listeners {
+        let gateway = Arc::clone(self);
+        let serve = move |client, address, target| {
+            let destination = Destination::Import { own_last };
+            (Arc::clone(&gateway).serve((client, address), target, destination, Ok(()))).boxed()
+        };
+        Listeners::new(Arc::clone(&self.upstream), Arc::new(serve))
+    }
+
+    /// Serves a flow from a tunnel. It goes on to the cluster `relay`, or else to an export. `admission` says whether its peer may open it.
+    pub fn serve_peer(
+        self: Arc<Self>,
+        flow: IncomingFlow,
+        relay: Option<ClusterId>,
+        admission: Result<(), FlowError>,
+    ) -> impl Future<Output = ()> {
+        let header = flow.header();
+        let target = Target {
+            service: header.service.clone(),
+            port: header.port,
+            endpoint: (header.endpoint).map(|address| (self.upstream.process.cluster.clone(), address)),
+        };
+        let (address, destination) = (
+            header.client,
+            relay.map_or(Destination::Export, Destination::Relay),
+        );
+        self.serve(
+            (Client::Tunnel(Box::new(flow)), address),
+            target,
+            destination,
+            admission,
+        )
+    }
+
+    /// The answer to `/traffic`.
+    #[must_use]
+    pub fn traffic(&self) -> Report {
+        let mut report = self.upstream.telemetry.report();
+        if let Some(snapshot) = self.upstream.process.snapshots.current() {
+            let links = self.upstream.links.borrow().clone();
+            report.links = links
+                .iter()
+                .map(|(cluster, link)| (cluster.clone(), link.into()))
+                .collect();
+            report.add_services(snapshot.imports.values());
+        }
+        report
+    }
+
+    /// Serves one flow until it ends. A drain resets it at its deadline.
+    async fn serve(
+        self: Arc<Self>,
+        (client, address): (Client, SocketAddr),
+        target: Target,
+        destination: Destination,
+        admission: Result<(), FlowError>,
+    ) {
+        let (upstream, process) = (&self.upstream, &self.upstream.process);
+        let (direction, limit) = match destination {
+            Destination::Import { .. } => (Direction::Outbound, &self.clients),
+            Destination::Export => (Direction::Inbound, &self.peers),
+            Destination::Relay(_) => (Direction::Relayed, &self.peers),
+        };
+        let id = PortId::of_target(Scope::Clusterset, &target, client.protocol());
+        let mut record = FlowRecord::begin(
+            &upstream.telemetry,
+            direction,
+            Callee::Service(id.clone()),
+            address,
+        );
+        let source = match &client {
+            Client::Tunnel(flow) => Some(Arc::new(flow.header().source.clone())),
+            Client::Connection(_) | Client::Datagrams(_) => None,
+        };
+        // Subscribed before the rules are asked, so that no change is missed.
+        let changes = process.compiler.changes.subscribe();
+        let caller = (address, source.as_deref());
+        let routed = Permit::new(process, limit, client.source(address)).map_err(FlowError::from);
+        let routed = routed.and_then(|permit| {
+            admission?;
+            let attempts = self.route(caller, (&id, target.endpoint.as_ref()), &destination)?;
+            let route = Route::new(record.info.callee.clone(), address, attempts);
+            Ok((
+                permit,
+                Box::new(Route {
+                    source: source.clone(),
+                    ..route
+                }),
+            ))
+        });
+        let (_permit, route) = match routed {
+            Ok(routed) => routed,
+            Err(error) => return record.end(Err(Box::pin(client.refuse(error)).await)),
+        };
+        let revoked = |attempt| {
+            self.rules
+                .revoked(&upstream.telemetry, (caller, &id), attempt, changes.clone())
+        };
+        let end = tokio::select! {
+            end = flow::forward(upstream, (client, limit), route, &mut record, revoked) => end,
+            () = process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
+        };
+        record.end(end);
+    }
+
+    fn route(
+        &self,
+        (client, source): (SocketAddr, Option<&SpiffeId>),
+        (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
+        destination: &Destination,
+    ) -> Result<Vec<Attempt>, FlowError> {
+        let side = match destination {
+            Destination::Import { .. } => Side::Import,
+            Destination::Export => Side::Export,
+            Destination::Relay(cluster) => {
+                let (cluster, endpoint) = (cluster.clone(), endpoint.map(|(_, address)| *address));
+                return Ok(vec![Attempt::Cluster { cluster, endpoint }]);
+            }
+        };
+        let process = &self.upstream.process;
+        let snapshot = &process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
+        let view = View {
+            snapshot,
+            side,
+            policies: None,
+        };
+        let identity = || source.map_or_else(|| process.identity.id().to_string(), ToString::to_string);
+        let mut attempts =
+            self.upstream
+                .attempts(view, (id, endpoint), affinity_key(client.ip(), identity))?;
+        if let Destination::Import { own_last: true } = destination {
+            attempts.sort_by_key(|attempt| attempt.cluster().is_none());
+        }
+        self.rules
+            .keep_allowed(&self.upstream.telemetry, ((client, source), id), &mut attempts)?;
+        Ok(attempts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flow_takes_little_memory() {
+        fn size_of_task<A, B, C, D, E, F: Future>(_: fn(A, B, C, D, E) -> F) -> usize {
+            size_of::<F>()
+        }
+        let size = size_of_task(Gateway::serve);
+        assert!(size <= 1900, "{size} bytes");
+    }
+}

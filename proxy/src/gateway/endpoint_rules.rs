@@ -1,0 +1,155 @@
+//! The access rules of endpoints without a sidecar. The gateway of their cluster checks them for the flows that it carries.
+//!
+//! A gateway reads no requests. So a rule about requests allows nothing here, and denies everything if it denies.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
+use tombolo_clusterset::{Namespace, ServiceKey};
+use tombolo_traffic::access::{Peer as Caller, Rules};
+use tombolo_traffic::mtls::Workload;
+use tombolo_trust::SpiffeId;
+
+use crate::access::{Call, Rejection, peer};
+use crate::callee::PortId;
+use crate::policies::Compiled;
+use crate::process::Process;
+use crate::telemetry::{End, Telemetry};
+use crate::upstream::{Attempt, Peer};
+
+/// The client with its identity, and the port that it calls.
+type Parties<'p> = ((SocketAddr, Option<&'p SpiffeId>), &'p PortId);
+
+/// The rules of the endpoints that were called.
+#[derive(Debug, Default)]
+pub(super) struct EndpointRules(Mutex<Option<Cache>>);
+
+/// Rules, and what they were made from.
+#[derive(Debug)]
+struct Cache {
+    compiled: Arc<Compiled>,
+    exports: SharedMap<ServiceKey, LocalExport>,
+    rules: HashMap<(Namespace, SocketAddr), Arc<Rules>>,
+}
+
+impl EndpointRules {
+    /// Removes the attempts at endpoints whose rules deny the flow. Fails if none remains because of the rules.
+    pub(super) fn keep_allowed(
+        &self,
+        telemetry: &Telemetry,
+        parties: Parties<'_>,
+        attempts: &mut Vec<Attempt>,
+    ) -> Result<(), Rejection> {
+        let Some(first) = attempts.first().cloned() else {
+            return Ok(());
+        };
+        let check = |call: &Call<'_>, rules: Option<&Rules>| {
+            rules.map_or(Ok(Box::default()), |rules| call.check(rules, None))
+        };
+        attempts.retain(|attempt| {
+            self.ask(telemetry, parties, attempt, |call, rules| {
+                check(call, rules).map(drop)
+            })
+            .is_ok()
+        });
+        // The first attempt usually connects, so its verdict is recorded for the flow.
+        self.ask(
+            telemetry,
+            parties,
+            attempts.first().unwrap_or(&first),
+            |call, rules| {
+                let verdict = check(call, rules);
+                call.count_connection(
+                    verdict.as_ref().unwrap_or_else(|rejection| &rejection.rule),
+                    verdict.is_err(),
+                );
+                verdict.inspect_err(|rejection| call.report(rejection, true))?;
+                rules.into_iter().for_each(|rules| call.audit(rules, None));
+                Ok(())
+            },
+        )
+    }
+
+    /// Resolves when changed policies deny the flow, which is connected by `attempt`.
+    pub(super) async fn revoked(
+        &self,
+        telemetry: &Telemetry,
+        parties: Parties<'_>,
+        attempt: Attempt,
+        mut changes: watch::Receiver<()>,
+    ) -> End {
+        while changes.changed().await.is_ok() {
+            let verdict = self.ask(telemetry, parties, &attempt, |call, rules| {
+                let verdict = rules.map_or(Ok(()), |rules| call.check(rules, None).map(drop));
+                verdict.inspect_err(|rejection| call.report(rejection, true))
+            });
+            if let Err(rejection) = verdict {
+                return End::ResetByLocal(rejection.to_string());
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The verdict of `judge` if `attempt` leads to an endpoint without a sidecar. It gets no rules if the cluster has none.
+    fn ask(
+        &self,
+        telemetry: &Telemetry,
+        ((client, source), id): Parties<'_>,
+        attempt: &Attempt,
+        judge: impl FnOnce(&Call<'_>, Option<&Rules>) -> Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
+        let Attempt::Endpoint {
+            address,
+            peer: Peer::Anyone,
+        } = *attempt
+        else {
+            return Ok(());
+        };
+        let name = source.map(ToString::to_string);
+        let call = Call {
+            telemetry,
+            name: name.as_deref(),
+            peer: &source.map_or(Caller::Nobody, |source| peer(source, true)),
+            token: None,
+            client,
+            to: address,
+            service: Some(id),
+            asks_authorizers: false,
+        };
+        judge(
+            &call,
+            self.of(&telemetry.process, &id.service.namespace, address)
+                .as_deref(),
+        )
+    }
+
+    fn of(&self, process: &Process, namespace: &Namespace, endpoint: SocketAddr) -> Option<Arc<Rules>> {
+        let snapshot = process.snapshots.current()?;
+        let compiled =
+            Some(process.compiler.of(&snapshot)).filter(|compiled| compiled.policies.has_access_rules())?;
+        let mut cache = self.0.lock();
+        cache.take_if(|old| !Arc::ptr_eq(&old.compiled, &compiled) || !old.exports.ptr_eq(&snapshot.exports));
+        let cache = cache.get_or_insert_with(|| Cache {
+            compiled: Arc::clone(&compiled),
+            exports: snapshot.exports.clone(),
+            rules: HashMap::new(),
+        });
+        let new = || {
+            Arc::new(
+                compiled
+                    .policies
+                    .access(&Workload::at(&snapshot, namespace, endpoint)),
+            )
+        };
+        Some(Arc::clone(
+            cache
+                .rules
+                .entry((namespace.clone(), endpoint))
+                .or_insert_with(new),
+        ))
+    }
+}

@@ -1,0 +1,180 @@
+//! Where a request goes, and what is changed of its response.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::Rng;
+use tombolo_traffic::Request;
+use tombolo_traffic::model::{Backend, Balancing, HashOn, Retry, Rule, ServicePolicy, Timeouts};
+use tombolo_traffic::request::parameter;
+use tombolo_wire::authorizer::AppendAction;
+
+use super::answer;
+use super::downstream::Session;
+use crate::codec::Version;
+use crate::codec::message::{Headers, RequestHead, ResponseHead};
+use crate::upstream::endpoints::Endpoint;
+use crate::upstream::port::Port;
+
+/// Where a request goes.
+#[derive(Debug)]
+pub(crate) struct Target<'t> {
+    pub(crate) rule: Option<Arc<Rule>>,
+    pub(crate) port: Arc<Port>,
+    /// The backend of the rule. None for the service that was called.
+    pub(crate) backend: Option<Backend>,
+    /// An endpoint whose connections belong to this client alone, and end with its own. The endpoints of `port` do not count then.
+    pub(crate) dedicated: Option<&'t Arc<Endpoint>>,
+    /// The version of HTTP that the backend gets.
+    pub(crate) version: Version,
+    /// Changes of the response besides those of rule and backend.
+    pub(crate) changes: Vec<HeaderChange>,
+    /// The cookie that binds the client to its endpoint from now on.
+    new_cookie: Option<NewCookie>,
+}
+
+/// A cookie for a client that has none yet.
+#[derive(Debug)]
+struct NewCookie {
+    value: String,
+    /// The header `Set-Cookie`.
+    line: String,
+}
+
+/// A value for a header.
+#[derive(Debug)]
+pub(crate) struct HeaderChange {
+    pub(crate) name: String,
+    pub(crate) value: Bytes,
+    pub(crate) action: AppendAction,
+}
+
+impl HeaderChange {
+    pub(crate) fn apply(&self, headers: &mut Headers) {
+        match (self.action, headers.get(&self.name).is_some()) {
+            (AppendAction::AddIfAbsent, true) | (AppendAction::OverwriteIfExists, false) => {}
+            (AppendAction::AppendIfExistsOrAdd, _) => {
+                headers.push(self.name.clone().into(), self.value.clone())
+            }
+            _ => headers.set(&self.name, &self.value),
+        }
+    }
+}
+
+impl Target<'_> {
+    pub(crate) fn new(
+        session: &Session,
+        head: &RequestHead,
+        rule: Option<Arc<Rule>>,
+        port: Arc<Port>,
+        backend: Option<Backend>,
+    ) -> Self {
+        let policy = port.policy(backend.as_ref().and_then(|backend| backend.subset.as_deref()));
+        Self {
+            new_cookie: new_cookie(session, head, &policy.balancing),
+            version: session.version,
+            rule,
+            port,
+            backend,
+            dedicated: None,
+            changes: Vec::new(),
+        }
+    }
+
+    pub(crate) fn subset(&self) -> Option<&Arc<str>> {
+        self.backend.as_ref()?.subset.as_ref()
+    }
+
+    pub(crate) fn policy(&self) -> &Arc<ServicePolicy> {
+        self.port.policy(self.subset().map(AsRef::as_ref))
+    }
+
+    pub(crate) fn timeouts(&self) -> Timeouts {
+        let of_rule = self.rule.as_ref().map(|rule| rule.timeouts);
+        of_rule.unwrap_or_default().or(self.policy().timeouts)
+    }
+
+    pub(crate) fn retry(&self) -> Option<&Retry> {
+        let of_rule = self.rule.as_ref().and_then(|rule| rule.retry.as_ref());
+        of_rule.or(self.policy().retry.as_ref())
+    }
+
+    /// Changes the head of the response to `request` before the client gets it.
+    pub(super) fn prepare(&self, request: &RequestHead, response: &mut ResponseHead) {
+        let headers = &mut response.headers;
+        if let Some(backend) = &self.backend {
+            headers.apply(&backend.response);
+        }
+        if let Some(rule) = &self.rule {
+            headers.apply(&rule.response);
+        }
+        self.changes.iter().for_each(|change| change.apply(headers));
+        if let Some(cors) = self.rule.as_ref().and_then(|rule| rule.cors.as_ref())
+            && let Some(origin) = answer::allowed_origin(cors, request)
+        {
+            answer::expose(cors, &origin, headers);
+        }
+        if let Some(cookie) = &self.new_cookie {
+            headers.push(Bytes::from_static(b"set-cookie"), cookie.line.clone().into());
+        }
+    }
+
+    /// The value that selects an endpoint, as an address. None: the load decides.
+    pub(crate) fn selector(&self, session: &Session, head: &RequestHead) -> Option<IpAddr> {
+        let Balancing::Hash(on) = &self.policy().balancing else {
+            return self.port.is_sticky.then_some(session.affinity);
+        };
+        let of = |text: &[u8]| {
+            let text = String::from_utf8_lossy(text);
+            tombolo_clusterset::affinity::client(IpAddr::from([127, 0, 0, 1]), &text)
+        };
+        match on {
+            HashOn::Address => Some(session.affinity),
+            HashOn::Header(name) => head.header(name).map(of),
+            HashOn::Query(name) => {
+                let value = parameter(head.query().unwrap_or_default(), name)?;
+                Some(of(value.as_bytes()))
+            }
+            HashOn::Cookie { name, .. } => match &self.new_cookie {
+                Some(new) => Some(of(new.value.as_bytes())),
+                None => cookie(&head.headers, name).map(of),
+            },
+        }
+    }
+}
+
+fn new_cookie(session: &Session, head: &RequestHead, balancing: &Balancing) -> Option<NewCookie> {
+    let Balancing::Hash(HashOn::Cookie {
+        name,
+        lifetime: Some(lifetime),
+        path,
+    }) = balancing
+    else {
+        return None;
+    };
+    if cookie(&head.headers, name).is_some() {
+        return None;
+    }
+    let value = format!("{:016x}", session.upstream.process.rng().random::<u64>());
+    let path = path.as_deref().unwrap_or("/");
+    let age = match lifetime.as_secs() {
+        0 => String::new(),
+        seconds => format!("; Max-Age={seconds}"),
+    };
+    let line = format!("{name}={value}; Path={path}{age}; HttpOnly");
+    Some(NewCookie { value, line })
+}
+
+/// The value of a cookie.
+fn cookie<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {
+    let cookies = headers
+        .iter()
+        .filter(|(own, _)| own.eq_ignore_ascii_case(b"cookie"));
+    let mut pairs = cookies.flat_map(|(_, value)| value.split(|byte| *byte == b';'));
+    pairs.find_map(|pair| {
+        pair.trim_ascii()
+            .strip_prefix(name.as_bytes())?
+            .strip_prefix(b"=")
+    })
+}

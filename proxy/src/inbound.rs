@@ -1,0 +1,302 @@
+//! The calls to the application behind a sidecar.
+//!
+//! ```text
+//! limit ─▶ detect ─▶ mTLS ─▶ detect ─┬─▶ HTTP: for each request, admission ─▶ exchange
+//!                                    └─▶ other: admission ─▶ connect ─▶ copy
+//! ```
+
+mod admission;
+mod authorizer;
+mod caller;
+mod policy;
+mod rate;
+mod requests;
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tombolo_daemon::crowd::{Crowd, source_of};
+use tombolo_daemon::seam::net::Stream;
+
+use self::admission::Admitter;
+use self::caller::Caller;
+use self::policy::{InboundPolicy, PolicyCache};
+use self::requests::Requests;
+use crate::callee::{Callee, PortId};
+use crate::flow::detect::{self, Expectation, Protocol, SILENCE};
+use crate::flow::{self, Permit};
+use crate::http;
+use crate::outbound::Outbound;
+use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record};
+use crate::upstream::port::Port;
+use crate::upstream::{Attempt, Peer, Route, Upstream, backends};
+
+/// Concurrent inbound connections of one application. Further connections are reset.
+const INBOUND_MAX: usize = 8_192;
+
+/// Inbound connections that are not authenticated yet.
+const UNIDENTIFIED_MAX: usize = INBOUND_MAX / 2;
+
+/// Unauthenticated connections from one host, so that one host cannot block others. A gateway with many clients is one
+/// host.
+pub const UNIDENTIFIED_PER_SOURCE: usize = UNIDENTIFIED_MAX / 16;
+
+/// How long to wait for a busy sidecar's first bytes if the server is unlikely to speak first.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// How long to wait for a caller that must begin a handshake or a request.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One port of the application.
+#[derive(Debug, Clone)]
+pub struct Application {
+    /// Where callers connect. EndpointSlices contain this address.
+    pub listen: SocketAddr,
+    /// Where the application listens.
+    pub address: SocketAddr,
+    /// Whether callers need mTLS even if no policy says so.
+    pub is_strict: bool,
+    /// Whether the rules of the pod can give a connection to the application the address of its caller.
+    pub keeps_caller_address: bool,
+    /// Paths of the kubelet's probes, which are accepted without mTLS in any case.
+    pub probes: Vec<Arc<str>>,
+}
+
+/// The incoming side of a sidecar, for one port.
+#[derive(Debug)]
+pub struct Inbound {
+    application: Application,
+    /// Authorizers are called like any other service.
+    outbound: Arc<Outbound>,
+    connections: Crowd<IpAddr>,
+    unidentified: Crowd<IpAddr>,
+    /// The application as a port without policies: its callers have applied them.
+    port: Arc<Port>,
+    policy: PolicyCache,
+}
+
+impl Inbound {
+    /// The incoming side of the sidecar that has `outbound`.
+    #[must_use]
+    pub fn new(outbound: Arc<Outbound>, application: Application) -> Arc<Self> {
+        let process = &outbound.upstream.process;
+        let none = backends::unlisted(process.cluster.clone(), [], &Default::default(), Peer::Anyone);
+        let id = PortId::unknown(application.listen.port());
+        Arc::new(Self {
+            port: Arc::new(Port::new(&id, &none, None, None, process.now())),
+            policy: PolicyCache::default(),
+            connections: Crowd::new(INBOUND_MAX, INBOUND_MAX),
+            unidentified: Crowd::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),
+            application,
+            outbound,
+        })
+    }
+
+    /// Serves one connection until it ends. A drain resets it at its deadline.
+    pub async fn serve(self: Arc<Self>, stream: Stream, client: SocketAddr) {
+        let callee = Callee::Application(self.application.address);
+        let mut record = FlowRecord::begin(&self.upstream().telemetry, Direction::Inbound, callee, client);
+        let end = tokio::select! {
+            end = self.steps(stream, &mut record) => end,
+            () = self.upstream().process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
+        };
+        record.end(end);
+    }
+
+    /// Short steps are boxed, so that their memory is free while the flow lasts.
+    async fn steps<'s>(
+        self: &'s Arc<Self>,
+        mut stream: Stream,
+        record: &mut FlowRecord<'s>,
+    ) -> Result<End, FlowError> {
+        let (process, client) = (&self.upstream().process, record.info.client);
+        let _permit = Permit::new(process, &self.connections, client.ip())?;
+        let mut caller = Caller::default();
+        let mut protocol;
+        (stream, protocol) = Box::pin(self.detect(stream, client)).await?;
+        loop {
+            if protocol == Protocol::Mtls {
+                (stream, caller) = Box::pin(self.handshake(stream, client)).await?;
+                record.info.authenticated = true;
+                let expectation = self.expectation(&caller);
+                let silence = if expectation.expects_http {
+                    PATIENCE
+                } else {
+                    SILENCE
+                };
+                (stream, protocol) =
+                    Box::pin(detect::protocol(process, stream, expectation, Some(silence))).await?;
+            }
+            if let Protocol::Http(version) = protocol {
+                record.carries_requests();
+                return Ok(Box::pin(http::serve(Requests::new(self, caller, client, version), stream)).await);
+            }
+            match Box::pin(self.bytes((stream, protocol), &caller, record)).await? {
+                Break(end) => return Ok(end),
+                Continue(detected) => (stream, protocol) = detected,
+            }
+        }
+    }
+
+    /// What a new connection speaks. If mTLS is required, only HTTP requests get an answer. All others are refused by the handshake.
+    async fn detect(&self, stream: Stream, client: SocketAddr) -> Result<(Stream, Protocol), FlowError> {
+        let (process, expectation) = (&self.upstream().process, self.expectation(&Caller::default()));
+        if !self
+            .policy()
+            .map_or(self.application.is_strict, |policy| policy.is_strict)
+        {
+            return detect::protocol(process, stream, expectation, Some(SILENCE)).await;
+        }
+        let _unidentified = self.unidentified.admit(source_of(client.ip()))?;
+        match detect::protocol(process, stream, expectation, Some(HELLO_TIMEOUT)).await? {
+            http @ (_, Protocol::Http(_)) => Ok(http),
+            (stream, _) => Ok((stream, Protocol::Mtls)),
+        }
+    }
+
+    /// A failed handshake counts as a refused call.
+    async fn handshake(&self, stream: Stream, client: SocketAddr) -> Result<(Stream, Caller), FlowError> {
+        let _unidentified = self.unidentified.admit(source_of(client.ip()))?;
+        let identified = Caller::of_handshake(&self.upstream().process.identity, stream).await;
+        identified.inspect_err(|error| {
+            if error.kind == ErrorKind::Unauthenticated {
+                let (nobody, policy) = (Caller::default(), self.policy());
+                self.admitter(&nobody, client, policy.as_deref())
+                    .call
+                    .count_connection("", true);
+            }
+        })
+    }
+
+    /// Connects a flow and copies its bytes. It continues if a client that was silent at first speaks a protocol that this process handles.
+    async fn bytes<'s>(
+        &'s self,
+        (mut stream, protocol): (Stream, Protocol),
+        caller: &Caller,
+        record: &mut FlowRecord<'s>,
+    ) -> Result<ControlFlow<End, (Stream, Protocol)>, FlowError> {
+        let (upstream, process, client) = (self.upstream(), &self.upstream().process, record.info.client);
+        // Subscribed before the rules are asked, so that no change is missed.
+        let changes = process.compiler.changes.subscribe();
+        let policy = self.policy();
+        let admitter = self.admitter(caller, client, policy.as_deref());
+        // The kubelet checks ports by connecting. That is no call.
+        let is_call = protocol != Protocol::Nothing;
+        let more = |stream, silence| {
+            Box::pin(detect::protocol(
+                process,
+                stream,
+                self.expectation(caller),
+                Some(silence),
+            ))
+        };
+        let rule = match Box::pin(admitter.connection(is_call)).await {
+            Ok(rule) => rule,
+            // The client's identity or its requests may still be allowed, so a silent client gets time for them.
+            Err(rejection) => match more(stream, HELLO_TIMEOUT).await? {
+                detected @ (_, Protocol::Http(_) | Protocol::Mtls) => return Ok(Continue(detected)),
+                (_, Protocol::Nothing) => return Err(FlowError::abandoned()),
+                _ => {
+                    admitter.call.report(&rejection, true);
+                    admitter.call.count_connection(&rejection.rule, true);
+                    return Err(rejection.into());
+                }
+            },
+        };
+        let route = Route::new(record.info.callee.clone(), client, vec![self.attempt(client)]);
+        let mut connected = match Box::pin(upstream.connect(&route)).await {
+            Ok(connected) => connected,
+            // A late request gets an answer that lets the caller's sidecar try another endpoint.
+            Err(error) if protocol == Protocol::Silent && caller.is_authenticated() => {
+                match more(stream, PATIENCE).await? {
+                    detected @ (_, Protocol::Http(_)) => return Ok(Continue(detected)),
+                    _ => return Err(error),
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        if protocol == Protocol::Silent {
+            let speaks = detect::first_speaker(stream, connected.backend, self.expectation(caller));
+            let detected;
+            (stream, connected.backend, detected) = Box::pin(speaks).await?;
+            if detected != Protocol::Other {
+                return Ok(Continue((stream, detected)));
+            }
+        }
+        let endpoint = connected.attempt.labels(&process.cluster);
+        if is_call {
+            admitter.call.count_connection(&rule, false);
+            let mut call = self.record(caller, client, policy.as_deref());
+            call.served_by(&endpoint);
+            call.admission.get_or_insert_default().rule = rule;
+            record.is_call(call);
+        }
+        record.connected(endpoint, connected.attempts);
+        drop((admitter, route));
+        drop(policy);
+        Ok(Break(tokio::select! {
+            end = flow::relay(stream, connected.backend, record) => end,
+            reason = caller.revoked(&process.identity) => End::Revoked(reason),
+            end = self.revoked(caller, client, changes) => end,
+        }))
+    }
+
+    /// Resolves when changed policies deny an open connection without HTTP. Requests are checked one by one anyway.
+    async fn revoked(&self, caller: &Caller, client: SocketAddr, mut changes: watch::Receiver<()>) -> End {
+        while changes.changed().await.is_ok() {
+            let policy = self.policy();
+            let admitter = self.admitter(caller, client, policy.as_deref());
+            if let Err(rejection) = admitter.open_connection() {
+                admitter.call.report(&rejection, true);
+                return End::ResetByLocal(rejection.to_string());
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn expectation(&self, caller: &Caller) -> Expectation {
+        Expectation {
+            mtls: !caller.is_authenticated(),
+            expects_http: self.policy().is_some_and(|policy| policy.expects_http),
+            hosts: None,
+        }
+    }
+
+    fn admitter<'a>(
+        &'a self,
+        caller: &'a Caller,
+        client: SocketAddr,
+        policy: Option<&'a InboundPolicy>,
+    ) -> Admitter<'a> {
+        Admitter::new((&self.outbound, &self.application), (caller, client), policy)
+    }
+
+    fn record(&self, caller: &Caller, client: SocketAddr, policy: Option<&InboundPolicy>) -> Record<'_> {
+        let labels = caller.labels(policy.and_then(|policy| policy.service.as_ref()));
+        Record::begin(
+            &self.upstream().telemetry,
+            labels,
+            client,
+            self.application.listen.port(),
+        )
+    }
+
+    fn attempt(&self, client: SocketAddr) -> Attempt {
+        Attempt::Application {
+            address: self.application.address,
+            caller: self.application.keeps_caller_address.then_some(client.ip()),
+        }
+    }
+
+    /// What the policies say now. None: they are not known yet.
+    fn policy(&self) -> Option<Arc<InboundPolicy>> {
+        self.policy.current(&self.upstream().process, &self.application)
+    }
+
+    fn upstream(&self) -> &Arc<Upstream> {
+        &self.outbound.upstream
+    }
+}

@@ -1,0 +1,242 @@
+//! Decides whether a connection or a request may reach the application: mTLS, token, authorizers, access rules, rate limits.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tombolo_observability::call::Cause;
+use tombolo_traffic::Request;
+use tombolo_traffic::access::Denial;
+
+use super::Application;
+use super::authorizer::{Approval, Authorizers};
+use super::caller::Caller;
+use super::policy::InboundPolicy;
+use crate::access::{Call, Rejection};
+use crate::codec::Version;
+use crate::codec::message::{Length, RequestHead};
+use crate::http::HeaderChange;
+use crate::http::answer::{self, LocalResponse};
+use crate::outbound::Outbound;
+use crate::telemetry::Admission;
+
+const AUTHORIZATION: &str = "authorization";
+
+/// The caller may belong to others, so an answer names no rule.
+const DENIED: &str =
+    "the access rules of the service deny this request; the log of its sidecar names the rule";
+
+/// Decides about one call.
+#[derive(Debug)]
+pub(super) struct Admitter<'a> {
+    pub(super) call: Call<'a>,
+    outbound: &'a Arc<Outbound>,
+    application: &'a Application,
+    is_authenticated: bool,
+    /// None: the policies are not known yet.
+    policy: Option<&'a InboundPolicy>,
+}
+
+impl<'a> Admitter<'a> {
+    pub(super) fn new(
+        (outbound, application): (&'a Arc<Outbound>, &'a Application),
+        (caller, client): (&'a Caller, SocketAddr),
+        policy: Option<&'a InboundPolicy>,
+    ) -> Self {
+        Self {
+            call: Call {
+                telemetry: &outbound.upstream.telemetry,
+                name: caller.name.as_deref(),
+                peer: &caller.peer,
+                token: None,
+                client,
+                to: application.listen,
+                service: policy.and_then(|policy| policy.service.as_ref()),
+                asks_authorizers: true,
+            },
+            outbound,
+            application,
+            is_authenticated: caller.is_authenticated(),
+            policy,
+        }
+    }
+
+    /// Admits a connection without HTTP, and returns the rule that allows it. A client that has only closed its side can still read, so
+    /// the rules are asked about it too.
+    pub(super) async fn connection(&self, is_call: bool) -> Result<Box<str>, Rejection> {
+        let policy = self.policy_of_connection()?;
+        let asked = self.authorizers(policy, None).ask_all(Version::Http1).await;
+        let approval = asked.map_err(|refusal| refusal.rejection)?;
+        self.check(policy, None, approval.rule, is_call)
+    }
+
+    /// Asks the rules about a connection that is open. Authorizers are not asked again.
+    pub(super) fn open_connection(&self) -> Result<(), Rejection> {
+        self.call
+            .check(&self.policy_of_connection()?.access, None)
+            .map(drop)
+    }
+
+    /// Admits a request, and returns what authorizers change of its response. `admission` stays None for probes of the kubelet.
+    pub(super) async fn request(
+        mut self,
+        head: &mut RequestHead,
+        version: Version,
+        admission: &mut Option<Admission>,
+    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
+        let mut changes = Vec::new();
+        let is_probe = !self.is_authenticated && is_probe(head, &self.application.probes);
+        if !is_probe {
+            let admission = admission.insert(Admission::of_request(&head.method));
+            if let Some((status, reason)) = self.refusal(head, version) {
+                return Err(answer::error(head, status, reason).into());
+            }
+            if self.policy.is_none_or(InboundPolicy::restricts_callers) {
+                (admission.rule, changes) =
+                    Box::pin(self.authorize(head, version)).await.map_err(|refusal| {
+                        let (rejection, answer) = *refusal;
+                        self.call.report(&rejection, true);
+                        admission.rule = rejection.rule;
+                        answer
+                    })?;
+            }
+        }
+        // Others call the path of a probe too, often `/`. Their requests count.
+        let is_kubelet =
+            is_probe && (head.header("user-agent")).is_some_and(|name| name.starts_with(b"kube-probe/"));
+        if let Some(policy) = self.policy.filter(|_| !is_kubelet) {
+            policy.limit_rate(
+                head,
+                (self.call.name, self.call.client.ip()),
+                &self.call.telemetry.process,
+            )?;
+        }
+        admission
+            .iter_mut()
+            .for_each(|admission| admission.is_admitted = true);
+        Ok(changes)
+    }
+
+    /// The policy, unless it requires mTLS and the caller has none.
+    fn policy_of_connection(&self) -> Result<&'a InboundPolicy, Rejection> {
+        let policy = self.policy.ok_or_else(Rejection::rules_unknown)?;
+        match policy.is_strict && !self.is_authenticated {
+            true => Err(Rejection::new(
+                Denial::NotAllowed,
+                "this workload accepts only mTLS",
+                Box::default(),
+            )),
+            false => Ok(policy),
+        }
+    }
+
+    /// Status and reason for a request about which the rules cannot be asked.
+    fn refusal(&self, head: &RequestHead, version: Version) -> Option<(u16, &'static str)> {
+        let policy = self.policy?;
+        let is_tunnel = head.is("CONNECT") && version == Version::Http1;
+        if policy.is_strict && !self.is_authenticated {
+            Some((403, "this workload accepts only mTLS; give the caller a sidecar"))
+        } else if !policy.access.is_empty() && !head.has_valid_host() {
+            Some((
+                400,
+                "the host of the request is not valid, so the access rules cannot be checked",
+            ))
+        } else if policy.checks_requests() && is_tunnel && head.length != Length::Empty {
+            Some((400, "a CONNECT must not have a body"))
+        } else {
+            None
+        }
+    }
+
+    /// Checks the token, then asks authorizers and rules. Each step sees what the one before has changed.
+    async fn authorize(
+        &mut self,
+        head: &mut RequestHead,
+        version: Version,
+    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<(Rejection, LocalResponse)>> {
+        let denied = |head: &RequestHead, rejection| Box::new((rejection, answer::error(head, 403, DENIED)));
+        let policy = self
+            .policy
+            .ok_or_else(|| denied(head, Rejection::rules_unknown()))?;
+        let checked = policy
+            .tokens
+            .check(&*head, self.call.telemetry.process.now_unix());
+        let checked = checked.map_err(|(invalid, object)| {
+            let reason = format!("{}: {invalid}", Denial::Token.as_str());
+            let mut answer = answer::error(head, 401, &reason);
+            // RFC 6750 §3.
+            (answer.head.headers).set("www-authenticate", r#"Bearer error="invalid_token""#);
+            (
+                Rejection::new(Denial::Token, reason, object.to_string().into()),
+                answer,
+            )
+        })?;
+        self.call.token = checked.claims;
+        // Authorizers get the token even if the application does not.
+        let token = (self.call.token.as_ref())
+            .and_then(|_| head.headers.get(AUTHORIZATION).map(Bytes::copy_from_slice));
+        head.headers.apply(&checked.changes);
+        let removed = token.filter(|_| head.headers.get(AUTHORIZATION).is_none());
+        if let Some(token) = &removed {
+            head.headers.push(AUTHORIZATION.into(), token.clone());
+        }
+        if let Some(name) = checked.removed_parameter {
+            head.remove_parameter(&name);
+        }
+        let asked = self.authorizers(policy, Some(head)).ask_all(version).await;
+        let Approval { rule, changes } = asked.map_err(|refusal| {
+            let answer = match refusal.answer {
+                Some(answer) if !head.is_grpc() => answer,
+                Some(answer) if answer.head.status == 401 => answer::error(head, 401, DENIED),
+                _ => answer::error(head, 403, DENIED),
+            };
+            (refusal.rejection, answer.because(Cause::Authorizer))
+        })?;
+        if removed.is_some() {
+            head.headers.remove(AUTHORIZATION);
+        }
+        changes.iter().for_each(|changes| changes.apply(head));
+        let rule =
+            (self.check(policy, Some(head), rule, true)).map_err(|rejection| denied(head, rejection))?;
+        Ok((
+            rule,
+            changes.into_iter().flat_map(|changes| changes.response).collect(),
+        ))
+    }
+
+    fn authorizers<'c>(
+        &'c self,
+        policy: &'c InboundPolicy,
+        request: Option<&'c RequestHead>,
+    ) -> Authorizers<'c> {
+        Authorizers {
+            outbound: self.outbound,
+            policy,
+            call: &self.call,
+            request,
+        }
+    }
+
+    /// The rule that allows a call whose authorizers have allowed it. `asking` is the last rule that named one.
+    fn check(
+        &self,
+        policy: &InboundPolicy,
+        request: Option<&RequestHead>,
+        asking: Box<str>,
+        is_call: bool,
+    ) -> Result<Box<str>, Rejection> {
+        let rule = self.call.check(&policy.access, request)?;
+        if is_call {
+            self.call.audit(&policy.access, request);
+        }
+        Ok(if rule.is_empty() { asking } else { rule })
+    }
+}
+
+/// Whether the request is like one of the kubelet's probes: a GET without a body, or a gRPC health check.
+fn is_probe(head: &RequestHead, paths: &[Arc<str>]) -> bool {
+    const GRPC_HEALTH: &str = "/grpc.health.v1.Health/Check";
+    let is_get = head.is("GET") && head.length == Length::Empty && head.upgrade.is_none();
+    let is_check = head.is("POST") && head.path() == GRPC_HEALTH;
+    (is_get || is_check) && paths.iter().any(|path| **path == *head.path())
+}

@@ -1,0 +1,118 @@
+//! Identifies the caller of a connection.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::edges::Security;
+use tombolo_daemon::seam::net::Stream;
+use tombolo_observability::call::{Direction, Labels};
+use tombolo_traffic::access::Peer;
+use tombolo_trust::{CertificateDer, TrustError, denied_in_chain};
+use tombolo_tunnel::LocalIdentity;
+use tombolo_tunnel::limits::TRUST_CHECK_EVERY;
+
+use crate::access::peer;
+use crate::callee::PortId;
+use crate::mtls;
+use crate::telemetry::{ErrorKind, FlowError};
+
+/// Time limit for a TLS handshake: ten round trips of 200 ms and the cryptography.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a certificate proves about the caller. The default is a caller in plain text.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Caller {
+    cluster: Option<ClusterId>,
+    /// Its SPIFFE id.
+    pub(super) name: Option<Arc<str>>,
+    /// The same for access rules.
+    pub(super) peer: Peer,
+    chain: Arc<[CertificateDer<'static>]>,
+}
+
+impl Caller {
+    /// Accepts mTLS. The caller must prove an identity of this cluster.
+    pub(super) async fn of_handshake(
+        identity: &LocalIdentity,
+        stream: Stream,
+    ) -> Result<(Stream, Self), FlowError> {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, mtls::accept(identity, stream)).await;
+        let session = handshake.map_err(io::Error::from).flatten().map_err(|error| {
+            let kind = match error.kind() {
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => ErrorKind::PortCheck,
+                _ => ErrorKind::Unauthenticated,
+            };
+            let advice = "see `mode` of sidecar.inbound, or the AccessPolicies of the pod";
+            FlowError::new(
+                kind,
+                format_args!("the caller has no identity of this cluster: {error}; {advice}"),
+            )
+        })?;
+        let id = session.caller.as_ref();
+        let caller = Self {
+            cluster: id.and_then(|id| id.cluster().cloned()),
+            name: id.map(|id| id.to_string().into()),
+            peer: id.map_or(Peer::Hidden, |id| peer(id, session.is_forwarded)),
+            chain: session.chain.into(),
+        };
+        Ok((session.stream, caller))
+    }
+
+    /// The labels of its calls to `service`.
+    pub(super) fn labels(&self, service: Option<&PortId>) -> Labels {
+        Labels {
+            direction: Direction::Inbound,
+            service: service.map(|id| id.service.clone()),
+            caller: self.name.clone(),
+            cluster: self.cluster.clone(),
+            security: if self.is_authenticated() {
+                Security::Mtls
+            } else {
+                Security::Plain
+            },
+            ..Labels::default()
+        }
+    }
+
+    /// The header `X-Forwarded-Client-Cert` in Envoy's form. None unless the caller has proven the identity of a workload.
+    pub(super) fn client_cert(&self, own: &LocalIdentity) -> Option<Bytes> {
+        let name = self
+            .name
+            .as_ref()
+            .filter(|_| matches!(self.peer, Peer::Workload(_)))?;
+        Some(format!("By={};URI={name}", own.id()).into())
+    }
+
+    /// Whether the caller authenticated itself to this process over mTLS.
+    pub(super) fn is_authenticated(&self) -> bool {
+        !self.chain.is_empty()
+    }
+
+    /// Resolves when the caller's certificate is revoked because its cluster was evicted.
+    pub(super) async fn revoked(&self, identity: &LocalIdentity) -> TrustError {
+        if !self.is_authenticated() {
+            return std::future::pending().await;
+        }
+        let mut ticks = interval(TRUST_CHECK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut checked = None;
+        loop {
+            ticks.tick().await;
+            let trust = identity.trust().load();
+            if checked
+                .as_ref()
+                .is_some_and(|checked| Arc::ptr_eq(checked, &trust))
+            {
+                continue;
+            }
+            if let Err(denied) = denied_in_chain(&self.chain, &trust) {
+                return denied;
+            }
+            checked = Some(trust);
+        }
+    }
+}

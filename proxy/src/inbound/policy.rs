@@ -1,0 +1,189 @@
+//! What the policies say about the application.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use tombolo_clusterset::endpoint::Readiness;
+use tombolo_clusterset::snapshot::{LocalExport, Scope, SharedMap};
+use tombolo_clusterset::{Import, ServiceKey, Snapshot};
+use tombolo_traffic::access::Rules;
+use tombolo_traffic::mtls::{MtlsMode, Workload};
+use tombolo_traffic::token::Tokens;
+
+use super::Application;
+use super::rate::Limiter;
+use crate::callee::PortId;
+use crate::codec::message::RequestHead;
+use crate::flow::detect::{AppProtocol, app_protocol};
+use crate::http::answer::{self, LocalResponse};
+use crate::policies::Compiled;
+use crate::process::Process;
+
+/// The policy of the newest snapshot.
+#[derive(Debug, Default)]
+pub(super) struct PolicyCache(ArcSwapOption<InboundPolicy>);
+
+/// What the policies say about the application, and what that was made from.
+#[derive(Debug)]
+pub(super) struct InboundPolicy {
+    exports: SharedMap<ServiceKey, LocalExport>,
+    services: SharedMap<ServiceKey, Import>,
+    pub(super) compiled: Arc<Compiled>,
+    /// The service port that the application serves.
+    pub(super) service: Option<PortId>,
+    limiters: Vec<Arc<Limiter>>,
+    /// Whether the port is declared as HTTP, or has a rate limit that a request must not avoid by an unusual form.
+    pub(super) expects_http: bool,
+    /// Whether callers need mTLS.
+    pub(super) is_strict: bool,
+    /// Who may call.
+    pub(super) access: Rules,
+    /// The tokens that requests may have.
+    pub(super) tokens: Tokens,
+}
+
+impl InboundPolicy {
+    /// Whether tokens, authorizers or rules are checked, or tried out.
+    pub(super) fn restricts_callers(&self) -> bool {
+        self.compiled.policies.has_access_rules() || !self.tokens.is_empty()
+    }
+
+    /// Whether a policy decides about single requests.
+    pub(super) fn checks_requests(&self) -> bool {
+        !self.access.is_empty() || !self.limiters.is_empty()
+    }
+
+    /// Counts a request against the limits of the service.
+    pub(super) fn limit_rate(
+        &self,
+        head: &RequestHead,
+        (name, address): (Option<&str>, IpAddr),
+        process: &Process,
+    ) -> Result<(), Box<LocalResponse>> {
+        if self.limiters.is_empty() {
+            return Ok(());
+        }
+        let address = address.to_string();
+        let name = name.unwrap_or(&address);
+        for limiter in &self.limiters {
+            if let Err(wait) = limiter.admit(head, name, &address, process.now()) {
+                let mut answer = answer::error(head, 429, "the rate limit of the service is reached");
+                let seconds = wait.as_secs_f64().ceil();
+                answer.head.headers.set("retry-after", format!("{seconds}"));
+                return Err(answer.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PolicyCache {
+    /// None: the policies are not known yet.
+    pub(super) fn current(&self, process: &Process, application: &Application) -> Option<Arc<InboundPolicy>> {
+        let snapshot = process.snapshots.current()?;
+        let compiled = process.compiler.of(&snapshot);
+        let old = self.0.load_full();
+        if let Some(old) = &old
+            && old.exports.ptr_eq(&snapshot.exports)
+            && old.services.ptr_eq(&snapshot.services)
+            && Arc::ptr_eq(&old.compiled, &compiled)
+        {
+            return Some(Arc::clone(old));
+        }
+        let found = service_at(&snapshot, application.listen);
+        let limiters = found.iter().flat_map(|(id, _, endpoints)| {
+            let policy = compiled.policies.settings(&id.service, id.port).policy;
+            let limits = policy.rate_limits.clone().into_iter();
+            limits
+                .map(|limit| Limiter::new(limit, *endpoints))
+                .collect::<Vec<_>>()
+        });
+        let keep = |new: Limiter| {
+            let old = old.iter().flat_map(|old| &old.limiters);
+            old.into_iter()
+                .find(|old| old.is(&new))
+                .cloned()
+                .unwrap_or_else(|| Arc::new(new))
+        };
+        let workload = Workload::at(&snapshot, compiled.policies.caller(), application.listen);
+        let limiters: Vec<_> = limiters.map(keep).collect();
+        let policy = Arc::new(InboundPolicy {
+            expects_http: found.as_ref().is_some_and(|(_, declared, _)| match declared {
+                AppProtocol::Http => true,
+                AppProtocol::Unknown => !limiters.is_empty(),
+                AppProtocol::Other => false,
+            }),
+            is_strict: application.is_strict || compiled.policies.mtls(&workload).0 == MtlsMode::Strict,
+            access: compiled.policies.access(&workload),
+            tokens: compiled.policies.tokens(&workload),
+            limiters,
+            service: found.map(|(id, ..)| id),
+            exports: snapshot.exports.clone(),
+            services: snapshot.services.clone(),
+            compiled,
+        });
+        // If another request was faster, its limiters have begun to count and must stay.
+        let found = self.0.compare_and_swap(&old, Some(Arc::clone(&policy)));
+        match found.as_ref().map(Arc::as_ptr) == old.as_ref().map(Arc::as_ptr) {
+            true => Some(policy),
+            false => self.current(process, application),
+        }
+    }
+}
+
+/// The service port with an endpoint at `address`, its protocol, and how many ready endpoints it has. The endpoint need not be ready.
+/// Exported services come first, because callers from all clusters know them.
+fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppProtocol, usize)> {
+    let exports = snapshot.exports.values();
+    let exports = exports.map(|export| (Scope::Clusterset, &export.key, &export.spec.ports, &export.slices));
+    let services = snapshot.services.values().filter_map(|service| {
+        let own = service.clusters.get(&snapshot.cluster)?;
+        Some((Scope::Cluster, &service.key, &own.ports, &own.slices))
+    });
+    exports
+        .chain(services)
+        .find_map(|(scope, service, ports, slices)| {
+            ports.iter().find_map(|port| {
+                let serving = slices
+                    .iter()
+                    .filter_map(|slice| Some((slice, slice.port(&port.name, port.protocol)?)));
+                let endpoints = serving.flat_map(|(slice, number)| {
+                    let endpoints = slice.endpoints.iter();
+                    endpoints
+                        .map(move |endpoint| (SocketAddr::new(endpoint.address, number), endpoint.readiness))
+                });
+                let ready = endpoints
+                    .clone()
+                    .filter(|(_, readiness)| *readiness == Readiness::Ready);
+                let id = PortId {
+                    scope,
+                    service: service.clone(),
+                    protocol: port.protocol,
+                    port: port.port,
+                };
+                let serves = endpoints.clone().any(|(endpoint, _)| endpoint == address);
+                serves.then(|| (id, app_protocol(port), ready.count()))
+            })
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use tombolo_test_support::fixtures::{key, snapshot};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_belongs_to_its_service_before_it_is_ready() {
+        let (mut snapshot, name) = (snapshot(), key("shop/checkout"));
+        let mut export = LocalExport::clone(&snapshot.exports[&name]);
+        let slice = &mut export.slices[0];
+        slice.endpoints[0].readiness = Readiness::NotReady;
+        let address = SocketAddr::new(slice.endpoints[0].address, slice.ports[0].port);
+        let others = slice.endpoints.len() - 1;
+        snapshot.exports.insert(name.clone(), export.into());
+        let (id, _, ready) = service_at(&snapshot, address).unwrap();
+        assert_eq!((id.service, ready), (name, others));
+    }
+}

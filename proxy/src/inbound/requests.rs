@@ -1,0 +1,95 @@
+//! The requests of one caller: each is recorded, and forwarded to the application if it is admitted.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tombolo_observability::workload::PEER_HEADER;
+use tombolo_traffic::access::Peer;
+
+use super::Inbound;
+use super::caller::Caller;
+use crate::codec::Version;
+use crate::http::{After, Exchange, Handler, Session, Target};
+use crate::upstream::endpoints::Endpoint;
+
+/// Applications trust this header to name the caller, so only the sidecar may write it.
+const CLIENT_CERT: &str = "x-forwarded-client-cert";
+
+/// CGI and its relatives read this name as the same one.
+const CLIENT_CERT_OF_CGI: &str = "x_forwarded_client_cert";
+
+/// The connection of a caller.
+#[derive(Debug)]
+pub(super) struct Requests {
+    inbound: Arc<Inbound>,
+    caller: Caller,
+    /// The caller's identity as the application gets it.
+    client_cert: Option<Bytes>,
+    /// The application, with connections for this caller alone.
+    endpoint: Arc<Endpoint>,
+    session: Session,
+}
+
+impl Requests {
+    pub(super) fn new(inbound: &Arc<Inbound>, caller: Caller, client: SocketAddr, version: Version) -> Self {
+        let process = &inbound.upstream().process;
+        let endpoint = Endpoint::at(
+            inbound.application.address,
+            inbound.attempt(client),
+            &process.cluster,
+        );
+        Self {
+            inbound: Arc::clone(inbound),
+            client_cert: caller.client_cert(&process.identity),
+            caller,
+            endpoint: Arc::new(endpoint),
+            session: Session {
+                upstream: Arc::clone(inbound.upstream()),
+                client,
+                affinity: client.ip(),
+                version,
+                downstream: Arc::default(),
+            },
+        }
+    }
+}
+
+impl Handler for Requests {
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<After> {
+        let (inbound, session, head) = (&self.inbound, &self.session, &mut exchange.head);
+        let policy = inbound.policy();
+        let mut record = inbound.record(&self.caller, session.client, policy.as_deref());
+        let named = head.headers.take(PEER_HEADER);
+        record.labels.peer =
+            (named.filter(|_| matches!(self.caller.peer, Peer::Workload(_)))).unwrap_or_default();
+        record.count_request(head, policy.as_ref().map(|policy| &policy.compiled.telemetry));
+        head.headers.remove(CLIENT_CERT);
+        head.headers.remove(CLIENT_CERT_OF_CGI);
+        if let Some(caller) = &self.client_cert {
+            head.headers.push(CLIENT_CERT.into(), caller.clone());
+        }
+        let admitter = inbound.admitter(&self.caller, session.client, policy.as_deref());
+        let changes = match admitter
+            .request(head, session.version, &mut record.admission)
+            .await
+        {
+            Ok(changes) => changes,
+            Err(answer) => return exchange.answer(*answer, &mut record).await,
+        };
+        let mut target = Target::new(session, head, None, Arc::clone(&inbound.port), None);
+        (target.dedicated, target.changes) = (Some(&self.endpoint), changes);
+        exchange.forward(session, &target, &mut record, &|_, _| {}).await
+    }
+
+    fn checks_requests(&self) -> bool {
+        self.inbound
+            .policy()
+            .is_none_or(|policy| policy.checks_requests())
+    }
+}

@@ -1,0 +1,269 @@
+//! The calls of the workload behind a sidecar.
+//!
+//! ```text
+//! limit ─▶ detect ─┬─▶ HTTP: for each request, routing ─▶ exchange
+//!                  └─▶ other: route ─▶ connect ─▶ copy
+//! ```
+
+mod mirror;
+pub(crate) mod own;
+mod requests;
+mod routing;
+mod spans;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tombolo_clusterset::Namespace;
+use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::places::Target;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::seam::net::Stream;
+use tombolo_observability::report::Report;
+use tombolo_wire::local::RunningDrill;
+
+use self::requests::Requests;
+use crate::callee::{Callee, PortId};
+use crate::flow::detect::{self, AppProtocol, Expectation, Hosts, Protocol, SILENCE, app_protocol};
+use crate::flow::{self, Client, Permit};
+use crate::http::{self, Downstream};
+use crate::listen::Listeners;
+pub use crate::policies::Workload;
+use crate::telemetry::{Direction, End, FlowError, FlowRecord};
+use crate::upstream::backends::Side;
+use crate::upstream::endpoints::affinity_key;
+use crate::upstream::{Attempt, NoRoute, Peer, Route, Settings, Upstream, View};
+
+/// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
+const CONNECTIONS_MAX: usize = 16_384;
+
+/// Concurrent outbound UDP flows, each with one descriptor.
+const DATAGRAM_FLOWS_MAX: usize = 8_192;
+
+/// How long the end of the process waits for the last lines and spans.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The outgoing side of a sidecar.
+#[derive(Debug)]
+pub struct Outbound {
+    /// The process and its backends.
+    pub upstream: Arc<Upstream>,
+    /// The clients of a sidecar share an address, so no limit is per address.
+    connections: Crowd<IpAddr>,
+    datagrams: Crowd<IpAddr>,
+    /// This process as a client. Its own requests and the copies for mirrors share connections.
+    own: Arc<Downstream>,
+}
+
+/// Where a connection of the workload is meant to go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Destination {
+    /// A service port, or one endpoint of a headless service. The scope says whether the endpoints of all clusters count.
+    Service(Scope, Target),
+    /// An address that belongs to no known service, and the namespace of the pod there if it has a sidecar.
+    Address(SocketAddr, Option<Namespace>),
+}
+
+impl Outbound {
+    /// The outgoing side for `workload`.
+    #[must_use]
+    pub fn new(settings: Settings, workload: Workload) -> Arc<Self> {
+        Arc::new(Self {
+            upstream: Upstream::new(settings, Some(workload)),
+            connections: Crowd::new(CONNECTIONS_MAX, CONNECTIONS_MAX),
+            datagrams: Crowd::new(DATAGRAM_FLOWS_MAX, DATAGRAM_FLOWS_MAX),
+            own: Arc::default(),
+        })
+    }
+
+    /// Serves one connection until it ends. A drain resets it at its deadline.
+    pub fn serve(
+        self: Arc<Self>,
+        stream: Stream,
+        client: SocketAddr,
+        destination: Destination,
+    ) -> impl Future<Output = ()> {
+        self.serve_client(Client::Connection(stream), client, destination)
+    }
+
+    async fn serve_client(self: Arc<Self>, client: Client, address: SocketAddr, destination: Destination) {
+        let callee = match &destination {
+            Destination::Service(scope, target) => {
+                Callee::Service(PortId::of_target(*scope, target, client.protocol()))
+            }
+            Destination::Address(to, _) => Callee::Address(*to),
+        };
+        let mut record = FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, address);
+        let end = tokio::select! {
+            end = self.steps(client, &destination, &mut record) => end,
+            () = self.upstream.process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
+        };
+        record.end(end);
+    }
+
+    /// Short steps are boxed, so that their memory is free while the flow lasts.
+    async fn steps(
+        self: &Arc<Self>,
+        client: Client,
+        destination: &Destination,
+        record: &mut FlowRecord<'_>,
+    ) -> Result<End, FlowError> {
+        let (upstream, process, address) = (&self.upstream, &self.upstream.process, record.info.client);
+        let Client::Connection(mut stream) = client else {
+            let _permit = Permit::new(process, &self.datagrams, address.ip())?;
+            let route = self.route(destination, record)?;
+            let never = |_| std::future::pending();
+            return Box::pin(flow::forward(
+                upstream,
+                (client, &self.datagrams),
+                route,
+                record,
+                never,
+            ))
+            .await;
+        };
+        let _permit = Permit::new(process, &self.connections, address.ip())?;
+        let mut protocol = Protocol::Other;
+        if let Some(expectation) = self.expectation(destination) {
+            // A client of a port that is declared as HTTP certainly speaks first.
+            let silence = (!expectation.expects_http).then_some(SILENCE);
+            (stream, protocol) = Box::pin(detect::protocol(process, stream, expectation, silence)).await?;
+        }
+        let version = match protocol {
+            Protocol::Http(version) => version,
+            _ => {
+                let mut connected = Box::pin(upstream.connect(&*self.route(destination, record)?)).await?;
+                if protocol == Protocol::Silent {
+                    let expectation = self.expectation(destination).unwrap_or_default();
+                    let speaks = detect::first_speaker(stream, connected.backend, expectation);
+                    (stream, connected.backend, protocol) = Box::pin(speaks).await?;
+                }
+                let Protocol::Http(version) = protocol else {
+                    record.connected(connected.attempt.labels(&process.cluster), connected.attempts);
+                    return Ok(flow::relay(stream, connected.backend, record).await);
+                };
+                version
+            }
+        };
+        record.carries_requests();
+        let requests = Requests::new(
+            self,
+            record.info.callee.clone(),
+            (address, version),
+            Arc::default(),
+        );
+        Ok(Box::pin(http::serve(requests, stream)).await)
+    }
+
+    /// What a client of `destination` may speak. None: its bytes pass unread.
+    fn expectation(&self, destination: &Destination) -> Option<Expectation> {
+        let process = &self.upstream.process;
+        match destination {
+            Destination::Address(to, None) => Some(Expectation {
+                hosts: Some(Hosts::new(process.policies()?, *to)?),
+                ..Expectation::default()
+            }),
+            Destination::Service(scope, target) if target.endpoint.is_none() => {
+                let snapshot = process.snapshots.current()?;
+                let port = snapshot
+                    .service(*scope, &target.service)?
+                    .port(Transport::Tcp, target.port)?;
+                (app_protocol(port) != AppProtocol::Other).then(|| Expectation {
+                    expects_http: app_protocol(port) == AppProtocol::Http,
+                    ..Expectation::default()
+                })
+            }
+            Destination::Service(..) | Destination::Address(..) => None,
+        }
+    }
+
+    /// The route of a flow without HTTP.
+    fn route(&self, destination: &Destination, record: &FlowRecord<'_>) -> Result<Box<Route>, NoRoute> {
+        let (process, flow) = (&self.upstream.process, &record.info);
+        let snapshot = &process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
+        let policies = process.compiler.of(snapshot);
+        let attempts = match destination {
+            Destination::Service(scope, target) => {
+                let view = View {
+                    snapshot,
+                    side: Side::Import,
+                    policies: Some(&policies),
+                };
+                let id = PortId::of_target(*scope, target, flow.callee.protocol());
+                (self.upstream).attempts(view, (&id, target.endpoint.as_ref()), self.affinity(flow.client))?
+            }
+            Destination::Address(address, sidecar) => {
+                let sidecar = (sidecar.clone())
+                    .filter(|namespace| !policies.disables_mtls(snapshot, namespace, *address));
+                let (address, peer) = (*address, sidecar.map_or(Peer::Anyone, Peer::Workload));
+                vec![Attempt::Endpoint { address, peer }]
+            }
+        };
+        Ok(Box::new(Route::new(flow.callee.clone(), flow.client, attempts)))
+    }
+
+    fn affinity(&self, client: SocketAddr) -> IpAddr {
+        affinity_key(client.ip(), || self.upstream.process.identity.id().to_string())
+    }
+
+    /// The listeners for imports.
+    #[must_use]
+    pub fn listeners(self: &Arc<Self>) -> Listeners {
+        let outbound = Arc::clone(self);
+        let serve = move |client, address, target| {
+            let destination = Destination::Service(Scope::Clusterset, target);
+            Arc::clone(&outbound)
+                .serve_client(client, address, destination)
+                .boxed()
+        };
+        Listeners::new(Arc::clone(&self.upstream), Arc::new(serve))
+    }
+
+    /// Keeps everything up to date, and exports spans, for as long as the process runs.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.upstream.run(), spans::run(&self));
+    }
+
+    /// Writes and exports what remains at the end of the process.
+    pub async fn flush(self: &Arc<Self>) {
+        let both = async { tokio::join!(self.upstream.telemetry.write_log(), spans::export(self)) };
+        if tokio::time::timeout(FLUSH_TIMEOUT, both).await.is_err() {
+            tracing::warn!("the last lines of the access log or the last spans are lost");
+        }
+    }
+
+    /// The answer to `/traffic`.
+    #[must_use]
+    pub fn traffic(&self) -> Report {
+        let mut report = self.upstream.telemetry.report();
+        if let Some(compiled) = self.upstream.process.policies() {
+            report.add_splits(&compiled.policies);
+        }
+        report
+    }
+
+    /// Begins or ends the faults that `drill` injects into HTTP requests. Call it when the drill begins, changes or ends.
+    pub fn apply_faults(&self, drill: Option<&RunningDrill>) {
+        let process = &self.upstream.process;
+        let now = process.seams.clock.now();
+        let fault = |running: &RunningDrill| running.drill.http_fault(&process.cluster, running.age(now));
+        (self.upstream.telemetry.faults).set(drill.and_then(|running| Some((running, fault(running)?))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flow_takes_little_memory() {
+        fn size_of_task<A, B, C, D, F: Future>(_: fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        let size = size_of_task(Outbound::serve_client);
+        assert!(size <= 1900, "{size} bytes");
+    }
+}

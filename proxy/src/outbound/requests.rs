@@ -1,0 +1,130 @@
+//! The requests of one client: each is recorded, routed, and forwarded or answered.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tombolo_observability::call::Labels;
+use tombolo_traffic::model::Fault;
+
+use super::routing::Router;
+use super::{Outbound, mirror};
+use crate::callee::Callee;
+use crate::codec::Version;
+use crate::codec::message::RequestHead;
+use crate::http::answer::{self, LocalResponse};
+use crate::http::{After, Downstream, Exchange, Handler, Session};
+use crate::telemetry::Record;
+
+/// A client and what it has called.
+#[derive(Debug)]
+pub(super) struct Requests {
+    outbound: Arc<Outbound>,
+    callee: Callee,
+    session: Session,
+    /// False for calls to authorizers and collectors. The author of a route must not be able to redirect them, and they are not counted.
+    pub(super) follows_routes: bool,
+}
+
+impl Handler for Requests {
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<After> {
+        self.serve_recorded(exchange, &mut self.record()).await
+    }
+}
+
+impl Requests {
+    pub(super) fn new(
+        outbound: &Arc<Outbound>,
+        callee: Callee,
+        (client, version): (SocketAddr, Version),
+        downstream: Arc<Downstream>,
+    ) -> Self {
+        Self {
+            session: Session {
+                upstream: Arc::clone(&outbound.upstream),
+                client,
+                affinity: outbound.affinity(client),
+                version,
+                downstream,
+            },
+            outbound: Arc::clone(outbound),
+            callee,
+            follows_routes: true,
+        }
+    }
+
+    pub(super) fn record(&self) -> Record<'_> {
+        let labels = Labels {
+            service: self.callee.service().map(|id| id.service.clone()),
+            ..Labels::default()
+        };
+        Record::begin(
+            &self.session.upstream.telemetry,
+            labels,
+            self.session.client,
+            self.callee.port(),
+        )
+    }
+
+    pub(super) async fn serve_recorded(
+        &self,
+        exchange: &mut Exchange<'_>,
+        record: &mut Record<'_>,
+    ) -> io::Result<After> {
+        let (session, upstream) = (&self.session, &self.session.upstream);
+        let router = Router::new(session, &self.callee);
+        if self.follows_routes {
+            let settings = router.as_ref().ok().map(|router| &router.policies.telemetry);
+            record.count_request(&mut exchange.head, settings);
+            record.fault = self
+                .callee
+                .service()
+                .and_then(|id| upstream.telemetry.faults.of(&id.service));
+        }
+        let head = &mut exchange.head;
+        let target = match &router {
+            Ok(router) => router.target(head, self.follows_routes, record).await,
+            Err(error) => Err(answer::error(head, 503, &error.to_string()).into()),
+        };
+        drop(router);
+        let target = match target {
+            Ok(target) => target,
+            Err(answer) => return exchange.answer(*answer, record).await,
+        };
+        if record.labels.service.as_ref() != Some(&target.port.id.service) {
+            record.labels.service = Some(target.port.id.service.clone());
+        }
+        record.labels.subset = target.subset().cloned();
+        if let Some(fault) = target.rule.as_ref().and_then(|rule| rule.fault.as_ref()) {
+            let (delay, abort) = self.draw(fault, &exchange.head);
+            if let Some(delay) = delay {
+                tokio::select! {
+                    () = Box::pin(tokio::time::sleep(delay)) => {}
+                    error = exchange.gone() => return Err(error),
+                }
+            }
+            if let Some(answer) = abort {
+                return exchange.answer(*answer, record).await;
+            }
+        }
+        let mirror =
+            |head: &_, body: &_| mirror::send(&self.outbound, (session, &self.callee), &target, head, body);
+        exchange.forward(session, &target, record, &mirror).await
+    }
+
+    /// The delay and the error that a rule injects. As in Istio, timeouts and retries apply to neither.
+    fn draw(&self, fault: &Fault, head: &RequestHead) -> (Option<Duration>, Option<Box<LocalResponse>>) {
+        let rng = &mut self.session.upstream.process.rng();
+        let delay = fault.delay.filter(|(_, share)| share.draw(rng));
+        let abort = fault.abort.filter(|(_, share)| share.draw(rng));
+        (
+            delay.map(|(delay, _)| delay),
+            abort.map(|(abort, _)| answer::aborted(abort, head).into()),
+        )
+    }
+}

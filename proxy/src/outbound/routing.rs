@@ -1,0 +1,237 @@
+//! Decides where a request goes, and changes its head as the rule wants.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tombolo_clusterset::Snapshot;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_traffic::decide::Availability;
+use tombolo_traffic::model::{Backend, Rewrite, Rule};
+use tombolo_traffic::path::normalized;
+use tombolo_traffic::{Request, Verdict, decide};
+
+use crate::callee::{Callee, PortId};
+use crate::codec::message::RequestHead;
+use crate::http::answer::{self, LocalResponse};
+use crate::http::{Session, Target};
+use crate::policies::Compiled;
+use crate::telemetry::Record;
+use crate::upstream::backends::Side;
+use crate::upstream::port::Port;
+use crate::upstream::{NoRoute, View};
+
+/// The target of a request, or a response of this process.
+pub(super) type Routing = Result<Target<'static>, Box<LocalResponse>>;
+
+/// Routes one request by one state of the clusterset.
+#[derive(Debug)]
+pub(super) struct Router<'r> {
+    session: &'r Session,
+    callee: &'r Callee,
+    snapshot: Arc<Snapshot>,
+    pub(super) policies: Arc<Compiled>,
+}
+
+impl<'r> Router<'r> {
+    pub(super) fn new(session: &'r Session, callee: &'r Callee) -> Result<Self, NoRoute> {
+        let process = &session.upstream.process;
+        let snapshot = process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
+        Ok(Self {
+            session,
+            callee,
+            policies: process.compiler.of(&snapshot),
+            snapshot,
+        })
+    }
+
+    /// Where the request goes.
+    pub(super) async fn target(
+        &self,
+        head: &mut RequestHead,
+        follows_routes: bool,
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let target = match self.callee {
+            Callee::Service(id) if follows_routes => self.routed(head, (id, None), record)?,
+            Callee::Service(id) => {
+                let port = self.port(id, None).map_err(|error| unavailable(head, &error))?;
+                Target::new(self.session, head, None, port, None)
+            }
+            // The host of each request tells which policies apply.
+            Callee::Address(to) | Callee::Application(to) => {
+                let externals = self.policies.policies.externals();
+                match externals.called(head.authority(), *to).filter(|_| follows_routes) {
+                    Some((entry, host)) => {
+                        record.labels.service = Some(entry.service.clone());
+                        self.routed(
+                            head,
+                            (&PortId::tcp(Scope::Cluster, host, to.port()), Some(*to)),
+                            record,
+                        )?
+                    }
+                    None => Target::new(
+                        self.session,
+                        head,
+                        None,
+                        self.session.upstream.unlisted_port(*to),
+                        None,
+                    ),
+                }
+            }
+        };
+        self.checked(target, head).await
+    }
+
+    /// The target with all its addresses. If its rule asks for TLS that cannot be given, the request must not go out in another way.
+    pub(super) async fn checked(&self, mut target: Target<'static>, head: &RequestHead) -> Routing {
+        if let (Some(lookup), None) = (&target.port.lookup, &target.policy().refusal) {
+            let port = Box::pin(self.session.upstream.resolve(lookup)).await;
+            target.port = port.map_err(|error| unavailable(head, &error))?;
+        }
+        match &target.policy().refusal {
+            Some(reason) => Err(answer::error(head, 503, reason).into()),
+            None => Ok(target),
+        }
+    }
+
+    /// The target that the policies choose for a call to the port `id`. `address` is the one that the client called, if it belongs to no
+    /// service.
+    fn routed(
+        &self,
+        head: &mut RequestHead,
+        (id, address): (&PortId, Option<SocketAddr>),
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let (session, rng) = (self.session, &mut self.session.upstream.process.rng());
+        let called = self
+            .port(id, address)
+            .map_err(|error| unavailable(head, &error))?;
+        let find = |backend: &Backend| match self.port_of(backend, id) {
+            // Most backends are the service that was called.
+            wanted if wanted == *id => Ok(Arc::clone(&called)),
+            wanted => self.port(
+                &wanted,
+                address.filter(|_| wanted.service.name == id.service.name),
+            ),
+        };
+        let state = |backend: &Backend| {
+            find(backend).map_or(Availability::Missing, |port| port.availability(backend))
+        };
+        let decision = decide(&called.routes, &*head, state, rng);
+        let rule = decision.rule.cloned();
+        record.labels.rule = (rule.as_ref()).map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
+        if let Some(answer) = rule.as_ref().and_then(|rule| preflight(rule, head, rng)) {
+            return Err(answer.into());
+        }
+        let of_rule = |mut answer: LocalResponse| {
+            if let Some(rule) = &rule {
+                answer.head.headers.apply(&rule.response);
+            }
+            Box::new(answer)
+        };
+        let backend = match decision.verdict {
+            Verdict::Passed => return Ok(Target::new(session, head, rule, called, None)),
+            Verdict::Forward(backend) => backend.clone(),
+            Verdict::Redirect(redirect) => return Err(of_rule(answer::redirect(redirect, head, id.port))),
+            Verdict::Respond(response) => return Err(of_rule(answer::direct(response))),
+            Verdict::NoMatch => {
+                let text = format!("no rule for {} matches this request", id.service);
+                return Err(answer::error(head, 404, &text).into());
+            }
+            Verdict::NoBackend => {
+                let text = "the rule for this request has no backend that exists";
+                return Err(answer::error(head, 500, text).into());
+            }
+        };
+        let port = find(&backend).map_err(|error| unavailable(head, &error))?;
+        if let Some(rule) = &rule {
+            change_request(rule, &backend, session.client, head);
+        }
+        Ok(Target::new(session, head, rule, port, Some(backend)))
+    }
+
+    /// The port `id`. For a host outside the clusterset, `called` is the address that the client called.
+    pub(super) fn port(&self, id: &PortId, called: Option<SocketAddr>) -> Result<Arc<Port>, NoRoute> {
+        let view = View {
+            snapshot: &self.snapshot,
+            side: Side::Import,
+            policies: Some(&self.policies),
+        };
+        match id.service.name.host() {
+            Some(_) => self.session.upstream.external_port(&self.policies, id, called),
+            None => self.session.upstream.port(view, id),
+        }
+    }
+
+    /// The port that a backend of a rule means. `called` is the port that the client called.
+    pub(super) fn port_of(&self, backend: &Backend, called: &PortId) -> PortId {
+        let port = backend.port.unwrap_or(called.port);
+        // `*.payments.example` means the host that was called.
+        let domain = backend.service.name.as_str().strip_prefix('*');
+        if domain.is_some_and(|domain| called.service.name.as_str().ends_with(domain)) {
+            return PortId {
+                port,
+                ..called.clone()
+            };
+        }
+        let exists = |scope| self.snapshot.service(scope, &backend.service).is_some();
+        PortId::tcp(backend.scope(called.scope, exists), backend.service.clone(), port)
+    }
+}
+
+fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {
+    answer::error(head, 503, &error.to_string()).into()
+}
+
+/// The answer to a preflight request that the rule covers. As in Istio, an injected error comes first.
+fn preflight(rule: &Rule, head: &RequestHead, rng: &mut impl rand::Rng) -> Option<LocalResponse> {
+    let answer = answer::preflight(rule.cors.as_ref()?, head)?;
+    let abort = rule.fault.as_ref().and_then(|fault| fault.abort);
+    let abort = abort.filter(|(_, share)| share.draw(rng));
+    Some(abort.map_or(answer, |(abort, _)| answer::aborted(abort, head)))
+}
+
+/// Changes a request of `client` as the rule and its backend want.
+fn change_request(rule: &Rule, backend: &Backend, client: SocketAddr, head: &mut RequestHead) {
+    let templates = backend.templates.iter();
+    let values: Vec<_> = templates
+        .filter_map(|template| Some((template, template.value(head, client)?)))
+        .collect();
+    head.headers.apply(&rule.request);
+    head.headers.apply(&backend.request);
+    for (template, value) in values {
+        if template.replaces {
+            head.headers.remove(&template.name);
+        }
+        head.headers
+            .push(Bytes::copy_from_slice(template.name.as_bytes()), value.into());
+    }
+    if let Some(rewrite) = &rule.rewrite {
+        rewrite_path(rewrite, head);
+    }
+    let of_rule = rule
+        .rewrite
+        .as_ref()
+        .and_then(|rewrite| rewrite.authority.as_ref());
+    if let Some(authority) = of_rule.or(backend.authority.as_ref()) {
+        head.authority = Bytes::copy_from_slice(authority.as_bytes());
+        head.prefix = Bytes::new();
+        if head.headers.get("host").is_some() {
+            head.headers.set("host", &**authority);
+        }
+    }
+}
+
+/// Every rewrite forwards the path that the route has matched. The query stays as it is.
+fn rewrite_path(rewrite: &Rewrite, head: &mut RequestHead) {
+    let matched = normalized(head.path());
+    let path = match &rewrite.path {
+        Some(change) => change.applied(&matched),
+        None if matched == head.path() => return,
+        None => matched.into_owned(),
+    };
+    let query = head.path.iter().position(|byte| *byte == b'?');
+    let query = query.map_or(&[][..], |at| &head.path[at..]);
+    head.path = [path.as_bytes(), query].concat().into();
+}

@@ -1,0 +1,85 @@
+//! What all flows of one gateway or sidecar share.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rand::RngCore;
+use rand::rngs::StdRng;
+use tombolo_clusterset::{ClusterId, Locality, Snapshot};
+use tombolo_daemon::log_limit::LogLimit;
+use tombolo_daemon::seam::clock::unix_ms;
+use tombolo_daemon::{Seams, Shutdown};
+use tombolo_tunnel::LocalIdentity;
+use tombolo_wire::local::SnapshotFeed;
+
+use crate::policies::{Compiled, Compiler};
+
+/// A gateway or a sidecar.
+#[derive(Debug)]
+pub struct Process {
+    pub(crate) cluster: ClusterId,
+    /// Where this process runs, unless the snapshot knows better.
+    pub(crate) locality: Locality,
+    /// The addresses of the pod that this process is a sidecar of.
+    pub(crate) pod: Vec<IpAddr>,
+    pub(crate) seams: Seams,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) identity: LocalIdentity,
+    pub(crate) snapshots: SnapshotFeed,
+    pub(crate) compiler: Compiler,
+    pub(crate) warnings: LogLimit,
+    pub(crate) rng: Mutex<StdRng>,
+}
+
+impl Process {
+    /// Writes a warning that clients can cause, unless there were many just before.
+    pub fn warn(&self, line: impl FnOnce(u64)) {
+        self.warnings.write(self.seams.clock.now(), line);
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.seams.clock.now().into_std()
+    }
+
+    /// Seconds since the Unix epoch.
+    pub(crate) fn now_unix(&self) -> u64 {
+        unix_ms(self.seams.clock.wall()) / 1_000
+    }
+
+    /// The newest policies. None before the first snapshot.
+    pub(crate) fn policies(&self) -> Option<Arc<Compiled>> {
+        Some(self.compiler.of(&*self.snapshots.current()?))
+    }
+
+    /// Where this process runs. The agent can know more than the configuration, but not the zone of a pod.
+    pub(crate) fn locality<'a>(&'a self, snapshot: &'a Snapshot) -> &'a Locality {
+        if !self.pod.is_empty() && !self.locality.zone.is_empty() {
+            return &self.locality;
+        }
+        let own = snapshot.clusters.get(&snapshot.cluster);
+        own.map_or(&self.locality, |view| &view.locality)
+    }
+
+    /// The generator of this process. It is locked only while it draws a number.
+    pub(crate) fn rng(&self) -> impl RngCore + '_ {
+        SharedRng(&self.rng)
+    }
+}
+
+struct SharedRng<'r>(&'r Mutex<StdRng>);
+
+impl RngCore for SharedRng<'_> {
+    fn next_u32(&mut self) -> u32 {
+        self.0.lock().next_u32()
+    }
+
+    fn next_u64(&mut self) -> u64 {
+        self.0.lock().next_u64()
+    }
+
+    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+        self.0.lock().fill_bytes(bytes);
+    }
+}

@@ -1,0 +1,96 @@
+//! Turns TLS sessions, flows of tunnels and connections with unread bytes into a [`Stream`].
+
+use std::fmt::Debug;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
+use tombolo_daemon::seam::net::{Duplex, Stream};
+use tombolo_tunnel::Flow;
+
+pub(crate) fn of_tls(session: impl Into<TlsStream<Stream>>) -> Stream {
+    layer(BytesMut::new(), session.into(), |tls| Some(tls.get_ref().0))
+}
+
+/// A flow has no socket. It always resets until both directions have ended.
+pub(crate) fn of_flow(flow: Box<Flow>) -> Stream {
+    layer(BytesMut::new(), flow, |_| None)
+}
+
+/// `stream`, whose first bytes are read again.
+pub(crate) fn rewound(unread: BytesMut, stream: Stream) -> Stream {
+    match unread.is_empty() {
+        true => stream,
+        false => layer(unread, stream, |stream| Some(stream)),
+    }
+}
+
+fn layer<T>(unread: BytesMut, io: T, below: fn(&T) -> Option<&Stream>) -> Stream
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + Debug + 'static,
+{
+    Stream::Other(Box::new(Layer { unread, io, below }))
+}
+
+#[derive(Debug)]
+struct Layer<T> {
+    unread: BytesMut,
+    io: T,
+    below: fn(&T) -> Option<&Stream>,
+}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Duplex for Layer<T> {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        (self.below)(&self.io)
+            .ok_or(io::ErrorKind::Unsupported)?
+            .peer_addr()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        (self.below)(&self.io)
+            .ok_or(io::ErrorKind::Unsupported)?
+            .local_addr()
+    }
+
+    fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
+        (self.below)(&self.io).map_or(Ok(()), |socket| socket.set_nodelay(nodelay))
+    }
+
+    fn reset_on_drop(&self, resets: bool) -> io::Result<()> {
+        (self.below)(&self.io).map_or(Ok(()), |socket| socket.reset_on_drop(resets))
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Layer<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.io).poll_read(cx, buffer);
+        }
+        let len = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..len]);
+        self.unread.advance(len);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Layer<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

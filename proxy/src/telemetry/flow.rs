@@ -1,0 +1,197 @@
+//! Counts a flow from its arrival to its end. A flow without HTTP is also one call, and has its [`Record`].
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tombolo_clusterset::endpoint::Protocol;
+use tombolo_observability::call::{self, Cause, Labels};
+use tombolo_observability::series::Connection;
+
+use super::Telemetry;
+use super::end::{End, ErrorKind, FlowError};
+use super::metrics::{Bytes, Direction, FlowInfo};
+use super::record::{EndpointLabels, Record};
+use crate::callee::Callee;
+
+/// A flow. If its task is dropped, it counts as reset at the drain.
+#[derive(Debug)]
+pub(crate) struct FlowRecord<'t> {
+    telemetry: &'t Telemetry,
+    pub(crate) info: FlowInfo,
+    began: Instant,
+    bytes: Bytes,
+    call: Option<Box<Call<'t>>>,
+    is_over: bool,
+}
+
+#[derive(Debug)]
+struct Call<'t> {
+    record: Record<'t>,
+    series: Connection,
+    /// From and to the client.
+    bytes: [AtomicU64; 2],
+}
+
+impl<'t> FlowRecord<'t> {
+    /// Begins the record of a flow that arrives now.
+    pub(crate) fn begin(
+        telemetry: &'t Telemetry,
+        direction: Direction,
+        callee: Callee,
+        client: SocketAddr,
+    ) -> Self {
+        let info = FlowInfo {
+            direction,
+            callee,
+            client,
+            authenticated: false,
+            path: None,
+        };
+        telemetry.metrics.began(&info);
+        Self {
+            telemetry,
+            info,
+            began: telemetry.process.now(),
+            bytes: Bytes::default(),
+            call: None,
+            is_over: false,
+        }
+    }
+
+    /// Each request is recorded on its own.
+    pub(crate) fn carries_requests(&self) {
+        self.telemetry
+            .metrics
+            .connected(&self.info, None, 0, self.after());
+    }
+
+    /// The flow has a backend. The process of the client counts it as a call.
+    pub(crate) fn connected(&mut self, endpoint: EndpointLabels, attempts: usize) {
+        let (path, after) = (Some(endpoint.security), self.after());
+        tracing::debug!(flow = %self.info.callee, client = %self.info.client, ?endpoint, ?after, "flow connected");
+        self.bytes = self
+            .telemetry
+            .metrics
+            .connected(&self.info, path, attempts, after);
+        self.info.path = path;
+        if self.info.direction == Direction::Outbound {
+            let zone = endpoint.address.and_then(|address| self.zone_of(address));
+            let mut record = self.outbound();
+            record.served_by(&EndpointLabels {
+                zone: zone.unwrap_or_default(),
+                ..endpoint
+            });
+            self.is_call(record);
+        }
+    }
+
+    /// Counts the flow as the call of `record`.
+    pub(crate) fn is_call(&mut self, mut record: Record<'t>) {
+        record.began = self.began;
+        record.labels.protocol = match self.info.callee.protocol() {
+            Protocol::Udp => call::Protocol::Udp,
+            Protocol::Tcp | Protocol::Sctp => call::Protocol::Tcp,
+        };
+        let observer = &self.telemetry.observer;
+        self.call = Some(Box::new(Call {
+            series: observer.connection(&record.labels, record.measured.is_other_zone),
+            record,
+            bytes: Default::default(),
+        }));
+    }
+
+    /// Counts payload.
+    pub(crate) fn count(&self, from_client: u64, to_client: u64) {
+        let counters = [&self.bytes.from_client, &self.bytes.to_client];
+        for (counter, bytes) in counters.into_iter().zip([from_client, to_client]) {
+            if bytes > 0 {
+                counter.inc_by(bytes);
+            }
+        }
+        if let Some(call) = &self.call {
+            call.series.carried(from_client, to_client);
+            call.bytes[0].fetch_add(from_client, Ordering::Relaxed);
+            call.bytes[1].fetch_add(to_client, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the record.
+    pub(crate) fn end(mut self, end: Result<End, FlowError>) {
+        use ErrorKind::{Abandoned, Denied, PortCheck};
+        self.finish(&end);
+        let (destination, client, after) = (&self.info.callee, self.info.client, self.after());
+        match end {
+            Ok(End::Revoked(error)) => {
+                tracing::warn!(%destination, %client, %error, "connection closed: the caller's certificate was revoked");
+            }
+            Ok(end) => tracing::debug!(%destination, %client, ?end, "flow ended"),
+            // Denied calls have a line of their own.
+            Err(error) if matches!(error.kind, Abandoned | Denied | PortCheck) => {
+                tracing::debug!(%destination, %client, %error, "flow ended");
+            }
+            Err(error) => self.telemetry.process.warn(|suppressed| {
+                tracing::warn!(%destination, %client, %error, ?after, suppressed, "flow not connected");
+            }),
+        }
+    }
+
+    fn finish(&mut self, end: &Result<End, FlowError>) {
+        self.is_over = true;
+        self.telemetry.metrics.ended(&self.info, end, self.after());
+        if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end) {
+            let mut record = self.outbound();
+            record.labels.cause = Some(match error.kind {
+                ErrorKind::Abandoned => return,
+                ErrorKind::OverLimit => Cause::Overloaded,
+                ErrorKind::NoRoute => Cause::NoEndpoint,
+                _ => Cause::NotConnected,
+            });
+            self.is_call(record);
+        }
+        if let Some(call) = self.call.take() {
+            let reason = match end {
+                Ok(End::Completed) => String::new(),
+                Ok(End::ResetByLocal(reason) | End::ResetByTunnel(reason)) => reason.clone(),
+                Ok(End::ResetAtDrain) => "the sidecar was stopped".to_owned(),
+                Ok(End::Revoked(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            call.record
+                .end_flow(call.bytes.map(AtomicU64::into_inner), reason);
+        }
+    }
+
+    fn outbound(&self) -> Record<'t> {
+        let labels = Labels {
+            service: self.info.callee.service().map(|id| id.service.clone()),
+            ..Labels::default()
+        };
+        Record::begin(self.telemetry, labels, self.info.client, self.info.callee.port())
+    }
+
+    fn zone_of(&self, endpoint: SocketAddr) -> Option<String> {
+        let (snapshot, id) = (
+            self.telemetry.process.snapshots.current()?,
+            self.info.callee.service()?,
+        );
+        let own = snapshot
+            .service(id.scope, &id.service)?
+            .clusters
+            .get(&snapshot.cluster)?;
+        let mut endpoints = own.slices.iter().flat_map(|slice| &slice.endpoints);
+        Some(endpoints.find(|one| one.address == endpoint.ip())?.zone.clone())
+    }
+
+    fn after(&self) -> Duration {
+        self.telemetry.process.now().saturating_duration_since(self.began)
+    }
+}
+
+impl Drop for FlowRecord<'_> {
+    fn drop(&mut self) {
+        if !self.is_over {
+            self.finish(&Ok(End::ResetAtDrain));
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! The record of one call: a request, or a flow without HTTP.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::drill::FaultedRequest;
+use tombolo_clusterset::edges::Security;
+use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measured, Protocol};
+use tombolo_observability::calls::InboundCall;
+use tombolo_observability::trace::{self, Span};
+use tombolo_observability::workload::PEER_HEADER;
+use tombolo_traffic::telemetry::{AccessLog, Telemetry as Settings};
+
+use super::Telemetry;
+use crate::callee::UNKNOWN;
+use crate::codec::body::CopyError;
+use crate::codec::message::{Frame, Headers, REASON_HEADER, RequestHead, ResponseHead};
+use crate::faults::DrillFault;
+
+/// The methods that reports name. Clients can send any text.
+const METHODS: [&str; 9] = [
+    "GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE",
+];
+
+/// One call. The record of a request is complete when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Record<'t> {
+    telemetry: &'t Telemetry,
+    client: SocketAddr,
+    /// The port that the client called.
+    port: u16,
+    pub(super) began: Instant,
+    /// When the response ended, if the request went on after it.
+    finished: Option<Instant>,
+    pub(crate) labels: Labels,
+    pub(crate) measured: Measured,
+    endpoint: Option<SocketAddr>,
+    pub(crate) tries: u32,
+    /// Why this process has answered or ended the call itself.
+    pub(crate) reason: String,
+    is_counted: bool,
+    /// None unless the log, a trace or a tap may show the call.
+    sample: Option<Sample>,
+    /// The fault of a drill, if one concerned the service when the request began.
+    pub(crate) fault: Option<Arc<DrillFault>>,
+    /// What the fault has done to the request.
+    pub(crate) faulted: FaultedRequest,
+    /// What was decided about a call to the application. None for probes of the kubelet.
+    pub(crate) admission: Option<Admission>,
+}
+
+/// What metrics and logs say about an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EndpointLabels {
+    pub(crate) cluster: ClusterId,
+    /// Its address in its own cluster. None if the gateway there chooses it.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) security: Security,
+    pub(crate) version: Option<Arc<str>>,
+    /// Empty if it is not known, or in another cluster.
+    pub(crate) zone: String,
+}
+
+/// What a sidecar has decided about a call to its application.
+#[derive(Debug, Default)]
+pub(crate) struct Admission {
+    method: &'static str,
+    /// The access rule that decided. Empty if there is none.
+    pub(crate) rule: Box<str>,
+    pub(crate) is_admitted: bool,
+}
+
+#[derive(Debug)]
+struct Sample {
+    head: [Bytes; 3],
+    failed_tries: Vec<String>,
+    log: Option<AccessLog>,
+    span: Option<Span>,
+}
+
+impl Admission {
+    /// A request that is refused unless all checks pass.
+    pub(crate) fn of_request(method: &[u8]) -> Self {
+        let method = METHODS.into_iter().find(|known| known.as_bytes() == method);
+        Self {
+            method: method.unwrap_or("other"),
+            ..Self::default()
+        }
+    }
+}
+
+impl<'t> Record<'t> {
+    /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
+    pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
+        (self.is_counted, self.labels.status) = (true, CLIENT_GONE);
+        if head.is_grpc() {
+            self.labels.protocol = Protocol::Grpc;
+        }
+        let span = settings.and_then(|settings| {
+            let share = settings.tracing.as_ref()?.share;
+            let (span, headers) = trace::begin(&*head, share, &mut self.telemetry.process.rng());
+            for (name, value) in headers {
+                head.headers.set_owned(name, value.into());
+            }
+            span
+        });
+        self.sample(settings, span, || {
+            [&head.method, &head.authority, &head.path].map(Clone::clone)
+        });
+    }
+
+    /// A call of `client` to `port`. Copies, and calls to authorizers and collectors, are never counted.
+    pub(crate) fn begin(telemetry: &'t Telemetry, labels: Labels, client: SocketAddr, port: u16) -> Self {
+        Self {
+            telemetry,
+            client,
+            port,
+            began: telemetry.process.now(),
+            finished: None,
+            labels,
+            measured: Measured::default(),
+            endpoint: None,
+            tries: 0,
+            reason: String::new(),
+            is_counted: false,
+            sample: None,
+            fault: None,
+            faulted: FaultedRequest::default(),
+            admission: None,
+        }
+    }
+
+    fn sample(&mut self, settings: Option<&Settings>, span: Option<Span>, head: impl FnOnce() -> [Bytes; 3]) {
+        let log = settings.and_then(|settings| settings.access_log);
+        let is_shown = span.is_some() || log.is_some() || self.telemetry.observer.taps.are_open();
+        self.sample = is_shown.then(|| Sample {
+            head: head(),
+            failed_tries: Vec::new(),
+            log,
+            span,
+        });
+    }
+
+    /// Whether the request to the application comes from a sidecar that reads the response.
+    pub(crate) fn is_from_sidecar(&self) -> bool {
+        self.is_inbound() && !self.labels.peer.is_empty()
+    }
+
+    /// Notes that the response is complete, although the request is not.
+    pub(crate) fn finish(&mut self) {
+        self.finished = Some(self.telemetry.process.now());
+    }
+
+    /// Notes the endpoint of a flow or of a try.
+    pub(crate) fn served_by(&mut self, endpoint: &EndpointLabels) {
+        self.endpoint = endpoint.address;
+        if !self.is_inbound() {
+            self.labels.cluster = Some(endpoint.cluster.clone());
+            self.labels.version.clone_from(&endpoint.version);
+            self.labels.security = endpoint.security;
+            self.measured.is_other_zone = self.telemetry.is_other_zone(&endpoint.zone);
+        }
+    }
+
+    /// Notes the endpoint of a try. If it has a sidecar, the request names this workload to it.
+    pub(crate) fn sends(&mut self, endpoint: &EndpointLabels, head: &mut RequestHead) {
+        self.served_by(endpoint);
+        head.headers.remove(PEER_HEADER);
+        if endpoint.security == Security::Mtls {
+            head.headers
+                .push(PEER_HEADER.into(), self.telemetry.observer.header());
+        }
+    }
+
+    /// Notes a try after which another one follows.
+    pub(crate) fn try_failed(&mut self, reason: &str) {
+        if let (Some(sample), endpoint) = (&mut self.sample, self.endpoint.take()) {
+            let failed =
+                endpoint.map_or_else(|| reason.to_owned(), |endpoint| format!("{endpoint}: {reason}"));
+            sample.failed_tries.push(failed);
+        }
+    }
+
+    /// Notes the response of a backend.
+    pub(crate) fn answered(&mut self, response: &mut ResponseHead) {
+        if !self.is_inbound() && self.labels.security == Security::Mtls {
+            self.labels.peer = response.headers.take(PEER_HEADER).unwrap_or_default();
+        }
+        self.responds(response);
+    }
+
+    /// Notes a response of this process.
+    pub(crate) fn answered_here(&mut self, head: &mut ResponseHead, cause: Option<Cause>, body: &[u8]) {
+        let reason = head.headers.get(REASON_HEADER).unwrap_or_default();
+        self.reason = String::from_utf8_lossy(reason).into_owned();
+        self.labels.cause = cause;
+        self.measured.response_bytes = body.len() as u64;
+        self.responds(head);
+    }
+
+    /// A sidecar that has named its workload gets the name of this one.
+    fn responds(&mut self, head: &mut ResponseHead) {
+        self.labels.status = head.status;
+        self.note_grpc_status(&head.headers);
+        if self.is_from_sidecar() {
+            head.headers
+                .push(PEER_HEADER.into(), self.telemetry.observer.header());
+        }
+    }
+
+    /// Notes a part of the response's body.
+    pub(crate) fn passes(&mut self, frame: &Frame) {
+        match frame {
+            Frame::Data(data) => self.measured.response_bytes += data.len() as u64,
+            Frame::Trailers(trailers) => self.note_grpc_status(trailers),
+        }
+    }
+
+    /// Notes that the client has got only a part of the response.
+    pub(crate) fn cut_off(&mut self, error: &CopyError) {
+        self.reason = error.to_string();
+        self.labels.cause = Some(match error {
+            CopyError::From(error) if error.kind() == std::io::ErrorKind::TimedOut => Cause::TimedOut,
+            CopyError::From(_) => Cause::Lost,
+            CopyError::To(_) => Cause::ClientGone,
+        });
+    }
+
+    /// Ends the record of a flow with the bytes from and to the client.
+    pub(super) fn end_flow(mut self, bytes: [u64; 2], reason: String) {
+        [self.measured.request_bytes, self.measured.response_bytes] = bytes;
+        let process = &self.telemetry.process;
+        self.measured.took = process.now().saturating_duration_since(self.began);
+        (self.tries, self.reason) = (1, reason);
+        let policies = process.policies();
+        self.sample(
+            policies.as_ref().map(|compiled| &compiled.telemetry),
+            None,
+            Default::default,
+        );
+        self.show();
+    }
+
+    fn note_grpc_status(&mut self, headers: &Headers) {
+        if self.labels.protocol == Protocol::Grpc {
+            self.labels.grpc_status = headers.grpc_status();
+        }
+    }
+
+    fn is_inbound(&self) -> bool {
+        self.labels.direction == Direction::Inbound
+    }
+
+    /// Passes the call to the log, the trace and the taps.
+    fn show(&mut self) {
+        let Some(sample) = self.sample.take() else {
+            return;
+        };
+        let process = &self.telemetry.process;
+        let details = Details {
+            began: process.seams.clock.wall() - process.now().saturating_duration_since(self.began),
+            client: self.client,
+            port: self.port,
+            head: sample.head,
+            endpoint: self.endpoint,
+            tries: self.tries,
+            failed_tries: sample.failed_tries,
+            access_rule: self.admission.take().unwrap_or_default().rule,
+            reason: std::mem::take(&mut self.reason),
+        };
+        let call = (&self.labels, &self.measured, details);
+        self.telemetry.observer.show(call, sample.log, sample.span);
+    }
+}
+
+impl Drop for Record<'_> {
+    fn drop(&mut self) {
+        // Probes of the kubelet would make a failing service look better.
+        if !self.is_counted || (self.is_inbound() && self.admission.is_none()) {
+            return;
+        }
+        let (telemetry, labels) = (self.telemetry, &mut self.labels);
+        let process = &telemetry.process;
+        if let Some(fault) = &self.fault {
+            self.faulted.has_failed |= labels.status >= 500 || labels.status == CLIENT_GONE;
+            telemetry
+                .faults
+                .count(fault, self.faulted, process.seams.clock.now());
+        }
+        let finished = self.finished.unwrap_or_else(|| process.now());
+        self.measured.took = finished.saturating_duration_since(self.began);
+        labels.service.take_if(|service| *service == *UNKNOWN);
+        if let Some(admission) = &self.admission {
+            telemetry.observer.calls.count(&InboundCall {
+                caller: labels.caller.as_deref(),
+                is_authenticated: labels.security == Security::Mtls,
+                client: self.client.ip().to_canonical(),
+                service: labels.service.as_ref(),
+                port: self.port,
+                request: Some((admission.method, labels.status)),
+                rule: &admission.rule,
+                is_refused: !admission.is_admitted,
+                took: self.measured.took,
+                at_unix: process.now_unix(),
+            });
+        }
+        if self.tries > 1 {
+            let service = labels.service.as_ref().unwrap_or(&UNKNOWN);
+            telemetry.metrics.retried(service, self.tries - 1);
+        }
+        if labels.status == CLIENT_GONE {
+            labels.cause = Some(Cause::ClientGone);
+        }
+        telemetry.observer.request(labels, &self.measured);
+        self.show();
+    }
+}

@@ -1,0 +1,156 @@
+//! The way to a backend, for flows and for requests.
+//!
+//! ```text
+//! ports ─▶ backends ─▶ endpoints ─▶ Route ─▶ connect ─▶ connection ─▶ pool
+//! ```
+//! - Pure: [`backends`] (the endpoints of a service port in tiers), [`endpoints`] (the balancer), `load`.
+//! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts outside the clusterset.
+
+pub mod backends;
+mod connect;
+pub(crate) mod connection;
+pub(crate) mod counts;
+pub mod endpoints;
+mod external;
+mod health;
+pub(crate) mod load;
+pub(crate) mod pool;
+pub(crate) mod port;
+mod ports;
+mod route;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tombolo_clusterset::{ClusterId, Link, Locality};
+use tombolo_daemon::log_limit::LogLimit;
+use tombolo_daemon::{Seams, Shutdown};
+use tombolo_observability::Observer;
+use tombolo_tunnel::LocalIdentity;
+use tombolo_wire::local::SnapshotFeed;
+
+use self::connect::Connector;
+pub(crate) use self::connect::{Backend, Connected, DatagramBackend};
+pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
+use self::external::External;
+use self::health::Health;
+pub use self::health::Member;
+use self::ports::Ports;
+pub(crate) use self::ports::View;
+pub use self::route::{Attempt, Peer};
+pub(crate) use self::route::{NoRoute, Route};
+use crate::policies::{Compiler, Workload};
+use crate::process::Process;
+use crate::telemetry::{Metrics, Telemetry};
+
+/// How often waiting connections are checked for their age.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// The link to each other cluster.
+pub type Links = BTreeMap<ClusterId, Link>;
+
+/// What every role supplies.
+#[derive(Debug)]
+pub struct Settings {
+    /// The cluster of this process.
+    pub cluster: ClusterId,
+    /// Where this process runs, unless the snapshot knows better.
+    pub locality: Locality,
+    /// The addresses of the pod that this process is a sidecar of. The application there is called in plain text.
+    pub pod: Vec<IpAddr>,
+    /// Clock, network, entropy.
+    pub seams: Seams,
+    /// Ends the flows.
+    pub shutdown: Shutdown,
+    /// The certificate of this process.
+    pub identity: LocalIdentity,
+    /// The services and members of the clusterset.
+    pub snapshots: SnapshotFeed,
+    /// The links to other clusters.
+    pub links: watch::Receiver<Arc<Links>>,
+    /// The tunnels to other clusters.
+    pub tunnels: Arc<dyn Tunnels>,
+    /// Connections that this process opens, where it must recognise them.
+    pub own: Option<OwnConnections>,
+    /// The metrics.
+    pub metrics: Arc<dyn Metrics>,
+    /// Who calls whom, the access log and traces.
+    pub observer: Arc<Observer>,
+}
+
+/// The backends of one process.
+#[derive(Debug)]
+pub struct Upstream {
+    /// The process.
+    pub process: Arc<Process>,
+    pub(crate) telemetry: Telemetry,
+    pub(crate) links: watch::Receiver<Arc<Links>>,
+    pub(crate) health: Health,
+    ports: Ports,
+    external: External,
+    connector: Connector,
+}
+
+impl Upstream {
+    /// `workload` is that of a sidecar. A gateway has none, and leaves the choice among the endpoints of another cluster to its gateway.
+    pub(crate) fn new(settings: Settings, workload: Option<Workload>) -> Arc<Self> {
+        let health = Health::new(workload.is_some());
+        let process = Arc::new(Process {
+            cluster: settings.cluster,
+            locality: settings.locality,
+            pod: settings.pod,
+            rng: Mutex::new(settings.seams.entropy.rng()),
+            seams: settings.seams,
+            shutdown: settings.shutdown,
+            identity: settings.identity,
+            snapshots: settings.snapshots,
+            compiler: Compiler::new(workload),
+            warnings: LogLimit::default(),
+        });
+        Arc::new(Self {
+            telemetry: Telemetry::new(Arc::clone(&process), settings.metrics, settings.observer),
+            process,
+            links: settings.links,
+            health,
+            ports: Ports::default(),
+            external: External::default(),
+            connector: Connector::new(settings.tunnels, settings.own),
+        })
+    }
+
+    /// The ejected endpoints of all service ports.
+    #[must_use]
+    pub fn ejected(&self) -> Vec<(ClusterId, SocketAddr)> {
+        let ejected = self.health.ejected();
+        let members = ejected.values().flat_map(|members| members.iter());
+        members
+            .map(|(cluster, address, port)| (cluster.clone(), SocketAddr::new(*address, *port)))
+            .collect()
+    }
+
+    /// Compiles policies, readmits endpoints, closes idle connections and writes the log, for as long as the process runs.
+    pub(crate) async fn run(&self) {
+        let process = &self.process;
+        let sweep = async {
+            loop {
+                tokio::time::sleep(SWEEP_EVERY).await;
+                self.ports
+                    .in_use()
+                    .iter()
+                    .for_each(|port| port.sweep(process.now()));
+                self.external.sweep(&self.health, process.now());
+            }
+        };
+        let policies = process.compiler.run(&process.snapshots);
+        tokio::join!(
+            policies,
+            self.health.run(&self.telemetry),
+            sweep,
+            self.telemetry.run()
+        );
+    }
+}

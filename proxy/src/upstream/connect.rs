@@ -1,0 +1,244 @@
+//! Connects a flow to the first backend that answers.
+//!
+//! Attempts run in their order. If an attempt is slow, the next one starts in parallel ([`Dispatch`]). The first success wins.
+
+mod application;
+mod endpoint;
+mod error;
+mod own;
+mod tls;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::UdpSocket;
+use tombolo_clusterset::dispatch::{Dispatch, Step};
+use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::{Link, LinkState};
+use tombolo_daemon::seam::net::Stream;
+use tombolo_tunnel::{Flow, UdpFlow};
+
+pub use self::application::can_keep_caller_address;
+use self::endpoint::HANDSHAKES_AT_ONCE;
+use self::error::ConnectError;
+pub use self::error::NoTunnel;
+pub(crate) use self::own::OwnConnection;
+pub use self::own::OwnConnections;
+use self::tls::Authorities;
+pub use self::tunnel::Tunnels;
+use super::route::{Attempt, NoRoute, Route};
+use super::{Links, Upstream};
+use crate::callee::Callee;
+use crate::keyed_semaphore::KeyedSemaphore;
+use crate::stream::of_flow;
+use crate::telemetry::FlowError;
+
+/// Reasons that an error lists: those of the attempts that failed first.
+const REASONS_MAX: usize = 4;
+
+/// What new connections share.
+#[derive(Debug)]
+pub(super) struct Connector {
+    tunnels: Arc<dyn Tunnels>,
+    own: Option<OwnConnections>,
+    authorities: Authorities,
+    /// The handshakes with each sidecar.
+    handshakes: KeyedSemaphore<SocketAddr>,
+}
+
+impl Connector {
+    pub(super) fn new(tunnels: Arc<dyn Tunnels>, own: Option<OwnConnections>) -> Self {
+        Self {
+            tunnels,
+            own,
+            authorities: Authorities::default(),
+            handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
+        }
+    }
+}
+
+/// A connected backend.
+#[derive(Debug)]
+pub(crate) enum Backend {
+    /// A TCP connection, and its mark as one of this process.
+    Connection(Stream, Option<OwnConnection>),
+    /// A TCP flow through a tunnel.
+    Flow(Box<Flow>),
+    Datagrams(DatagramBackend),
+}
+
+/// The backend of a UDP flow.
+#[derive(Debug)]
+pub(crate) enum DatagramBackend {
+    /// A socket that is connected to an endpoint.
+    Socket(UdpSocket),
+    Tunnel(Box<UdpFlow>),
+}
+
+impl Backend {
+    pub(crate) fn into_stream(self) -> io::Result<(Stream, Option<OwnConnection>)> {
+        match self {
+            Self::Connection(stream, own) => Ok((stream, own)),
+            Self::Flow(flow) => Ok((of_flow(flow), None)),
+            Self::Datagrams(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+/// The attempt that succeeded.
+#[derive(Debug)]
+pub(crate) struct Connected {
+    pub(crate) attempt: Attempt,
+    pub(crate) backend: Backend,
+    /// How many attempts were made.
+    pub(crate) attempts: usize,
+}
+
+impl Upstream {
+    /// Runs the attempts of `route` until one has a backend. The others are dropped.
+    pub(crate) async fn connect(self: &Arc<Self>, route: &Route) -> Result<Connected, FlowError> {
+        let connected = match (&route.callee, route.attempts.as_slice()) {
+            (callee, []) => return Err(NoRoute::NoEndpoint(callee.to_string()).into()),
+            // There is nothing else to try, so only the attempt limits the time.
+            (Callee::Address(_) | Callee::Application(_), [attempt]) => {
+                match backend(self, route, attempt).await {
+                    Ok(backend) => Ok(Connected {
+                        attempt: attempt.clone(),
+                        backend,
+                        attempts: 1,
+                    }),
+                    Err(error) => Err(vec![error]),
+                }
+            }
+            _ => first(self, route).await,
+        };
+        connected.map_err(|reasons| error::not_connected(&route.callee, &reasons))
+    }
+
+    /// Records how a flow to the endpoint at `address` began.
+    pub(crate) fn report(&self, callee: &Callee, address: SocketAddr, success: bool) {
+        if let (Some(port), Some(snapshot)) = (callee.service(), self.process.snapshots.current()) {
+            self.health
+                .report(&snapshot, port, address, success, self.process.now());
+        }
+    }
+}
+
+/// The first attempt that succeeds, or the reasons of those that failed first.
+async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<Connected, Vec<ConnectError>> {
+    let (process, attempts) = (&upstream.process, &route.attempts);
+    let mut links = upstream.links.clone();
+    let mut dispatch = Dispatch::new(attempts.len(), process.now());
+    let mut pending = FuturesUnordered::new();
+    // The state of each pending attempt's link when the attempt began.
+    let mut states: BTreeMap<usize, LinkState> = BTreeMap::new();
+    let mut reasons: Vec<ConnectError> = Vec::new();
+    let mut made = 0;
+    loop {
+        let until: Instant = match dispatch.poll(process.now()) {
+            Step::Try(number) => {
+                let Some(attempt) = attempts.get(number) else {
+                    break;
+                };
+                let link = attempt
+                    .cluster()
+                    .map(|cluster| link(&links.borrow_and_update(), cluster));
+                states.extend(link.map(|link| (number, link.state)));
+                dispatch.on_begun(number, link.and_then(|link| link.rtt), process.now());
+                made += 1;
+                pending.push(async move { (number, backend(upstream, route, attempt).await) });
+                continue;
+            }
+            Step::Wait(until) => until,
+            Step::GiveUp => break,
+        };
+        tokio::select! {
+            Some((number, result)) = pending.next() => {
+                let Some(attempt) = attempts.get(number) else { break };
+                match result {
+                    Ok(backend) => {
+                        let attempt = attempt.clone();
+                        return Ok(Connected { attempt, backend, attempts: made });
+                    }
+                    Err(error) => {
+                        tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
+                        states.remove(&number);
+                        dispatch.on_failed(number, error.may_try_elsewhere());
+                        if reasons.len() < REASONS_MAX {
+                            reasons.push(error);
+                        }
+                    }
+                }
+            }
+            Ok(()) = links.changed() => {
+                let links = links.borrow_and_update().clone();
+                for (number, before) in &states {
+                    let cluster = attempts.get(*number).and_then(Attempt::cluster);
+                    if cluster.is_some_and(|cluster| is_worse(*before, link(&links, cluster).state)) {
+                        dispatch.on_suspect(*number, process.now());
+                    }
+                }
+            }
+            () = tokio::time::sleep_until(until.into()) => {}
+        }
+    }
+    Err(reasons)
+}
+
+fn link(links: &Links, cluster: &tombolo_clusterset::ClusterId) -> Link {
+    links.get(cluster).copied().unwrap_or_default()
+}
+
+/// Whether the link has failed since the attempt began.
+fn is_worse(before: LinkState, after: LinkState) -> bool {
+    let works = |state| matches!(state, LinkState::Up | LinkState::Unknown);
+    works(before) && !works(after)
+}
+
+async fn backend(
+    upstream: &Arc<Upstream>,
+    route: &Route,
+    attempt: &Attempt,
+) -> Result<Backend, ConnectError> {
+    let connected = match (attempt, route.callee.protocol()) {
+        (Attempt::Application { address, caller }, _) => {
+            return application::dial(upstream, *address, *caller).await;
+        }
+        (Attempt::Cluster { cluster, endpoint }, _) => {
+            tunnel::open(upstream, route, cluster, *endpoint).await
+        }
+        (Attempt::Endpoint { address, peer }, Protocol::Udp) => endpoint::udp(*address, peer).await,
+        (Attempt::Endpoint { address, peer }, _) => endpoint::tcp(upstream, route, *address, peer).await,
+    };
+    upstream
+        .telemetry
+        .metrics
+        .attempted(attempt.security(), connected.is_ok());
+    connected
+}
+
+#[cfg(test)]
+mod tests {
+    use LinkState::{Down, Suspect, Unknown, Up};
+
+    use super::*;
+
+    #[test]
+    fn only_a_link_that_fails_meanwhile_moves_a_flow() {
+        for (before, after, moves) in [
+            (Up, Suspect, true),
+            (Unknown, Down, true),
+            (Suspect, Down, false),
+            (Up, Up, false),
+            (Down, Up, false),
+        ] {
+            assert_eq!(is_worse(before, after), moves, "{before:?} {after:?}");
+        }
+    }
+}

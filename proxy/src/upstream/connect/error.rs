@@ -1,0 +1,104 @@
+//! Why an attempt failed. Retries depend on it.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tombolo_clusterset::ClusterId;
+use tombolo_daemon::seam::net::HostNetwork;
+use tombolo_tunnel::{OpenError, Refusal};
+
+use crate::callee::Callee;
+use crate::telemetry::{ErrorKind, FlowError};
+
+/// Time limit for a connection within the cluster. A lost SYN packet is sent again after 1 s (RFC 6298 §2.1). Meanwhile other
+/// endpoints are tried.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// There is no tunnel to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("no tunnel to {cluster}: {reason}")]
+pub struct NoTunnel {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Why.
+    pub reason: String,
+}
+
+/// Why one attempt failed. No byte of the flow has reached a backend.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    /// The endpoint refused or reset the connection, or its host cannot be reached. The error has the address.
+    #[error(transparent)]
+    Endpoint(io::Error),
+    /// The endpoint did not answer in time.
+    #[error("{address} did not answer within {} s", CONNECT_TIMEOUT.as_secs())]
+    Silent {
+        /// The endpoint.
+        address: SocketAddr,
+    },
+    /// This host has no sockets, ports or memory left. That is not the endpoint's fault.
+    #[error(
+        "this host cannot open a connection to {address}: {source}; check the limits of open files and local ports"
+    )]
+    LocalResources {
+        /// The endpoint.
+        address: SocketAddr,
+        /// What the host ran out of.
+        source: io::Error,
+    },
+    /// The service requires mTLS, and endpoints speak mTLS only over TCP.
+    #[error("the service requires mTLS, which is not available over UDP")]
+    NoMtlsOverUdp,
+    /// There is no tunnel to the cluster.
+    #[error(transparent)]
+    NoTunnel(#[from] NoTunnel),
+    /// A tunnel did not take the flow, or the other cluster refused it.
+    #[error(transparent)]
+    Tunnel(#[from] OpenError),
+    /// The task that connected has failed.
+    #[error("connecting failed: {0}; this is a bug, please report it with the log")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+impl ConnectError {
+    /// Classifies what the host said about a connection to `address`.
+    pub(super) fn of(address: SocketAddr, source: io::Error) -> Self {
+        match HostNetwork::is_peer_fault(&source) {
+            true => Self::Endpoint(source),
+            false => Self::LocalResources { address, source },
+        }
+    }
+
+    /// Whether the endpoint is to blame, so that its health suffers.
+    pub(super) fn blames_endpoint(&self) -> bool {
+        matches!(self, Self::Endpoint { .. } | Self::Silent { .. })
+    }
+
+    /// Whether another attempt may succeed. A refusal can concern the caller and hold everywhere.
+    pub(super) fn may_try_elsewhere(&self) -> bool {
+        match self {
+            Self::Tunnel(OpenError::Refused { refusal, .. }) => refusal.may_move(),
+            Self::Tunnel(error) => error.is_of_tunnel(),
+            Self::Endpoint { .. }
+            | Self::Silent { .. }
+            | Self::LocalResources { .. }
+            | Self::NoMtlsOverUdp
+            | Self::NoTunnel(_)
+            | Self::Task(_) => true,
+        }
+    }
+}
+
+/// The error of a flow to `callee` whose first attempts failed for these `reasons`.
+pub(super) fn not_connected(callee: &Callee, reasons: &[ConnectError]) -> FlowError {
+    let denies = |reason: &ConnectError| matches!(reason, ConnectError::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::NotGranted);
+    let mut texts: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+    texts.dedup();
+    let (kind, text) = match reasons {
+        [] => (ErrorKind::NotConnected, "no backend answered in time".to_owned()),
+        _ if reasons.iter().all(denies) => (ErrorKind::Forbidden, texts.join("; ")),
+        _ => (ErrorKind::NotConnected, texts.join("; ")),
+    };
+    FlowError::new(kind, format_args!("{callee} was not reached: {text}"))
+}

@@ -1,0 +1,321 @@
+//! A connection to a backend, and one request over it.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use h2::Reason;
+use h2::client::SendRequest;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tombolo_traffic::retry::Outcome;
+use tombolo_tunnel::Gathered;
+
+use super::connect::{Backend, OwnConnection};
+use super::counts::ConnectionPermit;
+use crate::codec::Version;
+use crate::codec::body::{Body, Sink};
+use crate::codec::h1::body::{Encoding, Remaining};
+use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
+use crate::codec::h2::body::Receiver;
+use crate::codec::h2::settings::{self, STREAMS_MAX};
+use crate::codec::h2::{self as convert, of_h2};
+use crate::codec::message::{Length, RequestHead, ResponseHead};
+
+/// An HTTP/1 connection to a backend.
+#[derive(Debug)]
+pub(crate) struct Http1 {
+    pub(crate) reader: Reader,
+    pub(crate) writer: Writer,
+    /// What remains of the current response.
+    pub(crate) remaining: Remaining,
+    /// Whether another request may follow.
+    pub(crate) keeps_alive: bool,
+    /// Marks the connection as one of this process while it lives.
+    _own: Option<OwnConnection>,
+    _open: Option<ConnectionPermit>,
+}
+
+/// A connection to a backend.
+#[derive(Debug)]
+pub(crate) enum Connection {
+    Http1(Box<Http1>),
+    Http2(Http2),
+}
+
+/// A handle of an HTTP/2 connection. The pool has one, and so has each request. The connection ends with the last one.
+#[derive(Debug, Clone)]
+pub(crate) struct Http2 {
+    sender: SendRequest<Bytes>,
+    /// Counts the handles, and lets the connection's task see a GOAWAY.
+    shared: Arc<Mutex<SendRequest<Bytes>>>,
+}
+
+impl Http2 {
+    /// In the pool: whether the server accepts another request now.
+    pub(crate) fn has_room(&self) -> bool {
+        let most = match self.sender.current_max_send_streams() {
+            // The server has not sent its settings yet.
+            0 => STREAMS_MAX as usize,
+            most => most,
+        };
+        Arc::strong_count(&self.shared) <= most
+    }
+
+    /// In the pool: whether the connection carries a request.
+    pub(crate) fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.shared) > 1
+    }
+
+    /// In the pool: whether the connection takes further requests.
+    pub(crate) fn is_open(&mut self) -> bool {
+        takes_requests(&mut self.sender)
+    }
+}
+
+fn takes_requests(sender: &mut SendRequest<Bytes>) -> bool {
+    let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+    !matches!(ready, Poll::Ready(Err(_)))
+}
+
+/// Runs an HTTP/2 connection. `going_away` is notified as soon as the server takes no further requests.
+async fn drive(
+    connection: impl Future<Output = Result<(), h2::Error>>,
+    sender: Weak<Mutex<SendRequest<Bytes>>>,
+    mut going_away: Option<Arc<Notify>>,
+) {
+    let mut connection = pin!(connection);
+    let ended = poll_fn(|cx| {
+        let ended = connection.as_mut().poll(cx);
+        let refuses = || {
+            sender
+                .upgrade()
+                .is_some_and(|sender| !takes_requests(&mut sender.lock()))
+        };
+        if let Some(going_away) = going_away.take_if(|_| ended.is_ready() || refuses()) {
+            going_away.notify_one();
+        }
+        ended
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
+    }
+}
+
+/// The response to one request.
+#[derive(Debug)]
+pub(crate) enum Response<'u> {
+    Http1 {
+        reader: &'u mut Reader,
+        remaining: &'u mut Remaining,
+        keeps_alive: &'u mut bool,
+    },
+    Http2 {
+        response: h2::client::ResponseFuture,
+        body: Option<h2::RecvStream>,
+    },
+}
+
+/// A request could not be sent, or was not answered.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    /// The backend certainly has not processed the request.
+    #[error("the backend refused the request: {0}")]
+    NotProcessed(#[source] io::Error),
+    /// The connection failed before any byte of the response.
+    #[error("the connection failed before the response: {0}")]
+    Lost(#[source] io::Error),
+    /// The connection failed, or the response is not valid HTTP.
+    #[error("the response is not valid: {0}")]
+    Invalid(#[source] io::Error),
+    /// The backend has reset the HTTP/2 stream.
+    #[error("the backend reset the request: {0}")]
+    Reset(Reason),
+}
+
+impl SendError {
+    /// `is_reused`: the connection was used before.
+    pub(crate) fn outcome(&self, is_reused: bool) -> Outcome {
+        match self {
+            Self::NotProcessed(_) => Outcome::NotProcessed,
+            Self::Lost(_) if is_reused => Outcome::LostReused,
+            Self::Lost(_) | Self::Invalid(_) | Self::Reset(_) => Outcome::Lost,
+        }
+    }
+
+    /// Only two errors prove that the server has not processed the request (RFC 9113 §8.7).
+    fn of_h2(error: h2::Error) -> Self {
+        match error.reason().filter(|_| error.is_remote()) {
+            Some(Reason::REFUSED_STREAM) if error.is_reset() => Self::NotProcessed(of_h2(error)),
+            Some(Reason::NO_ERROR) if error.is_go_away() => Self::NotProcessed(of_h2(error)),
+            Some(code) if error.is_reset() => Self::Reset(code),
+            _ => Self::Lost(of_h2(error)),
+        }
+    }
+}
+
+impl Connection {
+    /// A connection over which requests can be sent. `going_away` is notified when an HTTP/2 backend takes no further requests.
+    pub(crate) async fn new(
+        backend: Backend,
+        version: Version,
+        open: Option<ConnectionPermit>,
+        going_away: Option<Arc<Notify>>,
+    ) -> io::Result<Self> {
+        let (stream, own) = backend.into_stream()?;
+        if version == Version::Http1 {
+            let (reader, writer) = split(stream);
+            return Ok(Self::Http1(Box::new(Http1 {
+                reader,
+                writer,
+                remaining: Remaining::Nothing,
+                keeps_alive: true,
+                _own: own,
+                _open: open,
+            })));
+        }
+        let gathered = Gathered::new(stream);
+        let handshake = settings::client().handshake(gathered.clone());
+        let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
+        let shared = Arc::new(Mutex::new(sender.clone()));
+        let watched = Arc::downgrade(&shared);
+        tokio::spawn(async move {
+            let _while_open = (own, open);
+            drive(gathered.drive(connection), watched, going_away).await;
+        });
+        Ok(Self::Http2(Http2 { sender, shared }))
+    }
+
+    /// Cancels the request. An HTTP/2 stream is reset when it is dropped.
+    pub(crate) fn reset(self) {
+        if let Self::Http1(connection) = self {
+            join(connection.reader, connection.writer).0.abort();
+        }
+    }
+
+    /// Sends the head of a request. Returns where its body goes and where the response comes from.
+    pub(crate) async fn send(&mut self, head: &RequestHead) -> Result<(Sink<'_>, Response<'_>), SendError> {
+        match self {
+            Self::Http1(connection) => {
+                let Http1 {
+                    reader,
+                    writer,
+                    remaining,
+                    keeps_alive,
+                    ..
+                } = connection.as_mut();
+                writer.request(head);
+                if head.length == Length::Empty || head.expects_continue || head.upgrade.is_some() {
+                    writer.flush().await.map_err(SendError::Lost)?;
+                }
+                let encoding = match head.length {
+                    Length::Unknown => Encoding::Chunked,
+                    Length::Known(_) | Length::Empty => Encoding::Plain,
+                };
+                let answer = Response::Http1 {
+                    reader,
+                    remaining,
+                    keeps_alive,
+                };
+                Ok((Sink::Http1 { writer, encoding }, answer))
+            }
+            Self::Http2(Http2 { sender, .. }) => {
+                let request = convert::request(head);
+                let request = request.ok_or_else(|| {
+                    SendError::Invalid(io::Error::other("the request has no form in HTTP/2"))
+                })?;
+                poll_fn(|cx| sender.poll_ready(cx))
+                    .await
+                    .map_err(|error| SendError::NotProcessed(of_h2(error)))?;
+                let is_whole = head.length == Length::Empty;
+                let (response, stream) = sender
+                    .send_request(request, is_whole)
+                    .map_err(|error| SendError::NotProcessed(of_h2(error)))?;
+                let sink = if is_whole {
+                    Sink::Closed
+                } else {
+                    Sink::Http2(stream)
+                };
+                Ok((sink, Response::Http2 { response, body: None }))
+            }
+        }
+    }
+}
+
+impl Http1 {
+    /// Whether the connection is free for another request.
+    pub(crate) fn can_serve_another(&self) -> bool {
+        self.keeps_alive && self.remaining == Remaining::Nothing && !self.reader.has_begun()
+    }
+
+    /// Whether the server has neither ended the waiting connection nor sent anything.
+    pub(crate) fn is_quiet(&mut self) -> bool {
+        self.reader.is_quiet(&mut Context::from_waker(Waker::noop()))
+    }
+}
+
+impl<'u> Response<'u> {
+    /// The next head of the response to `request`. Informational heads come first.
+    pub(crate) async fn head(&mut self, request: &RequestHead) -> Result<ResponseHead, SendError> {
+        match self {
+            Self::Http1 {
+                reader,
+                remaining,
+                keeps_alive,
+            } => {
+                let read = reader.response(&request.method).await;
+                let (head, connection) = read.map_err(|error| match error {
+                    HeadError::Connection(error) if !reader.has_begun() => SendError::Lost(error),
+                    HeadError::Connection(error) => SendError::Invalid(error),
+                    HeadError::Malformed(error) => SendError::Invalid(io::Error::other(error)),
+                })?;
+                **remaining = Remaining::new(head.length, connection.is_chunked);
+                if !head.is_informational() {
+                    **keeps_alive = connection.keeps_alive && !request.lacks_host();
+                }
+                Ok(head)
+            }
+            Self::Http2 { response, body } => {
+                let informational = poll_fn(|cx| match response.poll_informational(cx) {
+                    Poll::Ready(Some(Ok(early))) => Poll::Ready(Ok(Some(early))),
+                    _ => match Pin::new(&mut *response).poll(cx) {
+                        Poll::Ready(Ok(whole)) => {
+                            let (parts, stream) = whole.into_parts();
+                            *body = Some(stream);
+                            Poll::Ready(Ok(Some(http::Response::from_parts(parts, ()))))
+                        }
+                        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+                        Poll::Pending => Poll::Pending,
+                    },
+                });
+                match informational.await {
+                    Ok(Some(head)) => {
+                        let is_over = body.as_ref().is_some_and(h2::RecvStream::is_end_stream);
+                        Ok(convert::response_head(&head, is_over))
+                    }
+                    Ok(None) => Err(SendError::Lost(io::ErrorKind::UnexpectedEof.into())),
+                    Err(error) => Err(SendError::of_h2(error)),
+                }
+            }
+        }
+    }
+
+    /// Whether the server's connection lives on after the response.
+    pub(crate) fn keeps_alive(&self) -> bool {
+        !matches!(self, Self::Http1 { keeps_alive, .. } if !**keeps_alive)
+    }
+
+    /// The body of the response. It is empty before the head.
+    pub(crate) fn body(self) -> Body<'u> {
+        match self {
+            Self::Http1 {
+                reader, remaining, ..
+            } => Body::Http1 { reader, remaining },
+            Self::Http2 { body: Some(body), .. } => Body::Http2(Receiver::new(body)),
+            Self::Http2 { body: None, .. } => Body::Kept(Default::default()),
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! The balancer: chooses among the endpoints of a service port, for a flow or for a request. Pure.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use rand::Rng;
+use tombolo_clusterset::dispatch::PENDING_MAX;
+use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
+use tombolo_clusterset::{ClusterId, affinity};
+use tombolo_observability::workload::version;
+use tombolo_traffic::model::{Balancing, Subset};
+
+use super::backends::Backends;
+use super::health::Member;
+use super::load::Load;
+use super::pool::Pool;
+use super::route::Attempt;
+use crate::telemetry::EndpointLabels;
+
+/// Most endpoints of one cluster that a new connection tries. If five in a row fail, another cluster is more likely to answer than the
+/// sixth.
+const ATTEMPTS_PER_CLUSTER: usize = 5;
+
+// When all of them are silent, another cluster is tried beside them.
+const _: () = assert!(ATTEMPTS_PER_CLUSTER < PENDING_MAX);
+
+/// One endpoint, with its connections and its load. It keeps them when the endpoints around it change.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) attempt: Attempt,
+    /// Its address in its own cluster.
+    pub(crate) address: SocketAddr,
+    pub(crate) labels: EndpointLabels,
+    pub(crate) load: Load,
+    pub(crate) pool: Pool,
+}
+
+/// Endpoints by the way to them.
+pub(crate) type EndpointTable = BTreeMap<Attempt, Arc<Endpoint>>;
+
+/// The endpoints of a service port or of a subset.
+#[derive(Debug)]
+pub struct Endpoints {
+    cluster: ClusterId,
+    /// Best first.
+    tiers: Vec<Tier<Arc<Endpoint>>>,
+    /// See [`Backends::platform`]. It is also the last tier.
+    platform: Option<Arc<Endpoint>>,
+    /// For round robin.
+    turn: AtomicUsize,
+}
+
+/// How one flow or request is balanced.
+#[derive(Debug, Clone, Copy)]
+pub struct Choice<'c> {
+    /// The algorithm.
+    pub how: &'c Balancing,
+    /// The value that selects an endpoint for session affinity or consistent hashing.
+    pub key: Option<IpAddr>,
+    /// The present time.
+    pub now: Instant,
+}
+
+impl Endpoints {
+    /// All endpoints of `backends`.
+    #[must_use]
+    pub fn of(backends: &Backends) -> Self {
+        Self::new(backends, None, &mut EndpointTable::new())
+    }
+
+    /// The endpoints of `backends` that belong to `subset`. `known` keeps them across changes.
+    pub(crate) fn new(backends: &Backends, subset: Option<&Subset>, known: &mut EndpointTable) -> Self {
+        let mut keep = |new: Endpoint| match known.get(&new.attempt) {
+            // With other labels, another pod has got the address.
+            Some(old) if old.labels == new.labels => Arc::clone(old),
+            _ => {
+                let new = Arc::new(new);
+                known.insert(new.attempt.clone(), Arc::clone(&new));
+                new
+            }
+        };
+        let mut tiers = Vec::new();
+        for tier in &backends.plan.tiers {
+            let candidates = tier.candidates.iter();
+            let selected = candidates
+                .filter(|one| subset.is_none_or(|subset| subset.contains(&one.cluster, &one.endpoint)));
+            let candidates: Vec<_> = selected
+                .filter_map(|one| Endpoint::of(backends, one).map(&mut keep))
+                .collect();
+            tiers.extend((!candidates.is_empty()).then_some(Tier {
+                rank: tier.rank,
+                share: tier.share,
+                candidates,
+            }));
+        }
+        let platform = backends.platform.clone().filter(|_| subset.is_none());
+        let platform = platform
+            .and_then(|attempt| Some(keep(Endpoint::at(attempt.address()?, attempt, &backends.cluster))));
+        tiers.extend(platform.clone().map(|endpoint| Tier {
+            rank: Rank::Unhealthy,
+            share: 0,
+            candidates: vec![endpoint],
+        }));
+        Self {
+            cluster: backends.cluster.clone(),
+            tiers,
+            platform,
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+        self.tiers.iter().flat_map(|tier| &tier.candidates)
+    }
+
+    /// Whether an endpoint can take a request, as far as is known.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.tiers.iter().any(|tier| tier.rank != Rank::Unhealthy)
+    }
+
+    /// The attempts of a flow, in order. The gateway of another cluster chooses the endpoint there.
+    pub fn attempts(&self, choice: Choice<'_>, rng: &mut impl Rng) -> Vec<Attempt> {
+        let Some(first) = self.choose(choice, &[], rng) else {
+            return Vec::new();
+        };
+        let attempt = |endpoint: &Arc<Endpoint>| match endpoint.attempt.clone() {
+            Attempt::Cluster { cluster, .. } => Attempt::Cluster {
+                cluster,
+                endpoint: None,
+            },
+            attempt => attempt,
+        };
+        self.order(&first, choice.key, 1, rng)
+            .into_iter()
+            .map(attempt)
+            .collect()
+    }
+
+    /// The best endpoint. Endpoints in `tried` come only after all others.
+    pub(crate) fn choose(
+        &self,
+        choice: Choice<'_>,
+        tried: &[Arc<Endpoint>],
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Endpoint>> {
+        let first = first_tier(&self.tiers, choice.key, rng);
+        let others = self.tiers.iter().enumerate().filter(|(at, _)| *at != first);
+        for tier in (self.tiers.get(first).into_iter()).chain(others.map(|(_, tier)| tier)) {
+            if tried.is_empty() {
+                return self.in_tier(&tier.candidates, choice, rng).cloned();
+            }
+            let is_new = |endpoint: &&Arc<Endpoint>| !tried.iter().any(|tried| Arc::ptr_eq(tried, endpoint));
+            let left: Vec<Arc<Endpoint>> = tier.candidates.iter().filter(is_new).cloned().collect();
+            if let Some(chosen) = self.in_tier(&left, choice, rng) {
+                return Some(Arc::clone(chosen));
+            }
+        }
+        tried.first().cloned()
+    }
+
+    /// `first`, and the endpoints that a request connects to if it does not answer.
+    pub(crate) fn beginning_with<'e>(
+        &'e self,
+        first: &'e Arc<Endpoint>,
+        key: Option<IpAddr>,
+        rng: &mut impl Rng,
+    ) -> Vec<&'e Arc<Endpoint>> {
+        self.order(first, key, ATTEMPTS_PER_CLUSTER, rng)
+    }
+
+    /// `remote_max`: most endpoints of each other cluster.
+    fn order<'e>(
+        &'e self,
+        first: &'e Arc<Endpoint>,
+        client: Option<IpAddr>,
+        remote_max: usize,
+        rng: &mut impl Rng,
+    ) -> Vec<&'e Arc<Endpoint>> {
+        let flow = Draw {
+            cluster: &self.cluster,
+            own_max: ATTEMPTS_PER_CLUSTER,
+            remote_max,
+            client,
+        };
+        let mut all = draw(&self.tiers, flow, rng);
+        // `first` takes its own place, or that of the last endpoint of its cluster.
+        let own = all.iter().position(|one| Arc::ptr_eq(one, first));
+        if let Some(at) = own.or_else(|| {
+            all.iter()
+                .rposition(|one| one.labels.cluster == first.labels.cluster)
+        }) {
+            all.remove(at);
+        }
+        all.insert(0, first);
+        let is_missing = |last: &&Arc<Endpoint>| !all.iter().any(|one| Arc::ptr_eq(one, last));
+        let platform = self.platform.as_ref().filter(is_missing);
+        all.extend(platform);
+        all
+    }
+
+    fn in_tier<'e>(
+        &self,
+        endpoints: &'e [Arc<Endpoint>],
+        choice: Choice<'_>,
+        rng: &mut impl Rng,
+    ) -> Option<&'e Arc<Endpoint>> {
+        if let Some(key) = choice.key {
+            return endpoints.iter().max_by_key(|endpoint| endpoint.score(key));
+        }
+        match (choice.how, endpoints) {
+            (_, []) => None,
+            (_, [only]) => Some(only),
+            (Balancing::RoundRobin, _) => {
+                endpoints.get(self.turn.fetch_add(1, Ordering::Relaxed) % endpoints.len())
+            }
+            (Balancing::Random, _) => endpoints.get(rng.random_range(0..endpoints.len())),
+            (how, _) => {
+                let first = rng.random_range(0..endpoints.len());
+                let second = (first + rng.random_range(1..endpoints.len())) % endpoints.len();
+                let (first, second) = (endpoints.get(first)?, endpoints.get(second)?);
+                let is_better = match how {
+                    Balancing::LeastRequests => second.load.pending() < first.load.pending(),
+                    _ => rng.random::<f32>() < second.load.share_against(&first.load, choice.now),
+                };
+                Some(if is_better { second } else { first })
+            }
+        }
+    }
+}
+
+impl Endpoint {
+    /// The endpoint at `address`. `own` is the cluster of this process.
+    pub(crate) fn at(address: SocketAddr, attempt: Attempt, own: &ClusterId) -> Self {
+        let mut labels = attempt.labels(own);
+        labels.address = Some(address);
+        Self {
+            attempt,
+            address,
+            labels,
+            load: Load::default(),
+            pool: Pool::default(),
+        }
+    }
+
+    /// None if it must not be called.
+    fn of(backends: &Backends, candidate: &Candidate) -> Option<Self> {
+        let Candidate { endpoint, port, .. } = candidate;
+        let address = SocketAddr::new(endpoint.address, *port);
+        let mut new = Self::at(address, backends.attempt(candidate)?, &backends.cluster);
+        new.labels.version = version(&endpoint.labels).map(Into::into);
+        if candidate.cluster == backends.cluster {
+            new.labels.zone.clone_from(&endpoint.zone);
+        } else if backends.has_sidecars || endpoint.needs_mtls(*port) {
+            new.labels.security = Security::Mtls;
+        }
+        Some(new)
+    }
+
+    /// How its health is filed.
+    pub(crate) fn member(&self) -> Member {
+        (
+            self.labels.cluster.clone(),
+            self.address.ip(),
+            self.address.port(),
+        )
+    }
+}
+
+impl Located for Endpoint {
+    fn location(&self) -> (&ClusterId, IpAddr, u16) {
+        (&self.labels.cluster, self.address.ip(), self.address.port())
+    }
+}
+
+/// The key of the client at `address` for session affinity. The clients of many sidecars have the same loopback address, so their
+/// identity counts too.
+pub(crate) fn affinity_key(address: IpAddr, identity: impl FnOnce() -> String) -> IpAddr {
+    match address.to_canonical().is_loopback() {
+        true => affinity::client(address, &identity()),
+        false => address,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,269 @@
+//! Hosts outside the clusterset, which ServiceEntries describe, as HTTP requests see them.
+//!
+//! Applications resolve such a host themselves. Requests go to the address that was called, unless the ServiceEntry has endpoints.
+
+mod names;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::{ClusterId, ServiceName};
+use tombolo_traffic::external::{Address, ExternalPort};
+
+use self::names::Names;
+use super::Upstream;
+use super::backends::{Backends, unlisted};
+use super::health::{Health, Members};
+use super::port::{Lookup, Port};
+use super::route::{NoRoute, Peer};
+use crate::callee::PortId;
+use crate::policies::Compiled;
+use crate::process::Process;
+
+/// Most ports that are kept. When an application calls more addresses, the ones that were not used for the longest time lose their
+/// connections.
+const PORTS_MAX: usize = 1024;
+
+/// How long a port is kept without requests.
+const UNUSED_MAX: Duration = Duration::from_secs(300);
+
+/// The hosts that are in use.
+#[derive(Debug, Default)]
+pub(crate) struct External {
+    ports: Mutex<BTreeMap<Key, Entry>>,
+    names: Arc<Names>,
+}
+
+/// A port of a host. If requests go to the address that the client called, each address has an entry of its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    host: ServiceName,
+    port: u16,
+    called: Option<IpAddr>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    port: Arc<Port>,
+    /// What the port was made from. None for an address without a ServiceEntry.
+    from: Option<(Sources, Arc<Compiled>)>,
+    last: Instant,
+}
+
+/// Where the requests to a host go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Sources {
+    /// Each address with the number of its endpoint in the ServiceEntry.
+    addresses: Vec<(SocketAddr, usize)>,
+    ejected: Option<Arc<Members>>,
+    /// Names whose addresses are not known yet.
+    unresolved: Vec<Arc<str>>,
+}
+
+impl Upstream {
+    /// The port `id` of a host. `called` is the address that the client called for it.
+    pub(crate) fn external_port(
+        &self,
+        compiled: &Arc<Compiled>,
+        id: &PortId,
+        called: Option<SocketAddr>,
+    ) -> Result<Arc<Port>, NoRoute> {
+        let found = compiled
+            .policies
+            .externals()
+            .find(id.service.name.as_str(), id.port);
+        let (entry, service) = found.ok_or_else(|| NoRoute::UnknownHost(id.service.name.to_string()))?;
+        let (now, follows_client) = (self.process.now(), entry.endpoints.is_empty() && called.is_some());
+        let key = Key {
+            host: service.name.clone(),
+            port: id.port,
+            called: called.map(|called| called.ip()).filter(|_| follows_client),
+        };
+        let own_id = PortId::tcp(Scope::Cluster, entry.service.clone(), id.port);
+        let mut from = self.external.sources(&self.process, entry, &service.name, called);
+        from.ejected = self.health.ejected_of(&own_id);
+        let mut ports = self.external.ports.lock();
+        if let Some(entry) = ports.get_mut(&key) {
+            entry.last = now;
+            if (entry.from.as_ref())
+                .is_some_and(|(old, policies)| *old == from && Arc::ptr_eq(policies, compiled))
+            {
+                return Ok(Arc::clone(&entry.port));
+            }
+        }
+        let policies_of = PortId::tcp(Scope::Cluster, service, id.port);
+        let backends = from.backends(self.process.cluster.clone(), entry, peer(compiled, &policies_of)?);
+        let old = ports.get(&key).map(|entry| entry.port.as_ref());
+        let mut port = Port::new(
+            &policies_of,
+            &backends,
+            Some((&compiled.policies, None)),
+            old,
+            now,
+        );
+        if !follows_client {
+            self.health
+                .follow(&own_id, port.all.iter().map(|one| one.member()).collect());
+        }
+        // Limits hold for the host, not for each of its addresses.
+        let mut others = ports.values().map(|entry| &entry.port);
+        if let Some(other) = others.find(|other| other.id == own_id) {
+            port.counts = Arc::clone(&other.counts);
+        }
+        let (id, names) = (id.clone(), from.unresolved.clone());
+        port.lookup = (!names.is_empty()).then(|| Box::new(Lookup { id, called, names }));
+        port.id = own_id;
+        Ok(keep(
+            &mut ports,
+            key,
+            port,
+            Some((from, Arc::clone(compiled))),
+            now,
+        ))
+    }
+
+    /// The address `to` for requests to a host that no ServiceEntry describes. No policy applies.
+    pub(crate) fn unlisted_port(&self, to: SocketAddr) -> Arc<Port> {
+        let (id, now) = (PortId::unknown(to.port()), self.process.now());
+        let key = Key {
+            host: id.service.name.clone(),
+            port: to.port(),
+            called: Some(to.ip()),
+        };
+        let mut ports = self.external.ports.lock();
+        if let Some(entry) = ports.get_mut(&key) {
+            entry.last = now;
+            return Arc::clone(&entry.port);
+        }
+        let cluster = self.process.cluster.clone();
+        let backends = unlisted(cluster, [(to, BTreeMap::new())], &Members::new(), Peer::Anyone);
+        keep(
+            &mut ports,
+            key,
+            Port::new(&id, &backends, None, None, now),
+            None,
+            now,
+        )
+    }
+
+    /// The port after its addresses were resolved.
+    pub(crate) async fn resolve(&self, lookup: &Lookup) -> Result<Arc<Port>, NoRoute> {
+        for name in &lookup.names {
+            self.external.names.learn(name, &self.process.seams.clock).await;
+        }
+        let compiled = self.process.policies().ok_or(NoRoute::NoSnapshot)?;
+        self.external_port(&compiled, &lookup.id, lookup.called)
+    }
+}
+
+impl External {
+    fn sources(
+        &self,
+        process: &Process,
+        entry: &ExternalPort,
+        host: &ServiceName,
+        called: Option<SocketAddr>,
+    ) -> Sources {
+        let own = match called {
+            _ if !entry.endpoints.is_empty() => None,
+            Some(called) => Some(Address::Ip(called.ip())),
+            // The rule of another host sends the request here, so the client has not resolved this one.
+            None => (!host.as_str().starts_with("*.")).then(|| Address::Name(host.as_str().into())),
+        };
+        let own = own.iter().map(|address| (address, entry.target_port));
+        let endpoints = entry
+            .endpoints
+            .iter()
+            .map(|endpoint| (&endpoint.address, endpoint.port));
+        let (mut addresses, mut unresolved) = (Vec::new(), Vec::new());
+        for (at, (address, port)) in own.chain(endpoints).enumerate() {
+            match address {
+                Address::Ip(ip) => addresses.push((SocketAddr::new(*ip, port), at)),
+                Address::Name(name) => match self.names.get(name, &process.seams.clock) {
+                    Some(found) => addresses.extend(found.iter().map(|ip| (SocketAddr::new(*ip, port), at))),
+                    None => unresolved.push(Arc::clone(name)),
+                },
+            }
+        }
+        Sources {
+            addresses,
+            ejected: None,
+            unresolved,
+        }
+    }
+
+    /// Closes connections that have waited too long, and forgets what is not used any more.
+    pub(super) fn sweep(&self, health: &Health, now: Instant) {
+        let is_old = |last: Instant| now.saturating_duration_since(last) > UNUSED_MAX;
+        let mut ports = self.ports.lock();
+        let old: Vec<_> = ports.extract_if(.., |_, entry| is_old(entry.last)).collect();
+        let left: Vec<Arc<Port>> = ports.values().map(|entry| Arc::clone(&entry.port)).collect();
+        drop(ports);
+        for (_, Entry { port, .. }) in old {
+            if !left.iter().any(|other| other.id == port.id) {
+                health.follow(&port.id, Members::new());
+            }
+        }
+        for port in left {
+            port.sweep(now);
+        }
+        self.names.sweep(is_old);
+    }
+}
+
+impl Sources {
+    fn backends(&self, cluster: ClusterId, entry: &ExternalPort, peer: Peer) -> Backends {
+        let endpoints = self.addresses.iter().map(|(address, at)| {
+            let labels = entry.endpoints.get(*at).map(|endpoint| endpoint.labels.clone());
+            (*address, labels.unwrap_or_default())
+        });
+        let nobody = Members::new();
+        unlisted(
+            cluster,
+            endpoints,
+            self.ejected.as_deref().unwrap_or(&nobody),
+            peer,
+        )
+    }
+}
+
+/// Who must answer at the port `id` of a host.
+fn peer(compiled: &Compiled, id: &PortId) -> Result<Peer, NoRoute> {
+    let settings = compiled.policies.settings(&id.service, id.port);
+    let Some(tls) = &settings.policy.tls else {
+        return Ok(Peer::Anyone);
+    };
+    let name = tls.name.as_deref().unwrap_or(id.service.name.as_str());
+    ServerName::try_from(name).map_err(|_| NoRoute::NoServerName(name.to_owned()))?;
+    Ok(Peer::Host(name.into()))
+}
+
+fn keep(
+    ports: &mut BTreeMap<Key, Entry>,
+    key: Key,
+    port: Port,
+    from: Option<(Sources, Arc<Compiled>)>,
+    last: Instant,
+) -> Arc<Port> {
+    if ports.len() >= PORTS_MAX && !ports.contains_key(&key) {
+        let oldest = ports.iter().min_by_key(|(_, entry)| entry.last);
+        if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+            ports.remove(&oldest);
+        }
+    }
+    let port = Arc::new(port);
+    ports.insert(
+        key,
+        Entry {
+            port: Arc::clone(&port),
+            from,
+            last,
+        },
+    );
+    port
+}

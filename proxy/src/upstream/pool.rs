@@ -1,0 +1,203 @@
+//! Connections to one endpoint that are used again.
+//!
+//! An HTTP/1 connection serves one request at a time, of any client. An HTTP/2 connection serves one client at a time, because its
+//! streams share windows and limits.
+//!
+//! A client that sends one request for each connection does not expect the risks of a used one. So its POST gets a new connection, which
+//! the server cannot have closed meanwhile, and no other client gets a connection in which the server may have left its body unread.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::connection::{Connection, Http1, Http2};
+
+/// How long a connection may wait for its next request, without a policy. Most servers close it later.
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
+
+/// A request that must not be sent twice only gets a connection that was used so recently. Servers that close waiting connections do it
+/// after two seconds or more.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// How long a connection waits for another client after its last one has gone. Some servers serve only one connection at a time.
+const ORPHAN_MAX: Duration = Duration::from_millis(500);
+
+/// Most waiting connections of one endpoint: enough for a thousand requests at once.
+const WAITING_MAX: usize = 1024;
+
+/// Most HTTP/2 connections of one client to one endpoint.
+const HTTP2_MAX: usize = 16;
+
+/// Stands for a client while its connection is open.
+#[derive(Debug, Default)]
+pub(crate) struct Owner(Arc<()>);
+
+/// The connection that a request needs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Demand<'o> {
+    pub(crate) owner: &'o Owner,
+    pub(crate) http2: bool,
+    /// Whether the request may be sent again if the connection fails.
+    pub(crate) is_idempotent: bool,
+    /// Whether it is the first request of an HTTP/1 client's connection.
+    pub(crate) is_first: bool,
+    /// How long the connection may have waited.
+    pub(crate) idle: Duration,
+}
+
+/// The connections to one endpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Pool {
+    /// The last one was used most recently.
+    waiting: Mutex<Vec<Entry<Box<Http1>>>>,
+    http2: Mutex<Vec<Entry<Http2>>>,
+}
+
+#[derive(Debug)]
+struct Entry<C> {
+    connection: C,
+    /// The client that used the connection last.
+    owner: Weak<()>,
+    /// No other client may use it next.
+    is_reserved: bool,
+    /// When the connection last carried a request, as far as was noticed.
+    used: Instant,
+}
+
+impl<C> Entry<C> {
+    fn new(connection: C, owner: &Owner, now: Instant) -> Self {
+        Self {
+            connection,
+            owner: Arc::downgrade(&owner.0),
+            is_reserved: false,
+            used: now,
+        }
+    }
+
+    fn belongs_to(&self, owner: &Owner) -> bool {
+        self.owner.as_ptr() == Arc::as_ptr(&owner.0)
+    }
+
+    fn is_orphan(&self) -> bool {
+        self.owner.strong_count() == 0
+    }
+
+    fn is_older(&self, limit: Duration, now: Instant) -> bool {
+        now.saturating_duration_since(self.used) > limit
+    }
+
+    fn has_expired(&self, idle: Duration, now: Instant) -> bool {
+        self.is_older(idle, now) || (self.is_orphan() && self.is_older(ORPHAN_MAX, now))
+    }
+}
+
+impl Pool {
+    /// A connection that was used before.
+    pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
+        match demand.http2 {
+            true => self.take_http2(demand.owner, now).map(Connection::Http2),
+            false => self.take_http1(demand, now).map(Connection::Http1),
+        }
+    }
+
+    fn take_http1(&self, demand: Demand<'_>, now: Instant) -> Option<Box<Http1>> {
+        let oldest = match demand.is_idempotent {
+            true => demand.idle,
+            false => demand.idle.min(FRESH),
+        };
+        let fits = |entry: &Entry<_>| {
+            (demand.is_idempotent || !demand.is_first)
+                && (!entry.is_reserved || entry.belongs_to(demand.owner))
+        };
+        loop {
+            let mut waiting = self.waiting.lock();
+            let found = waiting.iter().rposition(fits);
+            let at = found.or_else(|| waiting.iter().position(Entry::is_orphan))?;
+            let mut entry = waiting.remove(at);
+            drop(waiting);
+            if found.is_none() || entry.is_older(oldest, now) {
+                // The new connection replaces this one. A server with one thread accepts it only then.
+                return None;
+            }
+            if entry.connection.is_quiet() {
+                return Some(entry.connection);
+            }
+        }
+    }
+
+    fn take_http2(&self, owner: &Owner, now: Instant) -> Option<Http2> {
+        let mut all = self.http2.lock();
+        all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
+        let own = || {
+            all.iter()
+                .enumerate()
+                .filter(|(_, entry)| entry.belongs_to(owner))
+        };
+        let free = own().find(|(_, entry)| entry.connection.has_room());
+        // A server with few streams gets more connections, but not any number.
+        let found = free.or_else(|| own().nth(HTTP2_MAX - 1)).map(|(at, _)| at);
+        let at = found.or_else(|| {
+            all.iter_mut().position(|entry| {
+                entry.is_orphan() && !entry.connection.is_busy() && entry.connection.is_open()
+            })
+        })?;
+        let entry = all.get_mut(at)?;
+        (entry.owner, entry.used) = (Arc::downgrade(&owner.0), now);
+        Some(entry.connection.clone())
+    }
+
+    /// The HTTP/2 connection of any client, even if the request then waits for its turn. Only a limit of connections makes clients share.
+    pub(crate) fn take_shared(&self, demand: Demand<'_>) -> Option<Connection> {
+        let mut all = self.http2.lock();
+        all.retain_mut(|entry| entry.connection.is_open());
+        let first = all.first().filter(|_| demand.http2)?;
+        Some(Connection::Http2(first.connection.clone()))
+    }
+
+    /// Closes a connection that waits, after the request has found none that it can use. False if there is none.
+    pub(crate) fn close_useless(&self, demand: Demand<'_>) -> bool {
+        if self.waiting.lock().pop().is_some() {
+            return true;
+        }
+        if demand.http2 {
+            return false;
+        }
+        let mut all = self.http2.lock();
+        let unused = all.iter().position(|entry| !entry.connection.is_busy());
+        unused.map(|at| all.remove(at)).is_some()
+    }
+
+    /// Keeps a connection for the next request. With `is_reserved`, that must be one of `owner`.
+    pub(crate) fn put(&self, connection: Box<Http1>, owner: &Owner, is_reserved: bool, now: Instant) {
+        let mut waiting = self.waiting.lock();
+        if waiting.len() < WAITING_MAX {
+            let entry = Entry::new(connection, owner, now);
+            waiting.push(Entry { is_reserved, ..entry });
+        }
+    }
+
+    /// Lets the other requests of `owner` use a new connection at once, if it can carry several.
+    pub(crate) fn share(&self, connection: &Connection, owner: &Owner, now: Instant) {
+        if let Connection::Http2(connection) = connection {
+            self.http2.lock().push(Entry::new(connection.clone(), owner, now));
+        }
+    }
+
+    /// Closes connections that the server has ended, that have waited longer than `idle`, or whose client has gone.
+    pub(crate) fn sweep(&self, idle: Duration, now: Instant) {
+        self.http2.lock().retain_mut(|entry| {
+            if entry.connection.is_busy() {
+                entry.used = now;
+            }
+            !entry.has_expired(idle, now) && entry.connection.is_open()
+        });
+        let mut waiting = self.waiting.lock();
+        let closed = waiting.extract_if(.., |entry| {
+            entry.has_expired(idle, now) || !entry.connection.is_quiet()
+        });
+        let closed: Vec<_> = closed.collect();
+        drop(waiting);
+        drop(closed);
+    }
+}

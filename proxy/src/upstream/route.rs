@@ -1,0 +1,138 @@
+//! What routing returns, and [`connect`](super::connect) carries out.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::{ClusterId, Namespace};
+use tombolo_trust::SpiffeId;
+
+use crate::callee::Callee;
+use crate::codec::Version;
+use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
+
+/// The way of one new connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Route {
+    pub(crate) callee: Callee,
+    /// Best first. The first one that answers counts.
+    pub(crate) attempts: Vec<Attempt>,
+    /// The version of HTTP that this process speaks to the backend. None: it copies bytes.
+    pub(crate) version: Option<Version>,
+    pub(crate) client: SocketAddr,
+    /// The caller of a flow from a tunnel. This process speaks for it.
+    pub(crate) source: Option<Arc<SpiffeId>>,
+}
+
+impl Route {
+    /// A flow of a client of this process.
+    pub(crate) fn new(callee: Callee, client: SocketAddr, attempts: Vec<Attempt>) -> Self {
+        Self {
+            callee,
+            attempts,
+            version: None,
+            client,
+            source: None,
+        }
+    }
+}
+
+/// An endpoint, and the path to it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Attempt {
+    /// Connect to an address in this cluster or outside the clusterset.
+    Endpoint {
+        /// The address.
+        address: SocketAddr,
+        /// Who must answer there. There is no fallback to plain text.
+        peer: Peer,
+    },
+    /// Open a flow in a tunnel that leads to another cluster.
+    Cluster {
+        /// The cluster.
+        cluster: ClusterId,
+        /// None: its gateway chooses the endpoint.
+        endpoint: Option<IpAddr>,
+    },
+    /// Connect to the application behind this sidecar.
+    Application {
+        /// Where it listens.
+        address: SocketAddr,
+        /// The address that the application is to see.
+        caller: Option<IpAddr>,
+    },
+}
+
+/// The identity that an endpoint must prove.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Peer {
+    /// None. The connection is plain.
+    Anyone,
+    /// A workload of this cluster and namespace, over mTLS.
+    Workload(Namespace),
+    /// A host outside the clusterset, over TLS.
+    Host(Arc<str>),
+}
+
+impl Attempt {
+    /// The address that the attempt connects to. None for other clusters.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Endpoint { address, .. } | Self::Application { address, .. } => Some(*address),
+            Self::Cluster { .. } => None,
+        }
+    }
+
+    /// The other cluster that the attempt leads to.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&ClusterId> {
+        match self {
+            Self::Cluster { cluster, .. } => Some(cluster),
+            Self::Endpoint { .. } | Self::Application { .. } => None,
+        }
+    }
+
+    /// What protects the path within the clusterset.
+    pub(crate) fn security(&self) -> Security {
+        match self {
+            Self::Endpoint {
+                peer: Peer::Workload(_),
+                ..
+            } => Security::Mtls,
+            Self::Endpoint { .. } | Self::Application { .. } => Security::Plain,
+            Self::Cluster { .. } => Security::Tunnel,
+        }
+    }
+
+    /// The attempt as telemetry names it. `own` is the cluster of this process.
+    pub(crate) fn labels(&self, own: &ClusterId) -> EndpointLabels {
+        EndpointLabels {
+            cluster: self.cluster().unwrap_or(own).clone(),
+            address: self.address(),
+            security: self.security(),
+            version: None,
+            zone: String::new(),
+        }
+    }
+}
+
+/// Why nothing can serve a call.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoRoute {
+    #[error("there is no snapshot yet; check whether the agent runs")]
+    NoSnapshot,
+    #[error("{0} is not a service port of this clusterset")]
+    Unknown(String),
+    #[error("no ServiceEntry has the host {0} with this port")]
+    UnknownHost(String),
+    #[error("'{0}' is not a name that a certificate can have; set `tls.sni` in the DestinationRule")]
+    NoServerName(String),
+    #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
+    NoEndpoint(String),
+}
+
+impl From<NoRoute> for FlowError {
+    fn from(error: NoRoute) -> Self {
+        Self::new(ErrorKind::NoRoute, error)
+    }
+}
