@@ -4,6 +4,7 @@ pub(crate) mod body;
 pub(crate) mod h1;
 pub(crate) mod h2;
 pub(crate) mod message;
+pub(crate) mod translate;
 
 pub use self::h1::forwarded;
 

@@ -39,6 +39,15 @@ pub struct Gateway {
     rules: EndpointRules,
 }
 
+/// What a new flow asks for.
+#[derive(Debug)]
+struct Opening {
+    target: Target,
+    destination: Destination,
+    /// Whether its peer may open it.
+    admission: Result<(), FlowError>,
+}
+
 /// Where a flow goes.
 #[derive(Debug, Clone)]
 enum Destination {
@@ -73,7 +82,16 @@ impl Gateway {
         let gateway = Arc::clone(self);
         let serve = move |client, address, target| {
             let destination = Destination::Import { own_last };
-            (Arc::clone(&gateway).serve((client, address), target, destination, Ok(()))).boxed()
+            (Arc::clone(&gateway).serve(
+                client,
+                address,
+                Box::new(Opening {
+                    target,
+                    destination,
+                    admission: Ok(()),
+                }),
+            ))
+            .boxed()
         };
         Listeners::new(Arc::clone(&self.upstream), Arc::new(serve))
     }
@@ -96,10 +114,13 @@ impl Gateway {
             relay.map_or(Destination::Export, Destination::Relay),
         );
         self.serve(
-            (Client::Tunnel(Box::new(flow)), address),
-            target,
-            destination,
-            admission,
+            Client::Tunnel(Box::new(flow)),
+            address,
+            Box::new(Opening {
+                target,
+                destination,
+                admission,
+            }),
         )
     }
 
@@ -119,20 +140,14 @@ impl Gateway {
     }
 
     /// Serves one flow until it ends. A drain resets it at its deadline.
-    async fn serve(
-        self: Arc<Self>,
-        (client, address): (Client, SocketAddr),
-        target: Target,
-        destination: Destination,
-        admission: Result<(), FlowError>,
-    ) {
+    async fn serve(self: Arc<Self>, client: Client, address: SocketAddr, opening: Box<Opening>) {
         let (upstream, process) = (&self.upstream, &self.upstream.process);
-        let (direction, limit) = match destination {
+        let (direction, limit) = match opening.destination {
             Destination::Import { .. } => (Direction::Outbound, &self.clients),
             Destination::Export => (Direction::Inbound, &self.peers),
             Destination::Relay(_) => (Direction::Relayed, &self.peers),
         };
-        let id = PortId::of_target(Scope::Clusterset, &target, client.protocol());
+        let id = PortId::of_target(Scope::Clusterset, &opening.target, client.protocol());
         let mut record = FlowRecord::begin(
             &upstream.telemetry,
             direction,
@@ -148,6 +163,11 @@ impl Gateway {
         let caller = (address, source.as_deref());
         let routed = Permit::new(process, limit, client.source(address)).map_err(FlowError::from);
         let routed = routed.and_then(|permit| {
+            let Opening {
+                target,
+                destination,
+                admission,
+            } = *opening;
             admission?;
             let attempts = self.route(caller, (&id, target.endpoint.as_ref()), &destination)?;
             let route = Route::new(record.info.callee.clone(), address, attempts);
@@ -214,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_flow_takes_little_memory() {
-        fn size_of_task<A, B, C, D, E, F: Future>(_: fn(A, B, C, D, E) -> F) -> usize {
+        fn size_of_task<A, B, C, D, F: Future>(_: fn(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }
         let size = size_of_task(Gateway::serve);

@@ -11,6 +11,7 @@ mod caller;
 mod policy;
 mod rate;
 mod requests;
+mod shared;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -26,7 +27,7 @@ use self::caller::Caller;
 use self::policy::{InboundPolicy, PolicyCache};
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
-use crate::flow::detect::{self, Expectation, Protocol, SILENCE};
+use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Permit};
 use crate::http;
 use crate::outbound::Outbound;
@@ -43,9 +44,6 @@ const UNIDENTIFIED_MAX: usize = INBOUND_MAX / 2;
 /// Unauthenticated connections from one host, so that one host cannot block others. A gateway with many clients is one
 /// host.
 pub const UNIDENTIFIED_PER_SOURCE: usize = UNIDENTIFIED_MAX / 16;
-
-/// How long to wait for a busy sidecar's first bytes if the server is unlikely to speak first.
-const PATIENCE: Duration = Duration::from_millis(250);
 
 /// How long to wait for a caller that must begin a handshake or a request.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -121,6 +119,9 @@ impl Inbound {
             if protocol == Protocol::Mtls {
                 (stream, caller) = Box::pin(self.handshake(stream, client)).await?;
                 record.info.authenticated = true;
+                if caller.shares_connection {
+                    return Ok(Box::pin(shared::serve(self, stream, &caller, client)).await);
+                }
                 let expectation = self.expectation(&caller);
                 let silence = if expectation.expects_http {
                     PATIENCE

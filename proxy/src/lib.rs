@@ -33,6 +33,7 @@ pub mod inbound;
 mod keyed_semaphore;
 pub mod listen;
 pub mod mtls;
+mod mux;
 pub mod outbound;
 mod policies;
 mod process;

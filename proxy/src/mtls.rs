@@ -22,8 +22,11 @@ pub const ALPN: &[u8] = b"tombolo-sidecar/1";
 /// The same, after a first message in which a gateway names the caller.
 pub const FORWARDED: &[u8] = b"tombolo-sidecar-forwarded/1";
 
+/// Many streams within TLS, each with the HTTP/1 requests of one connection.
+pub const SHARED: &[u8] = b"tombolo-sidecar-shared/1";
+
 /// Connects to the sidecar of a workload in `namespace` of this cluster. `stream` leads to its `address`. A gateway names the `caller`
-/// that it speaks for, or itself if the caller has no identity.
+/// that it speaks for, or itself if the caller has no identity. Returns whether the connection is [`SHARED`], which needs `may_share`.
 ///
 /// # Errors
 /// The other side did not prove such an identity. There is no fallback to plain text.
@@ -33,7 +36,8 @@ pub(crate) async fn to_workload(
     address: IpAddr,
     namespace: &Namespace,
     caller: Option<&SpiffeId>,
-) -> io::Result<Stream> {
+    may_share: bool,
+) -> io::Result<(Stream, bool)> {
     let (cluster, wanted) = (identity.id().cluster().cloned(), namespace.clone());
     let expected = format!("a workload of this cluster in namespace {wanted}");
     let permit = Permit::custom(&expected, move |id: &SpiffeId| {
@@ -44,6 +48,7 @@ pub(crate) async fn to_workload(
     let caller = caller.or_else(|| is_gateway(&own).then_some(&own));
     let protocols: &[&[u8]] = match caller {
         Some(_) => &[FORWARDED, ALPN],
+        None if may_share => &[SHARED, ALPN],
         None => &[ALPN],
     };
     let connector = TlsConnector::from(identity.client_tls(permit, protocols));
@@ -54,7 +59,8 @@ pub(crate) async fn to_workload(
         let message = frame::encode(&v1::ForwardedCaller { source }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
     }
-    Ok(of_tls(stream))
+    let is_shared = stream.get_ref().1.alpn_protocol() == Some(SHARED);
+    Ok((of_tls(stream), is_shared))
 }
 
 /// Whether a handshake failed because the other side does not speak TLS.
@@ -74,6 +80,8 @@ pub(crate) struct Session {
     pub(crate) caller: Option<SpiffeId>,
     /// Whether a gateway has named the caller. It names itself for clients without an identity.
     pub(crate) is_forwarded: bool,
+    /// Whether the connection is [`SHARED`].
+    pub(crate) is_shared: bool,
 }
 
 /// Accepts a caller of this cluster: a workload, a sidecar or a gateway. Callers from other clusters come through the gateway, which
@@ -94,7 +102,7 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
         );
         may_call && id.cluster() == own.as_ref()
     });
-    let acceptor = TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED, ALPN]));
+    let acceptor = TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED, SHARED, ALPN]));
     let mut stream = acceptor.accept(stream).await?;
     let chain = stream
         .get_ref()
@@ -108,6 +116,7 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
         caller = Some(forwarded(&mut stream, caller).await?);
     }
     Ok(Session {
+        is_shared: stream.get_ref().1.alpn_protocol() == Some(SHARED),
         stream: of_tls(stream),
         chain,
         caller,

@@ -12,6 +12,7 @@ mod routing;
 mod spans;
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ use tombolo_wire::local::RunningDrill;
 
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
-use crate::flow::detect::{self, AppProtocol, Expectation, Hosts, Protocol, SILENCE, app_protocol};
+use crate::codec::Version;
+use crate::flow::detect::{self, AppProtocol, Expectation, Hosts, PATIENCE, Protocol, SILENCE, app_protocol};
 use crate::flow::{self, Client, Permit};
 use crate::http::{self, Downstream};
 use crate::listen::Listeners;
@@ -35,7 +37,7 @@ pub use crate::policies::Workload;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
-use crate::upstream::{Attempt, NoRoute, Peer, Route, Settings, Upstream, View};
+use crate::upstream::{Attempt, Connected, NoRoute, Peer, Route, Settings, Upstream, View};
 
 /// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -134,19 +136,16 @@ impl Outbound {
         }
         let version = match protocol {
             Protocol::Http(version) => version,
-            _ => {
-                let mut connected = Box::pin(upstream.connect(&*self.route(destination, record)?)).await?;
-                if protocol == Protocol::Silent {
-                    let expectation = self.expectation(destination).unwrap_or_default();
-                    let speaks = detect::first_speaker(stream, connected.backend, expectation);
-                    (stream, connected.backend, protocol) = Box::pin(speaks).await?;
-                }
-                let Protocol::Http(version) = protocol else {
+            _ => match Box::pin(self.connect((stream, protocol), destination, record)).await? {
+                Break((client, connected)) => {
                     record.connected(connected.attempt.labels(&process.cluster), connected.attempts);
-                    return Ok(flow::relay(stream, connected.backend, record).await);
-                };
-                version
-            }
+                    return Ok(flow::relay(client, connected.backend, record).await);
+                }
+                Continue((client, version)) => {
+                    stream = client;
+                    version
+                }
+            },
         };
         record.carries_requests();
         let requests = Requests::new(
@@ -156,6 +155,33 @@ impl Outbound {
             Arc::default(),
         );
         Ok(Box::pin(http::serve(requests, stream)).await)
+    }
+
+    /// Connects a flow without HTTP. It continues if a client that was silent at first sends a request after all.
+    async fn connect(
+        &self,
+        (stream, protocol): (Stream, Protocol),
+        destination: &Destination,
+        record: &FlowRecord<'_>,
+    ) -> Result<ControlFlow<(Stream, Connected), (Stream, Version)>, FlowError> {
+        let connected = async { self.upstream.connect(&*self.route(destination, record)?).await }.await;
+        if protocol != Protocol::Silent {
+            return Ok(Break((stream, connected?)));
+        }
+        let expectation = self.expectation(destination).unwrap_or_default();
+        match connected {
+            Ok(connected) => match detect::first_speaker(stream, connected.backend, expectation).await? {
+                (stream, _, Protocol::Http(version)) => Ok(Continue((stream, version))),
+                (stream, backend, _) => Ok(Break((stream, Connected { backend, ..connected }))),
+            },
+            // A route may send a request elsewhere.
+            Err(error) => {
+                match detect::protocol(&self.upstream.process, stream, expectation, Some(PATIENCE)).await? {
+                    (stream, Protocol::Http(version)) => Ok(Continue((stream, version))),
+                    _ => Err(error),
+                }
+            }
+        }
     }
 
     /// What a client of `destination` may speak. None: its bytes pass unread.

@@ -142,6 +142,7 @@ impl Upstream {
                     .in_use()
                     .iter()
                     .for_each(|port| port.sweep(process.now()));
+                self.connector.sweep(process.now());
                 self.external.sweep(&self.health, process.now());
             }
         };

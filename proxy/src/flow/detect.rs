@@ -27,6 +27,9 @@ use crate::upstream::Backend;
 /// How long a server that speaks first waits for a client that says nothing. A client that speaks first does so at once.
 pub(crate) const SILENCE: Duration = Duration::from_millis(10);
 
+/// How long to wait for the first bytes of a busy client if the server is unlikely to speak first, or has refused the connection.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+
 /// Size of the read for the first words of a server.
 const GREETING_MAX: usize = 4096;
 

@@ -28,6 +28,7 @@ use super::reply::Reply;
 use super::target::Target;
 use crate::codec::body::Body;
 use crate::codec::message::RequestHead;
+use crate::codec::{Version, translate};
 use crate::telemetry::Record;
 use crate::upstream::connection::Http1;
 use crate::upstream::counts::RequestPermit;
@@ -154,6 +155,9 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
     ) -> Result<After, TryError> {
+        if (session.version, target.version) == (Version::Http2, Version::Http1) {
+            translate::request_to_http1(&mut self.head);
+        }
         let mut replay = Replay::new(read, self.body.is_over());
         let deadline = target.timeouts().request.filter(|limit| !limit.is_zero());
         let deadline = deadline.map(|limit| session.upstream.process.now() + limit);

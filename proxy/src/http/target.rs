@@ -12,8 +12,8 @@ use tombolo_wire::authorizer::AppendAction;
 
 use super::answer;
 use super::downstream::Session;
-use crate::codec::Version;
 use crate::codec::message::{Headers, RequestHead, ResponseHead};
+use crate::codec::{Version, translate};
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::port::Port;
 
@@ -73,7 +73,7 @@ impl Target<'_> {
         let policy = port.policy(backend.as_ref().and_then(|backend| backend.subset.as_deref()));
         Self {
             new_cookie: new_cookie(session, head, &policy.balancing),
-            version: session.version,
+            version: translate::possible(head, session.version, session.version),
             rule,
             port,
             backend,

@@ -31,6 +31,8 @@ pub(super) struct Caller {
     pub(super) name: Option<Arc<str>>,
     /// The same for access rules.
     pub(super) peer: Peer,
+    /// Whether its connection carries many streams.
+    pub(super) shares_connection: bool,
     chain: Arc<[CertificateDer<'static>]>,
 }
 
@@ -57,6 +59,7 @@ impl Caller {
             cluster: id.and_then(|id| id.cluster().cloned()),
             name: id.map(|id| id.to_string().into()),
             peer: id.map_or(Peer::Hidden, |id| peer(id, session.is_forwarded)),
+            shares_connection: session.is_shared,
             chain: session.chain.into(),
         };
         Ok((session.stream, caller))

@@ -6,6 +6,7 @@ mod application;
 mod endpoint;
 mod error;
 mod own;
+mod shared;
 mod tls;
 mod tunnel;
 
@@ -30,6 +31,7 @@ use self::error::ConnectError;
 pub use self::error::NoTunnel;
 pub(crate) use self::own::OwnConnection;
 pub use self::own::OwnConnections;
+use self::shared::SharedConnections;
 use self::tls::Authorities;
 pub use self::tunnel::Tunnels;
 use super::route::{Attempt, NoRoute, Route};
@@ -48,6 +50,7 @@ pub(super) struct Connector {
     tunnels: Arc<dyn Tunnels>,
     own: Option<OwnConnections>,
     authorities: Authorities,
+    shared: SharedConnections,
     /// The handshakes with each sidecar.
     handshakes: KeyedSemaphore<SocketAddr>,
 }
@@ -58,8 +61,14 @@ impl Connector {
             tunnels,
             own,
             authorities: Authorities::default(),
+            shared: SharedConnections::default(),
             handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
         }
+    }
+
+    /// Ends the shared connections that are old or unused.
+    pub(super) fn sweep(&self, now: Instant) {
+        self.shared.sweep(now);
     }
 }
 

@@ -14,9 +14,9 @@ use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::upload::Upload;
 use super::{After, Exchange, Retries, earlier, fault, gone};
-use crate::codec::Version;
 use crate::codec::body::{CopyError, copy};
 use crate::codec::message::{Length, ResponseHead};
+use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
 use crate::http::target::Target;
@@ -138,7 +138,7 @@ impl<'t> Try<'t> {
         let Exchange { head, body, reply } = exchange;
         let (endpoint, is_reused) = (&lease.endpoint, lease.is_reused);
         let mut feedback = Feedback::begin(self.session, self.target, endpoint);
-        let upload = Upload::new(head.length == Length::Empty);
+        let upload = Upload::new(head.length == Length::Empty, self.target.version);
         let lost = |feedback: &mut Feedback<'_>, error: SendError| {
             if upload.has_client_ended() {
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
@@ -177,6 +177,9 @@ impl<'t> Try<'t> {
         }
         record.answered(&mut response);
         self.target.prepare(head, &mut response);
+        if (self.session.version, self.target.version) == (Version::Http1, Version::Http2) {
+            translate::response_to_http1(head, &mut response);
+        }
         if !ends_client {
             response.headers.remove("keep-alive");
         }

@@ -7,13 +7,17 @@ use std::task::Poll;
 
 use parking_lot::Mutex;
 
+use crate::codec::Version;
 use crate::codec::body::{Body, CopyError, Sink};
 use crate::http::replay::Replay;
 use crate::upstream::counts::RequestPermit;
 
 /// How far the request has come. It can be asked while [`Upload::run`] runs.
 #[derive(Debug)]
-pub(super) struct Upload(Mutex<State>);
+pub(super) struct Upload {
+    state: Mutex<State>,
+    backend: Version,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -26,13 +30,18 @@ enum State {
 }
 
 impl Upload {
-    pub(super) fn new(is_empty: bool) -> Self {
-        Self(Mutex::new(if is_empty { State::Whole } else { State::Running }))
+    /// `backend` is the version that the backend speaks.
+    pub(super) fn new(is_empty: bool, backend: Version) -> Self {
+        Self {
+            state: Mutex::new(if is_empty { State::Whole } else { State::Running }),
+            backend,
+        }
     }
 
     /// Sends the body, then watches the client. Resolves only if the client fails.
     ///
     /// An HTTP/1 client that ends its side may have gone, or may still wait for the response. The server gets the same end, and decides.
+    /// HTTP/2 has no such end, so there the request is cancelled.
     pub(super) async fn run(
         &self,
         replay: &mut Replay<'_>,
@@ -46,13 +55,16 @@ impl Upload {
                 Err(CopyError::To(_)) => State::Refused,
                 Err(CopyError::From(error)) => return error,
             };
-            *self.0.lock() = state;
+            *self.state.lock() = state;
         }
         if self.is_whole() {
             if let Err(error) = body.peer_ended().await {
                 return error;
             }
-            *self.0.lock() = State::ClientEnded;
+            if self.backend == Version::Http2 {
+                return io::ErrorKind::ConnectionAborted.into();
+            }
+            *self.state.lock() = State::ClientEnded;
             running.end();
             if let Err(error) = sink.end_connection().await {
                 tracing::trace!(%error, "the backend has closed the connection already");
@@ -75,18 +87,18 @@ impl Upload {
     }
 
     pub(super) fn runs(&self) -> bool {
-        *self.0.lock() == State::Running
+        *self.state.lock() == State::Running
     }
 
     pub(super) fn is_whole(&self) -> bool {
-        *self.0.lock() == State::Whole
+        *self.state.lock() == State::Whole
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        *self.0.lock() == State::Refused
+        *self.state.lock() == State::Refused
     }
 
     pub(super) fn has_client_ended(&self) -> bool {
-        *self.0.lock() == State::ClientEnded
+        *self.state.lock() == State::ClientEnded
     }
 }

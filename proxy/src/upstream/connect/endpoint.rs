@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
-use tombolo_clusterset::Namespace;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::SpiffeId;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::own::OwnConnection;
+use super::shared::Key;
 use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
@@ -49,6 +49,7 @@ pub(super) async fn tcp(
         None => None,
     };
     let (own, callee, source) = (Arc::clone(upstream), route.callee.clone(), route.source.clone());
+    let may_share = route.version == Some(Version::Http1);
     let connecting = tokio::spawn(async move {
         let (upstream, _turn) = (own, turn);
         let limit = match callee {
@@ -58,7 +59,13 @@ pub(super) async fn tcp(
         let connecting = async {
             match &namespace {
                 Some(namespace) => {
-                    to_sidecar(&upstream, (address, namespace), source.as_deref(), limit).await
+                    to_sidecar(
+                        &upstream,
+                        &(address, namespace.clone()),
+                        (source.as_deref(), may_share),
+                        limit,
+                    )
+                    .await
                 }
                 None => dial(&upstream, address, limit).await,
             }
@@ -83,30 +90,41 @@ pub(super) async fn tcp(
     Ok(Backend::Connection(stream, own))
 }
 
+/// With `may_share`, the result can be a stream in a shared connection.
 async fn to_sidecar(
     upstream: &Upstream,
-    (address, namespace): (SocketAddr, &Namespace),
-    caller: Option<&SpiffeId>,
+    key: &Key,
+    (caller, may_share): (Option<&SpiffeId>, bool),
     limit: Duration,
 ) -> Result<(Stream, Option<OwnConnection>), ConnectError> {
+    let (&(address, ref namespace), shared, process) = (key, &upstream.connector.shared, &upstream.process);
+    if may_share && let Some(stream) = shared.open(key).await {
+        return Ok((stream, None));
+    }
     let mut handshakes = 0;
-    loop {
+    let error = loop {
         let (stream, own) = dial(upstream, address, limit).await?;
         handshakes += 1;
         match mtls::to_workload(
-            &upstream.process.identity,
+            &process.identity,
             stream,
             address.ip(),
             namespace,
             caller,
+            may_share,
         )
         .await
         {
-            Ok(stream) => return Ok((stream, own)),
+            Ok((stream, false)) => return Ok((stream, own)),
+            Ok((stream, true)) => match shared.add(key, (stream, own), process.now()).await {
+                Ok(stream) => return Ok((stream, None)),
+                Err(error) => break error,
+            },
             Err(error) if handshakes < HANDSHAKES_MAX && mtls::is_plain(&error) => {}
-            Err(error) => return Err(failed(address, &format!("mTLS to {address}"), &error)),
+            Err(error) => break error,
         }
-    }
+    };
+    Err(failed(address, &format!("mTLS to {address}"), &error))
 }
 
 fn failed(address: SocketAddr, step: &str, error: &io::Error) -> ConnectError {

@@ -296,10 +296,7 @@ async fn a_rule_can_begin_tls_and_never_falls_back_to_plain_text() {
     drop(stream);
     let (status, reason) = in_time(asked).await.unwrap();
     assert_eq!(status, 503);
-    assert!(
-        reason.starts_with("TLS to api.payments.example failed"),
-        "{reason}"
-    );
+    assert!(reason.contains("TLS to api.payments.example failed"), "{reason}");
 }
 
 /// Sends a request for [`HOST`], and returns the whole response in lower case.

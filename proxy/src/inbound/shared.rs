@@ -1,0 +1,72 @@
+//! A connection on which another sidecar opens streams. Each stream is served like a connection of its own.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tombolo_daemon::seam::net::Stream;
+
+use super::Inbound;
+use super::caller::Caller;
+use super::requests::Requests;
+use crate::callee::Callee;
+use crate::codec::Version;
+use crate::flow::Permit;
+use crate::http;
+use crate::mux::{Multiplexer, Side};
+use crate::telemetry::{Direction, End, FlowRecord};
+
+/// After this time, the caller must prove its identity again for further streams. Sidecars do so earlier by themselves.
+const AGE_MAX: Duration = Duration::from_secs(3600);
+
+/// Serves the streams of `connection` until it ends.
+pub(super) async fn serve(
+    inbound: &Arc<Inbound>,
+    connection: Stream,
+    caller: &Caller,
+    client: SocketAddr,
+) -> End {
+    let (process, multiplexer) = (&inbound.upstream().process, Multiplexer::new(Side::Callee));
+    let accept = |stream| {
+        drop(tokio::spawn(serve_stream(
+            Arc::clone(inbound),
+            stream,
+            caller.clone(),
+            client,
+        )))
+    };
+    let aging = async {
+        tokio::select! {
+            () = process.shutdown.drain() => {}
+            () = tokio::time::sleep(AGE_MAX) => {}
+        }
+        multiplexer.go_away();
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        ended = multiplexer.drive(connection, accept) => ended.map_or_else(|error| End::ResetByLocal(error.to_string()), |()| End::Completed),
+        never = aging => never,
+        reason = caller.revoked(&process.identity) => End::Revoked(reason),
+    }
+}
+
+async fn serve_stream(inbound: Arc<Inbound>, stream: Stream, caller: Caller, client: SocketAddr) {
+    let (upstream, callee) = (
+        inbound.upstream(),
+        Callee::Application(inbound.application.address),
+    );
+    let mut record = FlowRecord::begin(&upstream.telemetry, Direction::Inbound, callee, client);
+    record.info.authenticated = true;
+    let _permit = match Permit::new(&upstream.process, &inbound.connections, client.ip()) {
+        Ok(permit) => permit,
+        Err(full) => return record.end(Err(full.into())),
+    };
+    record.carries_requests();
+    let end = tokio::select! {
+        biased;
+        end = http::serve(Requests::new(&inbound, caller, client, Version::Http1), stream) => end,
+        () = upstream.process.shutdown.deadline_passed() => End::ResetAtDrain,
+    };
+    record.end(Ok(end));
+}

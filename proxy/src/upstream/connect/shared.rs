@@ -1,0 +1,101 @@
+//! The shared connections to other sidecars. A stream in one of them takes the place of a connection for HTTP/1.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tombolo_clusterset::Namespace;
+use tombolo_daemon::seam::net::Stream;
+
+use super::own::OwnConnection;
+use crate::mux::{Multiplexer, Side};
+use crate::upstream::pool::IDLE_MAX;
+
+/// A connection takes new streams for so long. The next one checks the certificates again.
+const AGE_MAX: Duration = Duration::from_secs(600);
+
+/// A connection counts as lost if a stream is not accepted in this time. Another pod may have got the address of a failed one.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The address of a sidecar, and the namespace that it has proven.
+pub(super) type Key = (SocketAddr, Namespace);
+
+#[derive(Debug, Default)]
+pub(super) struct SharedConnections(Mutex<BTreeMap<Key, Vec<Entry>>>);
+
+#[derive(Debug)]
+struct Entry {
+    multiplexer: Multiplexer,
+    opened: Instant,
+    /// When it last had a stream, as far as was noticed.
+    used: Instant,
+}
+
+impl SharedConnections {
+    /// A stream in a connection that exists. None: a new connection is needed.
+    pub(super) async fn open(&self, key: &Key) -> Option<Stream> {
+        let (multiplexer, opening) = begin(self.0.lock().get(key)?)?;
+        let opened = timeout(ACCEPT_TIMEOUT, opening).await;
+        let opened = opened.map_err(io::Error::from).flatten().inspect_err(|error| {
+            tracing::debug!(address = %key.0, %error, "a shared connection takes no further streams");
+            multiplexer.go_away();
+        });
+        opened.ok()
+    }
+
+    /// Keeps a new connection, and opens a stream. In a burst, another dial may have been faster; then its connection is used.
+    pub(super) async fn add(
+        &self,
+        key: &Key,
+        (connection, own): (Stream, Option<OwnConnection>),
+        now: Instant,
+    ) -> io::Result<Stream> {
+        let (multiplexer, address) = (Multiplexer::new(Side::Caller), key.0);
+        let driver = multiplexer.drive(connection, drop);
+        let opening = {
+            let mut all = self.0.lock();
+            let entries = all.entry(key.clone()).or_default();
+            entries.push(Entry {
+                multiplexer: multiplexer.clone(),
+                opened: now,
+                used: now,
+            });
+            begin(entries).map(|(_, opening)| opening)
+        };
+        if multiplexer.is_idle() {
+            multiplexer.go_away();
+        }
+        tokio::spawn(async move {
+            let _while_open = own;
+            if let Err(error) = driver.await {
+                tracing::debug!(%address, %error, "a shared connection failed");
+            }
+        });
+        opening.ok_or(io::ErrorKind::ConnectionReset)?.await
+    }
+
+    /// Ends the connections that are old or unused.
+    pub(super) fn sweep(&self, now: Instant) {
+        self.0.lock().retain(|_, entries| {
+            entries.retain_mut(|entry| {
+                if !entry.multiplexer.is_idle() {
+                    entry.used = now;
+                }
+                if now > entry.opened + AGE_MAX || now > entry.used + IDLE_MAX {
+                    entry.multiplexer.go_away();
+                }
+                !entry.multiplexer.is_going_away()
+            });
+            !entries.is_empty()
+        });
+    }
+}
+
+/// Begins a stream in the oldest connection that has room.
+fn begin(entries: &[Entry]) -> Option<(Multiplexer, impl Future<Output = io::Result<Stream>> + use<>)> {
+    let open = |entry: &Entry| Some((entry.multiplexer.clone(), entry.multiplexer.open()?));
+    entries.iter().find_map(open)
+}
