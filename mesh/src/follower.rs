@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use futures_util::stream::{Stream, unfold};
 use tokio::sync::watch;
-use tombolo_clusterset::snapshot::diff;
-use tombolo_clusterset::{ServiceKey, Snapshot};
+use tombolo_clusterset::snapshot::{Change, PolicyObject, diff};
+use tombolo_clusterset::{Namespace, ServiceKey, Snapshot};
+use tombolo_traffic::policies::Audience;
 use tombolo_wire::convert::{InvalidField, address, meta_of, service_key};
-use tombolo_wire::local::{NEEDS_MAX, common_events, events_of_service, policy_events};
+use tombolo_wire::local::{NEEDS_MAX, common_events, events_of_service, policy_event, policy_events};
 use tombolo_wire::v1;
 use tombolo_wire::v1::snapshot_event::Event;
 use tombolo_wire::version::negotiate;
@@ -18,8 +19,10 @@ use tonic::{Status, Streaming};
 use crate::view::View;
 
 /// The needs of a sidecar and what it has.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Follower {
+    /// That of its certificate.
+    namespace: Namespace,
     addresses: BTreeSet<IpAddr>,
     services: BTreeSet<ServiceKey>,
     /// How many addresses and Services the sidecar has asked for.
@@ -28,10 +31,25 @@ struct Follower {
     has_asked: bool,
     /// The Services that the sidecar has.
     held: BTreeSet<ServiceKey>,
+    /// The policies that it has besides the common ones.
+    policies: BTreeMap<String, Arc<PolicyObject>>,
     last: Option<Arc<View>>,
 }
 
 impl Follower {
+    fn new(namespace: Namespace) -> Self {
+        Self {
+            namespace,
+            addresses: BTreeSet::new(),
+            services: BTreeSet::new(),
+            needs: 0,
+            has_asked: false,
+            held: BTreeSet::new(),
+            policies: BTreeMap::new(),
+            last: None,
+        }
+    }
+
     /// Adds the needs of a request. Returns false if there is none, because the sidecar has ended the stream.
     fn ask(&mut self, request: Option<v1::NeedRequest>) -> Result<bool, Status> {
         let Some(request) = request else {
@@ -74,6 +92,7 @@ impl Follower {
             self.held = newest.needed(&self.addresses, &self.services);
             let held = self.held.iter();
             events.extend(held.flat_map(|key| events_of_service(None, snapshot, key)));
+            events.extend(self.policy_events(newest));
             events.push_back(Event::InitDone(meta).into());
             return events;
         };
@@ -90,6 +109,7 @@ impl Follower {
             held.retain(|key| needed.contains(key));
             events.extend(changed(&changes.services, &held));
             self.held = needed;
+            events.extend(self.policy_events(newest));
         } else {
             events.extend(changed(&changes.services, &held));
             self.held = held;
@@ -98,6 +118,27 @@ impl Follower {
             events.push_back(Event::Commit(meta).into());
         }
         events
+    }
+
+    /// The events for the policies of the sidecar's namespace and Services. They must follow those for the common policies, because an
+    /// object can move between the two.
+    fn policy_events(&mut self, newest: &View) -> Vec<v1::SnapshotEvent> {
+        let services = self.held.iter().cloned().map(Audience::Service);
+        let needed = newest.policies_for(services.chain([Audience::Namespace(self.namespace.clone())]));
+        let old = std::mem::replace(&mut self.policies, needed);
+        let is_gone = |name: &&String| {
+            !self.policies.contains_key(*name) && !newest.snapshot.policies.contains_key(*name)
+        };
+        let removed = old.keys().filter(is_gone).cloned().map(Change::Remove);
+        let changed = self
+            .policies
+            .iter()
+            .filter(|(name, object)| old.get(*name) != Some(object));
+        let changed = changed.map(|(name, object)| Change::Upsert(name.clone(), Arc::clone(object)));
+        removed
+            .chain(changed)
+            .map(|change| policy_event(&change))
+            .collect()
     }
 }
 
@@ -114,15 +155,16 @@ fn changed(
     of_held.flatten().cloned().collect()
 }
 
-/// The stream for one sidecar. It ends with the stream of requests.
+/// The stream for one sidecar of `namespace`. It ends with the stream of requests.
 ///
 /// # Errors
 /// If the first request is invalid.
 pub(crate) async fn follow(
+    namespace: Namespace,
     mut views: watch::Receiver<Option<Arc<View>>>,
     mut requests: Streaming<v1::NeedRequest>,
 ) -> Result<impl Stream<Item = Result<v1::SnapshotEvent, Status>>, Status> {
-    let mut follower = Follower::default();
+    let mut follower = Follower::new(namespace);
     follower.ask(requests.message().await?)?;
     views.mark_changed();
     let state = (views, requests, follower, VecDeque::new());
@@ -220,7 +262,7 @@ mod tests {
         fn a_sidecar_has_exactly_the_services_that_it_needs(
             series in prop::collection::vec((any_snapshot(), prop::option::of(0..10u8)), 1..6),
         ) {
-            let mut follower = Follower::default();
+            let mut follower = Follower::new("shop".parse().unwrap());
             follower.ask(Some(request(IpAddr::from([10, 1, 0, 0])))).unwrap();
             let (mut view, mut read): (Option<Arc<View>>, Option<Arc<Snapshot>>) = (None, None);
             let mut batch = SnapshotBatch::new(fixtures::snapshot().cluster);
@@ -238,7 +280,6 @@ mod tests {
                 }
                 let read = read.as_ref().unwrap();
                 prop_assert_eq!(&read.addresses, &newest.snapshot.addresses);
-                prop_assert_eq!(&read.policies, &snapshot.policies);
                 let needed = |service: &Import| {
                     let own = service.clusters.values().flat_map(|own| &own.slices);
                     let mut pods = own.flat_map(|slice| &slice.endpoints).map(|pod| pod.address);
@@ -248,6 +289,11 @@ mod tests {
                 let called: BTreeSet<&str> = snapshot.services.values().filter(|service| needed(service))
                     .map(|service| service.key.name.as_str()).collect();
                 let leads_to_d = called.contains("a") && !snapshot.policies.is_empty();
+                if called.contains("a") {
+                    prop_assert_eq!(&read.policies, &snapshot.policies);
+                } else {
+                    prop_assert!(read.policies.is_empty());
+                }
                 let expected: BTreeMap<_, _> = snapshot.services.iter()
                     .filter(|(key, _)| called.contains(key.name.as_str()) || leads_to_d && key.name.as_str() == "d")
                     .map(|(key, service)| (key.clone(), Arc::clone(service))).collect();
@@ -255,6 +301,66 @@ mod tests {
                     .map(|(key, service)| (key.clone(), Arc::clone(service))).collect();
                 prop_assert_eq!(read, expected);
             }
+        }
+    }
+
+    #[test]
+    fn a_sidecar_has_the_policies_of_its_namespace_its_services_and_the_whole_mesh() {
+        let mut snapshot = fixtures::snapshot();
+        let mut follower = Follower::new("shop".parse().unwrap());
+        let called = snapshot.imports[&key("shop/checkout")].ips[0];
+        follower.ask(Some(request(called))).unwrap();
+        let (mut view, mut batch) = (None, SnapshotBatch::new(snapshot.cluster.clone()));
+        let rule = |host: &str| serde_json::json!({ "host": host });
+        let deny_all = serde_json::json!({});
+        let entry = serde_json::json!({ "hosts": ["github.com"], "ports": [{ "number": 80, "name": "http", "protocol": "HTTP" }], "resolution": "DNS" });
+        // Each object, and whether the sidecar has it afterwards.
+        for (name, spec, is_sent) in [
+            ("DestinationRule/shop/moving", rule("checkout"), true),
+            ("DestinationRule/shop/moving", rule("other"), false),
+            ("DestinationRule/shop/moving", rule("*.local"), true),
+            ("DestinationRule/shop/moving", rule("checkout"), true),
+            ("DestinationRule/shop/moving", rule("*.local"), true),
+            ("DestinationRule/shop/moving", rule("other"), false),
+            ("ServiceEntry/pay/github", entry, true),
+            ("DestinationRule/pay/github", rule("github.com"), true),
+            ("AuthorizationPolicy/shop/deny", deny_all.clone(), true),
+            ("AuthorizationPolicy/pay/deny", deny_all.clone(), false),
+            ("AuthorizationPolicy/istio-system/deny", deny_all, true),
+            (
+                "PeerAuthentication/pay/plain",
+                serde_json::json!({ "mtls": { "mode": "DISABLE" } }),
+                true,
+            ),
+        ] {
+            let [kind, namespace, own] = name.split('/').collect::<Vec<_>>()[..] else {
+                panic!("{name}");
+            };
+            let group = if kind.contains("Auth") {
+                "security"
+            } else {
+                "networking"
+            };
+            let document = serde_json::json!({
+                "apiVersion": format!("{group}.istio.io/v1"),
+                "kind": kind,
+                "metadata": { "name": own, "namespace": namespace },
+                "spec": spec,
+            });
+            let object = Arc::new(PolicyObject {
+                created_ms: 1,
+                document: document.to_string(),
+            });
+            snapshot.policies.insert(name.to_owned(), Arc::clone(&object));
+            snapshot.version.local += 1;
+            let newest = Arc::new(View::new(&snapshot, view.as_deref()));
+            follower.has_asked = true;
+            let events = follower.next(view.insert(newest));
+            let read = events
+                .iter()
+                .filter_map(|event| batch.take(event, |invalid| panic!("{invalid}")).unwrap());
+            let read = read.last().unwrap();
+            assert_eq!(read.policies.get(name), is_sent.then_some(&object), "{document}");
         }
     }
 
@@ -270,7 +376,7 @@ mod tests {
     fn nothing_is_sent_when_nothing_is_new_for_the_sidecar() {
         let mut snapshot = fixtures::snapshot();
         let first = Arc::new(View::new(&snapshot, None));
-        let mut follower = Follower::default();
+        let mut follower = Follower::new("shop".parse().unwrap());
         follower.ask(Some(request([10, 1, 0, 0].into()))).unwrap();
         assert!(!follower.next(&first).is_empty());
         snapshot.version.local += 1;

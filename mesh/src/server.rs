@@ -11,6 +11,7 @@ use tombolo_clusterset::{DrillId, DrillKind};
 use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::seam::clock::{Clock, unix_ms};
 use tombolo_trust::SpiffeId;
+use tombolo_trust::Subject;
 use tombolo_wire::listen::Caller;
 use tombolo_wire::local::{
     AgentConnection, DrillFeed, Interest, Sidecars, SnapshotFeed, drill_stream, not_for_pods, sends_traffic,
@@ -133,8 +134,13 @@ impl Mesh for SidecarServer {
         &self,
         request: Request<Streaming<v1::NeedRequest>>,
     ) -> Result<Response<Self::WatchNeededStream>, Status> {
-        certified(&request)?;
-        let events = follow(self.views.clone(), request.into_inner()).await?;
+        let (id, _) = certified(&request)?;
+        let Subject::Workload { namespace, .. } = id.subject() else {
+            return Err(Status::permission_denied(
+                "only sidecars of pods can watch what they need",
+            ));
+        };
+        let events = follow(namespace.clone(), self.views.clone(), request.into_inner()).await?;
         Ok(Response::new(events.boxed()))
     }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tombolo_clusterset::snapshot::{PolicyObject, SharedMap, diff, known_addresses};
-use tombolo_clusterset::{Import, Namespace, ServiceKey, Snapshot};
+use tombolo_clusterset::{Import, ServiceKey, Snapshot};
+use tombolo_traffic::policies::Audience;
 use tombolo_traffic::{Object, Policies};
 use tombolo_wire::local::{common_events, events_of_service, policy_events};
 use tombolo_wire::v1;
@@ -14,7 +15,7 @@ use tombolo_wire::v1;
 /// A snapshot and what sidecars ask about it.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// It has all known addresses.
+    /// It has all known addresses, and only the policies that every sidecar needs.
     pub(crate) snapshot: Snapshot,
     /// The Services with each address, or with an endpoint there.
     services_at: HashMap<IpAddr, Vec<ServiceKey>>,
@@ -29,6 +30,10 @@ pub(crate) struct View {
 struct Routes {
     objects: SharedMap<String, PolicyObject>,
     policies: Policies,
+    /// The objects that every sidecar needs.
+    common: SharedMap<String, PolicyObject>,
+    /// The names of the others.
+    by_audience: BTreeMap<Audience, Vec<String>>,
     backends: Mutex<HashMap<ServiceKey, Arc<BTreeSet<ServiceKey>>>>,
 }
 
@@ -59,9 +64,11 @@ impl View {
         snapshot.addresses = known_addresses(&snapshot, &addresses);
         let is_current = |routes: &&Arc<Routes>| routes.objects.ptr_eq(&snapshot.policies);
         let routes = old.map(|old| &old.routes).filter(is_current).map(Arc::clone);
+        let routes = routes.unwrap_or_else(|| Arc::new(Routes::new(&snapshot)));
+        snapshot.policies = routes.common.clone();
         let mut view = Self {
             services_at: services_at(&snapshot),
-            routes: routes.unwrap_or_else(|| Arc::new(Routes::new(&snapshot))),
+            routes,
             snapshot,
             changes: None,
             number: old.map_or(0, |old| old.number + 1),
@@ -72,6 +79,19 @@ impl View {
 
     pub(crate) fn policies(&self) -> &Policies {
         &self.routes.policies
+    }
+
+    /// The policies that a sidecar with these `audiences` needs besides the common ones.
+    pub(crate) fn policies_for(
+        &self,
+        audiences: impl Iterator<Item = Audience>,
+    ) -> BTreeMap<String, Arc<PolicyObject>> {
+        let names = audiences
+            .filter_map(|audience| self.routes.by_audience.get(&audience))
+            .flatten();
+        names
+            .filter_map(|name| Some((name.clone(), Arc::clone(self.routes.objects.get(name)?))))
+            .collect()
     }
 
     /// What has changed since `old`, which is an earlier view or this one.
@@ -124,15 +144,25 @@ impl View {
 
 impl Routes {
     fn new(snapshot: &Snapshot) -> Self {
-        let objects = snapshot.policies.values();
-        let objects: Vec<Object> = objects
-            .filter_map(|object| Object::decode(&object.document, object.created_ms))
-            .collect();
-        #[expect(clippy::expect_used, reason = "the text is a valid name")]
-        let any_caller = Namespace::parse("default").expect("a valid name");
+        let decode = |(name, object): (&String, &Arc<PolicyObject>)| {
+            Some((name.clone(), Object::decode(&object.document, object.created_ms)?))
+        };
+        let (names, objects): (Vec<String>, Vec<Object>) =
+            snapshot.policies.iter().filter_map(decode).unzip();
+        let policies = Policies::for_any_caller(&objects);
+        let mut audiences = policies.audiences(&objects);
+        let (mut common, mut by_audience) = (snapshot.policies.clone(), BTreeMap::<_, Vec<_>>::new());
+        for (name, object) in names.into_iter().zip(&objects) {
+            for audience in audiences.remove(&object.name).into_iter().flatten() {
+                common.remove(&name);
+                by_audience.entry(audience).or_default().push(name.clone());
+            }
+        }
         Self {
             objects: snapshot.policies.clone(),
-            policies: Policies::new(&objects, any_caller),
+            policies,
+            common,
+            by_audience,
             backends: Mutex::default(),
         }
     }

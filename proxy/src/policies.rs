@@ -1,17 +1,20 @@
-//! The policies of the newest snapshot. They are compiled when they change; a request only reads them.
+//! The policies of the newest snapshot. A task compiles the objects that have changed. A call that sees the snapshot first
+//! does so itself, because routes and services must be of the same snapshot.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use imbl::ordmap::DiffItem;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_traffic::mtls::{self, MtlsMode};
 use tombolo_traffic::telemetry::Telemetry;
 use tombolo_traffic::token::fetched::KeySets;
-use tombolo_traffic::{Object, ObjectName, Policies};
+use tombolo_traffic::{Object, Policies};
 use tombolo_wire::local::SnapshotFeed;
 
 /// The workload behind a sidecar.
@@ -29,6 +32,7 @@ pub(crate) struct Compiler {
     /// None in a gateway, which only reads access rules.
     workload: Option<Workload>,
     last: ArcSwapOption<Compiled>,
+    compiling: Mutex<()>,
     /// Signals that open connections must be checked against the access rules again.
     pub(crate) changes: watch::Sender<()>,
 }
@@ -38,7 +42,7 @@ pub(crate) struct Compiler {
 pub(crate) struct Compiled {
     objects: SharedMap<String, PolicyObject>,
     /// The keys of token issuers in each object. They stay in use while a new agent has not fetched them.
-    key_sets: BTreeMap<ObjectName, KeySets>,
+    key_sets: BTreeMap<String, KeySets>,
     pub(crate) policies: Policies,
     pub(crate) telemetry: Telemetry,
 }
@@ -48,6 +52,7 @@ impl Compiler {
         Self {
             workload,
             last: ArcSwapOption::empty(),
+            compiling: Mutex::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -70,41 +75,68 @@ impl Compiler {
     }
 
     pub(crate) fn of(&self, snapshot: &Snapshot) -> Arc<Compiled> {
-        let old = match self.last.load_full() {
-            Some(old) if old.objects.ptr_eq(&snapshot.policies) => return old,
-            old => old,
-        };
-        let mut key_sets = BTreeMap::new();
-        let objects = snapshot.policies.iter().filter_map(|(name, object)| {
-            let mut object =
-                Object::decode(&object.document, object.created_ms).or_else(|| Object::unreadable(name))?;
-            if let Some(known) = old.as_ref().and_then(|old| old.key_sets.get(&object.name)) {
-                object.add_keys(known);
-            }
-            let urls = object.key_urls().into_iter();
-            let own: KeySets = urls
-                .filter_map(|url| object.fetched_keys(&url).cloned().map(|keys| (url, keys)))
+        let current = || (self.last.load_full()).filter(|last| last.objects.ptr_eq(&snapshot.policies));
+        current().unwrap_or_else(|| {
+            let _compiling = self.compiling.lock();
+            current().unwrap_or_else(|| {
+                let compiled = Arc::new(self.compile(&snapshot.policies, self.last.load().as_deref()));
+                self.last.store(Some(Arc::clone(&compiled)));
+                compiled
+            })
+        })
+    }
+
+    fn compile(&self, objects: &SharedMap<String, PolicyObject>, old: Option<&Compiled>) -> Compiled {
+        let mut key_sets = old.map(|old| old.key_sets.clone()).unwrap_or_default();
+        let changed = old.and_then(|old| {
+            old.objects
+                .diff(objects)
+                .try_fold(old.policies.clone(), |policies, change| {
+                    let (DiffItem::Add(name, _)
+                    | DiffItem::Remove(name, _)
+                    | DiffItem::Update { new: (name, _), .. }) = change;
+                    let [before, after] =
+                        [&old.objects, objects].map(|objects| read(name, objects.get(name)?, &mut key_sets));
+                    policies.replaced(before.as_ref(), after.as_ref())
+                })
+        });
+        let policies = changed.unwrap_or_else(|| {
+            let all: Vec<Object> = objects
+                .iter()
+                .filter_map(|(name, object)| read(name, object, &mut key_sets))
                 .collect();
-            key_sets.extend((!own.is_empty()).then(|| (object.name.clone(), own)));
-            Some(object)
+            match &self.workload {
+                Some(workload) => {
+                    Policies::new(&all, workload.namespace.clone()).for_pod(workload.labels.clone())
+                }
+                None => Policies::for_any_caller(&all),
+            }
         });
-        #[expect(clippy::expect_used, reason = "the text is a valid name")]
-        let Workload { namespace, labels } = self.workload.clone().unwrap_or_else(|| Workload {
-            namespace: Namespace::parse("default").expect("a valid name"),
-            labels: BTreeMap::new(),
-        });
-        let policies = Policies::new(&objects.collect::<Vec<_>>(), namespace).for_pod(labels);
-        let compiled = Arc::new(Compiled {
-            objects: snapshot.policies.clone(),
+        key_sets.retain(|name, _| objects.contains_key(name));
+        Compiled {
+            objects: objects.clone(),
             key_sets,
             telemetry: (self.workload.as_ref())
                 .map(|_| policies.telemetry())
                 .unwrap_or_default(),
             policies,
-        });
-        self.last.store(Some(Arc::clone(&compiled)));
-        compiled
+        }
     }
+}
+
+/// The object `name`, with the keys that are known for it. Its own keys are known afterwards.
+fn read(name: &str, stored: &PolicyObject, key_sets: &mut BTreeMap<String, KeySets>) -> Option<Object> {
+    let mut object =
+        Object::decode(&stored.document, stored.created_ms).or_else(|| Object::unreadable(name))?;
+    if let Some(known) = key_sets.remove(name) {
+        object.add_keys(&known);
+    }
+    let urls = object.key_urls().into_iter();
+    let own: KeySets = urls
+        .filter_map(|url| object.fetched_keys(&url).cloned().map(|keys| (url, keys)))
+        .collect();
+    key_sets.extend((!own.is_empty()).then(|| (name.to_owned(), own)));
+    Some(object)
 }
 
 impl Compiled {

@@ -3,6 +3,8 @@
 //! The result depends on the objects alone, not on the order in which they arrived. Where two objects disagree, the result names
 //! both.
 
+mod audience;
+mod index;
 mod routes;
 mod settings;
 mod telemetry;
@@ -12,6 +14,8 @@ use std::sync::Arc;
 
 use tombolo_clusterset::{Namespace, ServiceKey};
 
+pub use self::audience::Audience;
+use self::index::Index;
 pub use self::routes::{Frontend, RouteTable};
 pub(crate) use self::settings::{Overrides, Settings, SubsetRule};
 pub use self::settings::{ServiceSettings, SubsetSettings};
@@ -34,14 +38,17 @@ pub struct Policies {
     caller: Namespace,
     /// The labels of the calling pod.
     labels: BTreeMap<String, String>,
-    externals: Externals,
-    routes: Vec<(Origin, Routes)>,
-    settings: Vec<(Origin, Settings)>,
-    modes: Vec<(Origin, ModeRule)>,
-    access: Vec<(Origin, Arc<Policy>)>,
-    tokens: Vec<Arc<TokenPolicy>>,
-    telemetry: Vec<(Origin, kinds::telemetry_policy::Parts)>,
+    externals: Arc<Externals>,
+    routes: Index<Routes>,
+    settings: Index<Settings>,
+    modes: List<ModeRule>,
+    access: List<Arc<Policy>>,
+    tokens: List<Arc<TokenPolicy>>,
+    telemetry: List<kinds::telemetry_policy::Parts>,
 }
+
+/// Parts of objects, the oldest first. Copies share the list until it changes.
+type List<T> = Arc<Vec<(Origin, T)>>;
 
 /// An object's age and name. The oldest object wins; of equally old ones, the first by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,43 +72,90 @@ impl Policies {
     /// The policies for workloads of the namespace `caller`. Objects with problems are left out, except for their access rules.
     #[must_use]
     pub fn new<'a>(objects: impl IntoIterator<Item = &'a Object>, caller: Namespace) -> Self {
-        let objects: Vec<&Object> = objects.into_iter().collect();
-        let externals = externals(&objects, &caller);
-        let (mut routes, mut settings, mut modes) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut access, mut tokens) = (Vec::new(), Vec::new());
-        for object in &objects {
-            let origin = Origin::of(object);
-            let policy = kinds::access::policy(object, &objects);
-            access.extend(policy.map(|policy| (origin.clone(), Arc::new(policy))));
-            tokens.extend(kinds::tokens::policy(object).map(Arc::new));
-            let mut findings = Findings::default();
-            let found_routes = kinds::routes(object, &externals, &mut findings);
-            let found_settings = match object.name.kind {
-                Kind::TrafficPolicy => traffic_policy::settings(object, &mut findings),
-                Kind::DestinationRule => destination_rule::settings(object, &mut findings),
-                _ => None,
-            };
-            let found_modes = kinds::modes(object, &mut findings);
-            if !findings.has_problems() {
-                modes.extend(found_modes.into_iter().map(|rule| (origin.clone(), rule)));
-                routes.extend(found_routes.map(|found| (origin.clone(), found)));
-                settings.extend(found_settings.map(|found| (origin, found)));
-            }
-        }
-        routes.sort_by(|(a, _), (b, _)| a.cmp(b));
-        modes.sort_by(|(a, _), (b, _)| a.cmp(b));
-        settings.sort_by(|(a, _), (b, _)| a.cmp(b));
-        access.sort_by(|(a, _), (b, _)| a.cmp(b));
-        Self {
+        let mut objects: Vec<&Object> = objects.into_iter().collect();
+        let mut policies = Self {
+            externals: Arc::new(externals(&objects, &caller)),
             caller,
             labels: BTreeMap::new(),
-            externals,
-            routes,
-            settings,
-            modes,
-            access,
-            tokens,
-            telemetry: telemetry::parts(&objects),
+            routes: Index::default(),
+            settings: Index::default(),
+            modes: List::default(),
+            access: List::default(),
+            tokens: List::default(),
+            telemetry: List::default(),
+        };
+        // In this order, each list only grows at its end.
+        objects.sort_by_key(|object| (object.created_ms, &object.name));
+        objects.iter().for_each(|object| policies.add(object, &objects));
+        policies
+    }
+
+    /// The policies for questions whose answer is the same for all callers: access rules, mTLS modes and the backends of routes.
+    #[must_use]
+    pub fn for_any_caller<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        #[expect(clippy::expect_used, reason = "the text is a valid name")]
+        Self::new(objects, Namespace::parse("default").expect("a valid name"))
+    }
+
+    /// Replaces one object, and translates no other. None if it refers to others, or others to it; then all must be translated again.
+    #[must_use]
+    pub fn replaced(mut self, old: Option<&Object>, new: Option<&Object>) -> Option<Self> {
+        let is_linked = |object: &Object| {
+            object.name.kind == Kind::ServiceEntry
+                || ["authorizer", "provider"]
+                    .iter()
+                    .any(|field| object.spec.get(field).is_some())
+        };
+        if old.into_iter().chain(new).any(is_linked) {
+            return None;
+        }
+        if let Some(origin) = &old.map(Origin::of) {
+            self.routes.remove(origin);
+            self.settings.remove(origin);
+            replace(&mut self.modes, origin, []);
+            replace(&mut self.access, origin, []);
+            replace(&mut self.tokens, origin, []);
+            replace(&mut self.telemetry, origin, []);
+        }
+        new.into_iter().for_each(|object| self.add(object, &[]));
+        Some(self)
+    }
+
+    /// Translates one object. `all` has the authorizers that it may name.
+    fn add(&mut self, object: &Object, all: &[&Object]) {
+        let origin = &Origin::of(object);
+        replace(
+            &mut self.access,
+            origin,
+            kinds::access::policy(object, all).map(Arc::new),
+        );
+        replace(
+            &mut self.tokens,
+            origin,
+            kinds::tokens::policy(object).map(Arc::new),
+        );
+        replace(
+            &mut self.telemetry,
+            origin,
+            telemetry::parts(&[object]).into_iter().map(|(_, parts)| parts),
+        );
+        let mut findings = Findings::default();
+        let routes = kinds::routes(object, &self.externals, &mut findings);
+        let settings = match object.name.kind {
+            Kind::TrafficPolicy => traffic_policy::settings(object, &mut findings),
+            Kind::DestinationRule => destination_rule::settings(object, &mut findings),
+            _ => None,
+        };
+        let modes = kinds::modes(object, &mut findings);
+        if findings.has_problems() {
+            return;
+        }
+        replace(&mut self.modes, origin, modes);
+        if let Some(routes) = routes {
+            self.routes.insert(origin.clone(), routes);
+        }
+        if let Some(settings) = settings {
+            self.settings.insert(origin.clone(), settings);
         }
     }
 
@@ -143,7 +197,7 @@ impl Policies {
     /// The tokens that `workload` accepts.
     #[must_use]
     pub fn tokens(&self, workload: &Workload) -> Tokens {
-        Tokens::of(self.tokens.iter(), workload)
+        Tokens::of(self.tokens.iter().map(|(_, policy)| policy), workload)
     }
 
     /// The namespace of the callers.
@@ -205,7 +259,7 @@ impl Policies {
             parent.host.covers(called).is_some() || matches!(parent.host, Host::External(_))
         };
         let leads_on = |routes: &Routes| routes.parents.iter().any(concerns);
-        let routes = self.routes.iter().filter(|(_, routes)| leads_on(routes));
+        let routes = self.routes.of(called).filter(|(_, routes)| leads_on(routes));
         let rules = routes
             .flat_map(|(_, routes)| &routes.entries)
             .map(|entry| &entry.rule);
@@ -269,6 +323,16 @@ impl Origin {
             created_ms: object.created_ms,
             name: object.name.clone(),
         }
+    }
+}
+
+/// Replaces the parts of `origin` in `list`.
+fn replace<T: Clone>(list: &mut List<T>, origin: &Origin, parts: impl IntoIterator<Item = T>) {
+    let own =
+        list.partition_point(|(other, _)| other < origin)..list.partition_point(|(other, _)| other <= origin);
+    let mut parts = parts.into_iter().map(|part| (origin.clone(), part)).peekable();
+    if !own.is_empty() || parts.peek().is_some() {
+        Arc::make_mut(list).splice(own, parts);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds what is wrong between objects: conflicts, contradicting modes, and subsets and authorizers that are not defined.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::{Namespace, ServiceKey, shortened_list};
 
@@ -8,7 +8,7 @@ use crate::finding::{Finding, Severity};
 use crate::hosts::Host;
 use crate::kinds::access::authorizer;
 use crate::model::Action;
-use crate::object::{Object, ObjectName};
+use crate::object::{Kind, Object, ObjectName};
 use crate::policies::{Conflict, Policies};
 
 /// Most names that one finding lists.
@@ -17,11 +17,23 @@ const NAMED_MAX: usize = 5;
 /// The findings about `objects` as a whole, each with its object.
 #[must_use]
 pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<(ObjectName, Finding)> {
-    let namespaces = objects.clone().into_iter().map(|object| &object.name.namespace);
-    let namespaces: BTreeSet<&Namespace> = namespaces.collect();
+    let all = Policies::for_any_caller(objects.clone());
+    let contested = all.contested_namespaces();
+    // Other routes look the same to all callers, so they are reviewed once, with their own namespace.
+    let is_for_all = |object: &Object| {
+        !matches!(object.name.kind, Kind::HttpRoute | Kind::GrpcRoute)
+            || contested
+                .as_ref()
+                .is_none_or(|contested| contested.contains(&object.name.namespace))
+    };
+    let (mut for_all, mut namespaces) = (Vec::new(), BTreeMap::<&Namespace, Vec<&Object>>::new());
+    for object in objects.clone() {
+        let own = namespaces.entry(&object.name.namespace).or_default();
+        if is_for_all(object) { &mut for_all } else { own }.push(object);
+    }
     let (mut conflicts, mut lost, mut findings) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for namespace in namespaces {
-        let policies = Policies::new(objects.clone(), namespace.clone());
+    for (namespace, own) in namespaces {
+        let policies = Policies::new(for_all.iter().copied().chain(own), namespace.clone());
         conflicts.extend(policies.conflicts());
         lost.extend(policies.lost_parents());
         findings.extend(policies.overruled_modes().map(|(loser, winner)| {

@@ -24,7 +24,7 @@ use tombolo_daemon::seam::Seams;
 
 pub use agent::AgentConnection;
 pub use drills::{DrillFeed, RunningDrill, drill_stream};
-pub use events::{common_events, events_of_service, policy_events};
+pub use events::{common_events, events_of_service, policy_event, policy_events};
 pub use links::{LinkTable, LinksFeed};
 pub use listeners::ListenersFeed;
 pub use needs::{NEEDS_MAX, Need, Needs};

@@ -18,7 +18,6 @@ use crate::operator::counting::{Reached, clusters};
 use crate::operator::local::query_cluster;
 use crate::output::{Tone, paint, print, table, warn};
 use crate::policies::preview::outcome;
-use crate::policies::request::Caller;
 use crate::policies::{in_snapshot, objects};
 
 /// JSON kind `access-preview`.
@@ -128,7 +127,7 @@ async fn check(
             ..object.clone()
         });
     }
-    let policies = Policies::new(&objects, Caller::default().namespace);
+    let policies = Policies::for_any_caller(&objects);
     let answer = cluster.calls(namespace).await?;
     for (call, (calls, is_new)) in kinds_of(answer.calls) {
         previewed.checked += 1;

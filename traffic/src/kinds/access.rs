@@ -127,7 +127,7 @@ fn rule_of(problem: &str) -> Option<usize> {
 }
 
 /// Whether the namespace holds objects for the whole mesh.
-pub(super) fn is_root(namespace: &Namespace) -> bool {
+pub(crate) fn is_root(namespace: &Namespace) -> bool {
     [
         super::access_policy::ROOT_NAMESPACE,
         crate::policies::ROOT_NAMESPACE,

@@ -8,6 +8,7 @@ use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 use super::{Conflict, Origin, Policies, conflicts};
+use crate::hosts::Host;
 use crate::kinds::{Entry, Parent, Routes};
 use crate::model::Rule;
 use crate::object::Kind;
@@ -89,7 +90,7 @@ impl Policies {
     pub fn routes(&self, called: Frontend<'_>) -> RouteTable {
         let all = self
             .routes
-            .iter()
+            .of(called.service)
             .filter_map(|(origin, routes)| self.candidate(origin, routes, called));
         let mut all: Vec<Candidate<'_>> = all.collect();
         // The routes of a Service cover its import, unless that has its own.
@@ -193,13 +194,32 @@ impl Policies {
         let mut named: BTreeSet<_> = external
             .map(|port| Frontend::of_service(&port.service, port.port))
             .collect();
-        for (_, routes) in &self.routes {
+        for (_, routes) in self.routes.iter() {
             for called in routes.parents.iter().filter_map(Frontend::of_parent) {
                 let ports = routes.entries.iter().filter_map(|entry| entry.port);
                 named.extend(ports.chain([called.port]).map(|port| Frontend { port, ..called }));
             }
         }
         named
+    }
+
+    /// The namespaces whose routes of Gateway API can meet other routes for some callers. None: all.
+    pub(crate) fn contested_namespaces(&self) -> Option<BTreeSet<&Namespace>> {
+        let mut contested = BTreeSet::new();
+        for (origin, routes) in self.routes.iter() {
+            for parent in &routes.parents {
+                let namespace = match &parent.host {
+                    Host::Service(service) => &service.namespace,
+                    Host::Namespace(namespace) => namespace,
+                    Host::Domain(_) | Host::Any => return None,
+                    Host::External(_) | Host::Invalid => continue,
+                };
+                let is_foreign =
+                    origin.name.kind == Kind::VirtualService || *namespace != origin.name.namespace;
+                contested.extend(is_foreign.then_some(namespace));
+            }
+        }
+        Some(contested)
     }
 
     /// The parents that HTTPRoutes of the callers' namespace lose to a GRPCRoute, each with its position in the route (GEP-1294).

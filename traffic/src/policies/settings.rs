@@ -123,7 +123,7 @@ impl Policies {
     }
 
     fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = Candidate<'_>> {
-        self.settings.iter().filter_map(move |(origin, settings)| {
+        self.settings.of(service).filter_map(move |(origin, settings)| {
             let exactness = settings
                 .hosts
                 .iter()

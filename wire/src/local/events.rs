@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::snapshot::{Change, Delta, EndpointChanges, KnownAddress, LocalExport};
+use tombolo_clusterset::snapshot::{Change, Delta, EndpointChanges, KnownAddress, LocalExport, PolicyObject};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 
 use crate::convert::{address_lists, endpoint_changes, trust_bundle};
@@ -79,14 +79,20 @@ pub(super) fn known_address_events<'a>(
 
 /// The events for changed traffic policies.
 pub fn policy_events(delta: &Delta) -> impl Iterator<Item = v1::SnapshotEvent> + '_ {
-    delta.policies.iter().map(|change| match change {
+    delta.policies.iter().map(policy_event)
+}
+
+/// The event for one of them.
+#[must_use]
+pub fn policy_event(change: &Change<String, Arc<PolicyObject>>) -> v1::SnapshotEvent {
+    match change {
         Change::Upsert(key, policy) => apply(Entry::Policy(v1::PolicyObject {
             key: key.clone(),
             created_ms: policy.created_ms,
             document: policy.document.clone(),
         })),
         Change::Remove(key) => delete(Key::Policy(key.clone())),
-    })
+    }
 }
 
 /// The event for an import.

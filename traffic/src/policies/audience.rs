@@ -1,0 +1,60 @@
+//! Which sidecars need an object.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tombolo_clusterset::{Namespace, ServiceKey};
+
+use super::index::Hosts;
+use super::{Origin, Policies};
+use crate::external::Externals;
+use crate::finding::Findings;
+use crate::hosts::Host;
+use crate::kinds::access::is_root;
+use crate::kinds::service_entry;
+use crate::object::{Kind, Object, ObjectName};
+
+/// The sidecars that need an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Audience {
+    /// Those of a namespace.
+    Namespace(Namespace),
+    /// Those that call or serve a service.
+    Service(ServiceKey),
+}
+
+impl Policies {
+    /// The audiences of those `objects` that not every sidecar needs. The policies must be made from the same objects.
+    #[must_use]
+    pub fn audiences(&self, objects: &[Object]) -> BTreeMap<&ObjectName, Vec<Audience>> {
+        let entries = objects
+            .iter()
+            .filter(|object| object.name.kind == Kind::ServiceEntry);
+        let externals = Externals::new(
+            entries.filter_map(|object| service_entry::entry(object, &mut Findings::default())),
+        );
+        // Sidecars do not ask for hosts outside the clusterset, whose names can look like those of services.
+        let of_host = |host: &Host| {
+            let service = host.service().filter(|_| !externals.describe(host))?;
+            Some(Audience::Service(service.clone()))
+        };
+        let routes = (self.routes.iter())
+            .map(|(origin, routes)| (origin, routes.hosts().map(of_host).collect::<Option<Vec<_>>>()));
+        let settings = (self.settings.iter())
+            .map(|(origin, settings)| (origin, settings.hosts().map(of_host).collect()));
+        // Callers follow the mTLS modes of other namespaces.
+        let with_modes: BTreeSet<&Origin> = self.modes.iter().map(|(origin, _)| origin).collect();
+        let local = self.access.iter().map(|(origin, _)| origin);
+        let local = (local.chain(self.tokens.iter().map(|(origin, _)| origin)))
+            .chain(self.telemetry.iter().map(|(origin, _)| origin));
+        let local = local.filter(|origin| !is_root(&origin.name.namespace) && !with_modes.contains(origin));
+        let local = local.map(|origin| {
+            (
+                origin,
+                Some(vec![Audience::Namespace(origin.name.namespace.clone())]),
+            )
+        });
+        let all = routes.chain(settings).chain(local);
+        all.filter_map(|(origin, audiences)| Some((&origin.name, audiences?)))
+            .collect()
+    }
+}
