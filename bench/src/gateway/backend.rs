@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::content::{Answer, HEAD_END, PIECE, RequestKind, pattern, read};
+use super::content::{Answer, HEAD_END, LARGE, PIECE, RequestKind, pattern, read};
 
 /// Buffer size, bytes. It is larger than a request, because a read that does not fill its buffer tells the runtime that
 /// there is no more data.
@@ -59,15 +59,21 @@ async fn serve(mut stream: TcpStream) -> io::Result<()> {
                 stream.write_all(answer.to(tag)).await?;
                 return stream.shutdown().await;
             }
-            Some((RequestKind::Bulk, length)) => {
-                let mut sent = 0;
-                while sent < length {
-                    let piece = (length - sent).min(PIECE as u64) as usize;
-                    stream.write_all(pattern(sent, piece)).await?;
-                    sent += piece as u64;
-                }
+            Some((RequestKind::Bulk, length)) => send_pattern(&mut stream, length).await?,
+            Some((RequestKind::Large, _)) => {
+                let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\n\r\n");
+                stream.write_all(head.as_bytes()).await?;
+                send_pattern(&mut stream, LARGE as u64).await?;
             }
             None => return Err(io::Error::from(io::ErrorKind::InvalidData)),
         }
     }
+}
+
+async fn send_pattern(stream: &mut TcpStream, length: u64) -> io::Result<()> {
+    for sent in (0..length).step_by(PIECE) {
+        let piece = (length - sent).min(PIECE as u64) as usize;
+        stream.write_all(pattern(sent, piece)).await?;
+    }
+    Ok(())
 }

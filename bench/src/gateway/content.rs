@@ -9,6 +9,9 @@ use anyhow::{Result, ensure};
 /// Size of an answer's body, bytes: a small call.
 pub(super) const BODY: usize = 1024;
 
+/// Size of a large answer's body, bytes.
+pub(super) const LARGE: usize = 1 << 20;
+
 /// Size of reads and writes in bulk transfers, bytes.
 pub(super) const PIECE: usize = 256 * 1024;
 
@@ -27,10 +30,12 @@ pub(super) enum RequestKind {
     LastCall,
     /// A part of the pattern without headers. The tag is its length.
     Bulk,
+    /// An answer with [`LARGE`] bytes of the pattern.
+    Large,
 }
 
 impl RequestKind {
-    const ALL: [RequestKind; 3] = [RequestKind::Call, RequestKind::LastCall, RequestKind::Bulk];
+    const ALL: [RequestKind; 4] = [Self::Call, Self::LastCall, Self::Bulk, Self::Large];
 
     /// The name in the request. All names have the same length.
     const fn word(self) -> &'static str {
@@ -38,6 +43,7 @@ impl RequestKind {
             RequestKind::Call => "call",
             RequestKind::LastCall => "last",
             RequestKind::Bulk => "bulk",
+            RequestKind::Large => "huge",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What access rules, logs and traces add to a request through two sidecars.
+//! What access rules, logs and traces add to a request through two sidecars, and what a changed route costs a sidecar.
 //!
 //! The differences are much smaller than the changes in the speed of a shared machine. Therefore all requests also pass a plain relay on
 //! the same core, and its time per request tells how fast the machine was during each turn.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -73,7 +73,41 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             goal: Goal::at_most(1.12, "neither"),
             ..Row::new("CPU per request with access log and 1 % traces", "µs", samples(3))
         },
+        changed_route(&clusterset, &pair, effort)?,
     ])
+}
+
+/// The CPU time of the caller's sidecar for one changed route, among many routes and among few.
+fn changed_route(clusterset: &Clusterset, pair: &Contender, effort: &Effort) -> Result<Row> {
+    const CHANGES: u32 = 10;
+    let sidecar = pair.processes.first().context("the pair has no sidecar")?;
+    let spent = || anyhow::Ok(sidecar.thread_times()?.values().sum::<Duration>());
+    let route = |number| {
+        let text = include_str!("route.yaml").replace("NAME", &format!("routed-{number}"));
+        text.replace("PORT", "80")
+    };
+    let mut sets = [5_000, 50].map(|count| (0..count).map(route).collect::<String>());
+    let mut turns = in_turns(&mut sets, effort.rounds, |routes| {
+        clusterset.apply("before", routes)?;
+        let before = spent()?;
+        for change in 0..CHANGES {
+            clusterset.apply(&format!("change {change}"), routes)?;
+        }
+        Ok((spent()?.saturating_sub(before) / CHANGES).as_secs_f64() * 1e6)
+    })?;
+    let mut samples = || turns.pop().into_iter().flatten().collect();
+    Ok(Row {
+        peers: vec![Peer {
+            name: "50 routes",
+            samples: samples(),
+        }],
+        goal: Goal::at_most(2.0, "50 routes"),
+        ..Row::new(
+            "CPU of a sidecar for one changed route among 5,000",
+            "µs",
+            samples(),
+        )
+    })
 }
 
 /// CPU time per request during one turn.

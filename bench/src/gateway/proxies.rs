@@ -72,14 +72,42 @@ impl Proxy {
     }
 }
 
+/// One HAProxy.
 pub(super) fn haproxy(bed: &Bed) -> Result<Contender> {
-    let proxy = Proxy::new(36, BACKEND);
+    haproxies(bed, &[("haproxy-http", Proxy::new(36, BACKEND))])
+}
+
+/// One HAProxy with HTTP/2 on both sides.
+pub(super) fn haproxy_for_grpc(bed: &Bed) -> Result<Contender> {
+    let http2 = || "proto h2".to_owned();
+    let proxy = Proxy::new(41, GRPC).with("SERVER_TLS", http2());
+    haproxies(bed, &[("haproxy-grpc", proxy.with("CLIENT_TLS", http2()))])
+}
+
+/// Two HAProxies with HTTP/2 over mTLS between them.
+pub(super) fn haproxies_with_mtls(bed: &Bed, clusterset: &Clusterset) -> Result<Contender> {
+    let tls = |near| {
+        let [chain, key, roots] = clusterset.certificate(near);
+        let both = bed.folder(&format!("haproxy-keys-{near}"))?.join("both.pem");
+        fs::write(&both, fs::read_to_string(chain)? + &fs::read_to_string(key)?)?;
+        let (both, roots) = (path_text(&both)?, path_text(&roots)?);
+        anyhow::Ok(format!(
+            "ssl verify required ca-file {roots} crt {both} ssl-min-ver TLSv1.3 alpn h2"
+        ))
+    };
+    let far = Proxy::new(42, BACKEND).with("SERVER_TLS", tls(false)?);
+    let near = Proxy::new(43, far.listen).with("CLIENT_TLS", tls(true)?);
+    haproxies(bed, &[("haproxy-mtls-near", near), ("haproxy-mtls-far", far)])
+}
+
+/// Clients call the first one.
+fn haproxies(bed: &Bed, proxies: &[(&str, Proxy)]) -> Result<Contender> {
     let template = include_str!("peers/haproxy-http.cfg");
-    let process = proxy.start(bed, "haproxy-http", HAPROXY, &["-db", "-f"], template)?;
+    let start = |(name, proxy): &(&str, Proxy)| proxy.start(bed, name, HAPROXY, &["-db", "-f"], template);
     Ok(Contender {
         name: "HAProxy",
-        processes: vec![process],
-        entry: proxy.listen,
+        processes: proxies.iter().map(start).collect::<Result<_>>()?,
+        entry: proxies.first().context("there is no proxy")?.1.listen,
     })
 }
 

@@ -120,9 +120,13 @@ impl Clusterset {
 
     /// Starts the sidecar of a workload in `far` that calls `service`.
     pub(super) fn sidecar(&self, bed: &Bed, service: &str) -> Result<Contender> {
-        let mut sidecar = start_role(bed, &self.folder, SERVER_CORE, "sidecar", FAR, &[])?;
+        self.sidecar_in(bed, FAR, service)
+    }
+
+    fn sidecar_in(&self, bed: &Bed, cluster: Cluster, service: &str) -> Result<Contender> {
+        let mut sidecar = start_role(bed, &self.folder, SERVER_CORE, "sidecar", cluster, &[])?;
         let imports = sidecar.until("it knows all services", || {
-            let state: Value = serde_json::from_str(&get(FAR.admin("sidecar"), "/state")?)?;
+            let state: Value = serde_json::from_str(&get(cluster.admin("sidecar"), "/state")?)?;
             let imports = state["snapshot"]["imports"].as_u64();
             ensure!(imports == Some(SERVICES as u64), "{imports:?} of {SERVICES}");
             Ok(())
@@ -133,15 +137,27 @@ impl Clusterset {
         Ok(Contender {
             name: "Tombolo",
             processes: vec![sidecar],
-            entry: self.listener(CLIENT_RANGE, service, endpoint.port())?,
+            entry: self.listener((cluster, CLIENT_RANGE), service, endpoint.port())?,
         })
     }
 
     /// Starts the sidecars of a caller and of the backend, with mTLS between them.
     pub(super) fn sidecars(&self, bed: &Bed) -> Result<Contender> {
+        self.sidecars_from(bed, FAR)
+    }
+
+    /// The same with the caller in `near`, and with both gateways between them.
+    pub(super) fn sidecars_in_two_clusters(&self, bed: &Bed) -> Result<Contender> {
+        let gateways = self.gateways(bed, SERVER_CORE)?;
+        let mut caller = self.sidecars_from(bed, NEAR)?;
+        caller.processes.extend(gateways.processes);
+        Ok(caller)
+    }
+
+    fn sidecars_from(&self, bed: &Bed, cluster: Cluster) -> Result<Contender> {
         let options = ["--workload", "shop/guarded"];
         let guard = start_role(bed, &self.folder, SERVER_CORE, "guard", FAR, &options)?;
-        let mut caller = self.sidecar(bed, "guarded")?;
+        let mut caller = self.sidecar_in(bed, cluster, "guarded")?;
         caller.processes.push(guard);
         Ok(caller)
     }
@@ -166,8 +182,9 @@ impl Clusterset {
             unfinished,
             self.folder.join(FAR.name).join("manifests/policies.yaml"),
         )?;
-        for range in [CLIENT_RANGE, GUARD_RANGE] {
-            let listener = self.listener(range, "other-99", BACKEND.port())?;
+        // The caller's sidecar is asked last, so that waiting costs it little.
+        for range in [GUARD_RANGE, CLIENT_RANGE] {
+            let listener = self.listener((FAR, range), "other-99", BACKEND.port())?;
             let applied = try_within(Duration::from_secs(30), "the policies apply", || {
                 match get(listener, "/") {
                     Ok(answer) if answer == name => Ok(()),
@@ -180,8 +197,8 @@ impl Clusterset {
     }
 
     /// Where the sidecar with `range` listens for a service: at the offset of its clusterset IP.
-    fn listener(&self, range: u8, service: &str, port: u16) -> Result<SocketAddr> {
-        let file = self.folder.join(FAR.name).join("data/vips.json");
+    fn listener(&self, (cluster, range): (Cluster, u8), service: &str, port: u16) -> Result<SocketAddr> {
+        let file = self.folder.join(cluster.name).join("data/vips.json");
         let vips: Value = serde_json::from_str(&fs::read_to_string(file)?)?;
         let held = vips["held"].as_array().context("vips.json has no addresses")?;
         let ours = held
@@ -256,6 +273,15 @@ impl Cluster {
         fs::create_dir_all(folder.join("manifests"))?;
         if name == FAR.name {
             fs::write(folder.join("manifests/services.yaml"), manifests())?;
+        } else {
+            let route = include_str!("route.yaml")
+                .replace("NAME", "guarded")
+                .replace("PORT", &GUARDED.port().to_string());
+            let route = route.replace(
+                r#"group: "", kind: Service"#,
+                "group: multicluster.x-k8s.io, kind: ServiceImport",
+            );
+            fs::write(folder.join("manifests/route.yaml"), route)?;
         }
         let config = folder.join("cluster.toml");
         let toml = format!(

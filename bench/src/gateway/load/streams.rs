@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use super::{Client, Seen, run_clients};
-use crate::gateway::content::{Answer, PIECE, RequestKind, pattern, request};
+use crate::gateway::content::{Answer, HEAD_END, LARGE, PIECE, RequestKind, pattern, request};
 
 /// Size of a bulk answer, bytes. It is so large that the pause before the next one does not matter.
 const BULK: u64 = 32 * 1024 * 1024;
@@ -30,6 +30,10 @@ impl Caller {
         let stream = TcpStream::connect(entry)
             .await
             .with_context(|| format!("cannot connect to {entry}"))?;
+        Self::of(stream, number)
+    }
+
+    fn of(stream: TcpStream, number: u64) -> Result<Caller> {
         stream.set_nodelay(true)?;
         let answer = Answer::new();
         let buffer = vec![0; 2 * answer.len()];
@@ -67,6 +71,44 @@ impl Client for Caller {
     }
 }
 
+/// A client that keeps its connection and asks for large answers.
+struct Downloader(Caller);
+
+impl Client for Downloader {
+    async fn ask(&mut self) -> Result<()> {
+        let Caller { stream, buffer, .. } = &mut self.0;
+        buffer.resize(PIECE, 0);
+        stream
+            .write_all(request(RequestKind::Large, 0).as_bytes())
+            .await?;
+        let (mut filled, mut start) = (0, None);
+        while start.is_none() {
+            let more = stream.read(&mut buffer[filled..]).await?;
+            ensure!(more > 0, "the connection ended before the answer");
+            filled += more;
+            start = (buffer[..filled].windows(HEAD_END.len())).position(|bytes| bytes == HEAD_END);
+        }
+        ensure!(buffer.starts_with(b"HTTP/1.1 200"), "the answer is an error");
+        let (mut part, mut read) = (start.unwrap_or_default() + HEAD_END.len()..filled, 0);
+        loop {
+            ensure!(
+                buffer[part.clone()] == *pattern(read as u64, part.len()),
+                "wrong data after byte {read}"
+            );
+            read += part.len();
+            if read >= LARGE {
+                ensure!(read == LARGE, "{read} bytes instead of {LARGE}");
+                return Ok(());
+            }
+            part = 0..stream.read(buffer).await?;
+            ensure!(
+                !part.is_empty(),
+                "the connection ended after {read} of {LARGE} bytes"
+            );
+        }
+    }
+}
+
 /// A client that opens a new connection for each request.
 struct NewConnection {
     entry: SocketAddr,
@@ -87,6 +129,34 @@ pub(in crate::gateway) async fn calls(entry: SocketAddr, clients: usize, turn: D
         let mut caller = Caller::connect(entry, number).await?;
         caller.ask().await?;
         Ok(caller)
+    })
+    .await
+}
+
+/// Like [`calls`], with a loopback address of its own for each client.
+pub(in crate::gateway) async fn calls_from_many_addresses(
+    entry: SocketAddr,
+    clients: usize,
+    turn: Duration,
+) -> Result<Seen> {
+    run_clients(clients, turn, |number| async move {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(([127, 23, 0, u8::try_from(number + 1)?], 0).into())?;
+        let mut caller = Caller::of(socket.connect(entry).await?, number)?;
+        caller.ask().await?;
+        Ok(caller)
+    })
+    .await
+}
+
+/// Like [`calls`], with large answers.
+pub(in crate::gateway) async fn large_calls(
+    entry: SocketAddr,
+    clients: usize,
+    turn: Duration,
+) -> Result<Seen> {
+    run_clients(clients, turn, |number| async move {
+        Ok(Downloader(Caller::connect(entry, number).await?))
     })
     .await
 }
