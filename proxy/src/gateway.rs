@@ -20,6 +20,7 @@ use tombolo_tunnel::IncomingFlow;
 
 use self::endpoint_rules::EndpointRules;
 use crate::callee::{Callee, PortId};
+use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
@@ -175,6 +176,8 @@ impl Gateway {
                 permit,
                 Box::new(Route {
                     source: source.clone(),
+                    version: matches!(&client, Client::Tunnel(flow) if flow.header().is_http1)
+                        .then_some(Version::Http1),
                     ..route
                 }),
             ))

@@ -25,8 +25,11 @@ pub const FORWARDED: &[u8] = b"tombolo-sidecar-forwarded/1";
 /// Many streams within TLS, each with the HTTP/1 requests of one connection.
 pub const SHARED: &[u8] = b"tombolo-sidecar-shared/1";
 
+/// The same, after a first message in which a gateway names the caller of all streams.
+pub const FORWARDED_SHARED: &[u8] = b"tombolo-sidecar-forwarded-shared/1";
+
 /// Connects to the sidecar of a workload in `namespace` of this cluster. `stream` leads to its `address`. A gateway names the `caller`
-/// that it speaks for, or itself if the caller has no identity. Returns whether the connection is [`SHARED`], which needs `may_share`.
+/// that it speaks for, or itself if the caller has no identity. Returns whether the connection is shared, which needs `may_share`.
 ///
 /// # Errors
 /// The other side did not prove such an identity. There is no fallback to plain text.
@@ -47,6 +50,7 @@ pub(crate) async fn to_workload(
     let own = identity.id();
     let caller = caller.or_else(|| is_gateway(&own).then_some(&own));
     let protocols: &[&[u8]] = match caller {
+        Some(_) if may_share => &[FORWARDED_SHARED, FORWARDED, ALPN],
         Some(_) => &[FORWARDED, ALPN],
         None if may_share => &[SHARED, ALPN],
         None => &[ALPN],
@@ -54,12 +58,12 @@ pub(crate) async fn to_workload(
     let connector = TlsConnector::from(identity.client_tls(permit, protocols));
     // The verifier checks the SPIFFE id. It ignores this name, and the name is not sent.
     let mut stream = connector.connect(ServerName::from(address), stream).await?;
-    if let Some(caller) = caller.filter(|_| stream.get_ref().1.alpn_protocol() == Some(FORWARDED)) {
+    let (is_forwarded, is_shared) = negotiated(stream.get_ref().1);
+    if let Some(caller) = caller.filter(|_| is_forwarded) {
         let source = caller.to_string();
         let message = frame::encode(&v1::ForwardedCaller { source }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
     }
-    let is_shared = stream.get_ref().1.alpn_protocol() == Some(SHARED);
     Ok((of_tls(stream), is_shared))
 }
 
@@ -80,7 +84,7 @@ pub(crate) struct Session {
     pub(crate) caller: Option<SpiffeId>,
     /// Whether a gateway has named the caller. It names itself for clients without an identity.
     pub(crate) is_forwarded: bool,
-    /// Whether the connection is [`SHARED`].
+    /// Whether the connection carries many streams.
     pub(crate) is_shared: bool,
 }
 
@@ -102,7 +106,8 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
         );
         may_call && id.cluster() == own.as_ref()
     });
-    let acceptor = TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED, SHARED, ALPN]));
+    let acceptor =
+        TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED_SHARED, FORWARDED, SHARED, ALPN]));
     let mut stream = acceptor.accept(stream).await?;
     let chain = stream
         .get_ref()
@@ -111,17 +116,26 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
         .unwrap_or_default()
         .to_vec();
     let mut caller = chain.first().and_then(|leaf| spiffe_id(leaf).ok());
-    let is_forwarded = stream.get_ref().1.alpn_protocol() == Some(FORWARDED);
+    let (is_forwarded, is_shared) = negotiated(stream.get_ref().1);
     if is_forwarded {
         caller = Some(forwarded(&mut stream, caller).await?);
     }
     Ok(Session {
-        is_shared: stream.get_ref().1.alpn_protocol() == Some(SHARED),
+        is_shared,
         stream: of_tls(stream),
         chain,
         caller,
         is_forwarded,
     })
+}
+
+/// Whether a gateway names the caller, and whether the connection is shared.
+fn negotiated(session: &rustls::CommonState) -> (bool, bool) {
+    let protocol = session.alpn_protocol();
+    (
+        matches!(protocol, Some(FORWARDED | FORWARDED_SHARED)),
+        matches!(protocol, Some(SHARED | FORWARDED_SHARED)),
+    )
 }
 
 fn is_gateway(id: &SpiffeId) -> bool {

@@ -102,7 +102,7 @@ async fn main() -> Outcome<()> {
         endpoint: None,
         source,
         client: "127.0.0.1:40000".parse()?,
-        traceparent: None,
+        is_http1: false,
         cluster: None,
     };
     for choice in [TransportChoice::Quic, TransportChoice::H2] {

@@ -12,45 +12,6 @@ use tombolo_wire::{convert, v1};
 /// is refused without reading it.
 pub const HEADER_MAX: usize = 4 * 1024;
 
-/// Length of a `traceparent` of version 00, bytes (W3C Trace Context §3.2.2).
-const TRACEPARENT_LEN: usize = 55;
-
-/// A W3C trace context, version 00: `00-<32 hex>-<16 hex>-<2 hex>`, lower case, neither id all zeros.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub struct TraceParent(String);
-
-impl TraceParent {
-    /// Parses a `traceparent`. A malformed one is treated as absent (W3C Trace Context §3.2.2.2).
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        if text.len() != TRACEPARENT_LEN || !text.is_ascii() {
-            return None;
-        }
-        let parts: Vec<&str> = text.split('-').collect();
-        let [version, trace, parent, flags] = parts[..] else {
-            return None;
-        };
-        let hex = |part: &str, len| {
-            part.len() == len && part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-        };
-        let zero = |part: &str| part.bytes().all(|b| b == b'0');
-        let valid = version == "00" && hex(trace, 32) && hex(parent, 16) && hex(flags, 2);
-        (valid && !zero(trace) && !zero(parent)).then(|| Self(text.to_owned()))
-    }
-
-    /// The value of the HTTP header.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for TraceParent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// The header of a flow; the same on both transports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowHeader {
@@ -66,8 +27,8 @@ pub struct FlowHeader {
     pub source: SpiffeId,
     /// Address of the client in its own cluster.
     pub client: SocketAddr,
-    /// Trace context, if the client sent one.
-    pub traceparent: Option<TraceParent>,
+    /// Whether a sidecar sends HTTP/1 requests.
+    pub is_http1: bool,
     /// The exporting cluster, if the receiving gateway must forward the flow to it.
     pub cluster: Option<ClusterId>,
 }
@@ -136,11 +97,7 @@ impl FlowHeader {
             endpoint: self.endpoint.map(convert::address_bytes).unwrap_or_default(),
             source: self.source.to_string(),
             client: self.client.to_string(),
-            traceparent: self
-                .traceparent
-                .as_ref()
-                .map(|trace| trace.0.clone())
-                .unwrap_or_default(),
+            http1: self.is_http1,
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     }
@@ -175,12 +132,6 @@ impl FlowHeader {
             .client
             .parse()
             .map_err(|_| field("client", "not of the form IP:PORT"))?;
-        let traceparent = match wire.traceparent.as_str() {
-            "" => None,
-            text => Some(
-                TraceParent::parse(text).ok_or_else(|| field("traceparent", "not a W3C trace context"))?,
-            ),
-        };
         let cluster = match wire.cluster.as_str() {
             "" => None,
             text => Some(ClusterId::parse(text).map_err(|error| field("cluster", error))?),
@@ -192,7 +143,7 @@ impl FlowHeader {
             endpoint,
             source,
             client,
-            traceparent,
+            is_http1: wire.http1,
             cluster,
         })
     }
@@ -226,7 +177,7 @@ mod tests {
             endpoint: Some("10.0.0.7".parse().unwrap()),
             source: SpiffeId::parse("spiffe://demo-abc/cluster/west/ns/shop/sa/cart").unwrap(),
             client: "127.0.0.1:40000".parse().unwrap(),
-            traceparent: TraceParent::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),
+            is_http1: true,
             cluster: Some(ClusterId::parse("east").unwrap()),
         }
     }
@@ -236,7 +187,7 @@ mod tests {
         let full = header();
         let bare = FlowHeader {
             endpoint: None,
-            traceparent: None,
+            is_http1: false,
             cluster: None,
             protocol: Protocol::Udp,
             ..header()
@@ -253,7 +204,7 @@ mod tests {
     #[test]
     fn each_field_is_checked() {
         type Break = fn(&mut v1::FlowHeader);
-        let table: [(&str, Break); 13] = [
+        let table: [(&str, Break); 12] = [
             ("service", |h| h.service = None),
             ("service", |h| {
                 h.service = Some(v1::ServiceKey {
@@ -272,7 +223,6 @@ mod tests {
             }),
             ("client", |h| h.client = "localhost:80".into()),
             ("client", |h| h.client = String::new()),
-            ("traceparent", |h| h.traceparent = "00-zz".into()),
             ("cluster", |h| h.cluster = "East".into()),
         ];
         for (at, (expected, change)) in table.into_iter().enumerate() {
@@ -307,22 +257,6 @@ mod tests {
                 allowed,
                 "{peer}"
             );
-        }
-    }
-
-    #[test]
-    fn trace_contexts_are_checked_as_in_the_w3c_standard() {
-        let table = [
-            ("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", true),
-            ("00-0AF7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", false),
-            ("00-00000000000000000000000000000000-b7ad6b7169203331-01", false),
-            ("00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01", false),
-            ("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", false),
-            ("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-1", false),
-            ("", false),
-        ];
-        for (text, valid) in table {
-            assert_eq!(TraceParent::parse(text).is_some(), valid, "{text:?}");
         }
     }
 }

@@ -123,7 +123,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             endpoint: None,
             source: identity.id(),
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
-            traceparent: None,
+            is_http1: false,
             cluster: Some("kind".parse().unwrap()),
         };
         let flow = tunnel.open(&header).await?;

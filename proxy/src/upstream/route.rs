@@ -17,7 +17,7 @@ pub(crate) struct Route {
     pub(crate) callee: Callee,
     /// Best first. The first one that answers counts.
     pub(crate) attempts: Vec<Attempt>,
-    /// The version of HTTP that this process speaks to the backend. None: it copies bytes.
+    /// The version of HTTP that a sidecar speaks to the backend. None: the content is not known.
     pub(crate) version: Option<Version>,
     pub(crate) client: SocketAddr,
     /// The caller of a flow from a tunnel. This process speaks for it.

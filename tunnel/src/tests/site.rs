@@ -240,7 +240,7 @@ impl Site {
             endpoint: None,
             source: self.member.id("ns/shop/sa/client"),
             client: "127.0.0.1:40000".parse().unwrap(),
-            traceparent: None,
+            is_http1: false,
             cluster: None,
         }
     }

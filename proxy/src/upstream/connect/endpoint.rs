@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_trust::SpiffeId;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::own::OwnConnection;
@@ -59,13 +58,7 @@ pub(super) async fn tcp(
         let connecting = async {
             match &namespace {
                 Some(namespace) => {
-                    to_sidecar(
-                        &upstream,
-                        &(address, namespace.clone()),
-                        (source.as_deref(), may_share),
-                        limit,
-                    )
-                    .await
+                    to_sidecar(&upstream, &(address, namespace.clone(), source), may_share, limit).await
                 }
                 None => dial(&upstream, address, limit).await,
             }
@@ -94,10 +87,11 @@ pub(super) async fn tcp(
 async fn to_sidecar(
     upstream: &Upstream,
     key: &Key,
-    (caller, may_share): (Option<&SpiffeId>, bool),
+    may_share: bool,
     limit: Duration,
 ) -> Result<(Stream, Option<OwnConnection>), ConnectError> {
-    let (&(address, ref namespace), shared, process) = (key, &upstream.connector.shared, &upstream.process);
+    let (address, namespace, caller) = (key.0, &key.1, key.2.as_deref());
+    let (shared, process) = (&upstream.connector.shared, &upstream.process);
     if may_share && let Some(stream) = shared.open(key).await {
         return Ok((stream, None));
     }

@@ -1,14 +1,16 @@
-//! The shared connections to other sidecars. A stream in one of them takes the place of a connection for HTTP/1.
+//! The shared connections to sidecars. A stream in one of them takes the place of a connection for HTTP/1.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
 use tombolo_daemon::seam::net::Stream;
+use tombolo_trust::SpiffeId;
 
 use super::own::OwnConnection;
 use crate::mux::{Multiplexer, Side};
@@ -20,11 +22,11 @@ const AGE_MAX: Duration = Duration::from_secs(600);
 /// A connection counts as lost if a stream is not accepted in this time. Another pod may have got the address of a failed one.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The address of a sidecar, and the namespace that it has proven.
-pub(super) type Key = (SocketAddr, Namespace);
+/// The address of a sidecar, the namespace that it has proven, and the caller that a gateway has named to it.
+pub(super) type Key = (SocketAddr, Namespace, Option<Arc<SpiffeId>>);
 
 #[derive(Debug, Default)]
-pub(super) struct SharedConnections(Mutex<BTreeMap<Key, Vec<Entry>>>);
+pub(super) struct SharedConnections(Mutex<HashMap<Key, Vec<Entry>>>);
 
 #[derive(Debug)]
 struct Entry {

@@ -12,6 +12,7 @@ use tombolo_tunnel::{FlowHeader, OpenError, Tunnel};
 
 use super::error::{ConnectError, NoTunnel};
 use super::{Backend, DatagramBackend};
+use crate::codec::Version;
 use crate::upstream::Upstream;
 use crate::upstream::route::Route;
 
@@ -50,7 +51,7 @@ pub(super) async fn open(
         endpoint,
         source: named.cloned().unwrap_or_else(|| upstream.process.identity.id()),
         client: route.client,
-        traceparent: None,
+        is_http1: route.version == Some(Version::Http1),
         cluster: None,
     };
     let mut tried = BTreeSet::new();

@@ -96,7 +96,7 @@ impl Caller {
             endpoint: None,
             source: self.identity.id(),
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
-            traceparent: None,
+            is_http1: false,
             cluster: None,
         }
     }

@@ -111,7 +111,7 @@ fn flows() -> Vec<Seed> {
     let headless = v1::FlowHeader {
         endpoint: vec![10, 2, 0, 7].into(),
         protocol: v1::Protocol::Udp.into(),
-        traceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".to_owned(),
+        http1: true,
         cluster: "east".to_owned(),
         ..header.clone()
     };

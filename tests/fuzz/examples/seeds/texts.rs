@@ -165,10 +165,5 @@ fn names() -> Vec<Seed> {
         seed("key-without-slash", 7, &"shop.".repeat(1_000)),
         seed("operator-name", 8, "jo.doe"),
         seed("token-id", 9, "0123456789abcdef"),
-        seed(
-            "trace",
-            9,
-            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-        ),
     ]
 }

@@ -1,6 +1,6 @@
-//! Texts that are copied by people or sent by peers: join tokens, SPIFFE IDs, names and trace contexts.
+//! Texts that are copied by people or sent by peers: join tokens, SPIFFE IDs and names.
 //!
-//! A parsed value is printed as a text that is parsed to the check_round_trip value. An error message is short, whatever the length of
+//! A parsed value is printed as a text that is parsed to the same value. An error message is short, whatever the length of
 //! the input.
 
 use std::fmt::{Debug, Display};
@@ -8,7 +8,6 @@ use std::fmt::{Debug, Display};
 use tombolo_clusterset::{ClusterId, Label, Namespace, ServiceKey, ServiceName};
 use tombolo_trust::token::TOKEN_MAX;
 use tombolo_trust::{JoinToken, OperatorName, SpiffeId, TokenId, TrustDomain};
-use tombolo_tunnel::TraceParent;
 
 use super::REASON_MAX;
 use crate::Target;
@@ -41,9 +40,6 @@ fn run(input: &[u8]) {
         _ => {
             if let Some(id) = TokenId::parse(text) {
                 assert_eq!(id.to_string(), text);
-            }
-            if let Some(trace) = TraceParent::parse(text) {
-                assert_eq!(trace.as_str(), text);
             }
         }
     }
