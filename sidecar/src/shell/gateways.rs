@@ -92,17 +92,23 @@ impl Gateways {
 
     /// Applies the gateways of a snapshot. Tunnels to removed gateways are closed.
     pub(super) fn set_snapshot(&self, snapshot: &Snapshot, reported: Arc<LinkTable>) {
-        let gone: Vec<Slot> = {
+        let gone: Vec<(Gateway, Slot)> = {
             let mut inner = self.inner.lock();
             let gone = inner.pools.set_gateways(self.way.gateways(snapshot, &reported));
             inner.reported = reported;
-            gone.iter()
-                .filter_map(|gateway| inner.slots.remove(gateway))
-                .collect()
+            let slot = |gateway| inner.slots.remove_entry(&gateway);
+            gone.into_iter().filter_map(slot).collect()
         };
-        for slot in gone {
-            if let Slot::Open(tunnel) = slot {
-                tunnel.go_away("the gateway is no longer in the snapshot", REMOVED_GRACE);
+        for (gateway, slot) in gone {
+            match slot {
+                // It reports its links for as long as its process runs. QUIC would notice its end much later.
+                Slot::Open(tunnel) if self.way == Way::Local && gateway.cluster == self.cluster => {
+                    tunnel.close("the gateway on this machine has stopped");
+                }
+                Slot::Open(tunnel) => {
+                    tunnel.go_away("the gateway is no longer in the snapshot", REMOVED_GRACE)
+                }
+                Slot::Dialling(_) => {}
             }
         }
     }

@@ -14,10 +14,12 @@ use tombolo_trust::SpiffeId;
 
 use super::own::OwnConnection;
 use crate::mux::{Multiplexer, Side};
-use crate::upstream::pool::IDLE_MAX;
 
 /// A connection takes new streams for so long. The next one checks the certificates again.
 const AGE_MAX: Duration = Duration::from_secs(600);
+
+/// A connection without streams is kept so long, because a stream costs much less than a handshake.
+const IDLE_MAX: Duration = Duration::from_secs(55);
 
 /// A connection counts as lost if a stream is not accepted in this time. Another pod may have got the address of a failed one.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);

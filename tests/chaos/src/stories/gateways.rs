@@ -48,7 +48,7 @@ async fn killed(harness: &mut Harness) -> Result<()> {
 
 pub(super) const OWN_KILLED: Story = Story {
     name: "own-gateway-killed",
-    title: "the gateway of the calling cluster is killed for 5 s; calls through a sidecar do not notice",
+    title: "the gateway of the calling cluster is killed for 5 s; sidecars reach other clusters without it",
     share: Share::Nightly,
     load: Load {
         gateway: 0.0,
@@ -58,11 +58,11 @@ pub(super) const OWN_KILLED: Story = Story {
         ..Load::STEADY
     },
     needs: Needs::USUAL,
-    affected: Affected::Nothing,
+    affected: Affected::Path,
     budget: Budget {
         // There are no datagrams, because only sidecars are used.
         datagrams_lost_per_mille: None,
-        ..Budget::NOTHING
+        ..Budget::FAILOVER
     },
     run: |harness| -> Running<'_> { Box::pin(own_killed(harness)) },
 };

@@ -2,6 +2,7 @@
 
 mod balancing;
 mod connections;
+mod earlier;
 mod peer;
 mod protocols;
 

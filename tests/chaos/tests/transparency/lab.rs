@@ -1,8 +1,10 @@
 //! Two clusters, and services that a client in the first one reaches in four ways.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -188,6 +190,28 @@ impl Running {
     /// Where a client calls `service`.
     pub(super) fn address(&self, service: &Service) -> SocketAddr {
         self.addresses[&service.name]
+    }
+
+    /// Runs the sidecar of `account` from another program, until the result is dropped.
+    pub(super) fn replace_sidecar(
+        &self,
+        (cluster, account): (&str, &str),
+        binary: &OsStr,
+    ) -> impl Drop + use<> {
+        let role = if account == "client" {
+            "sidecar"
+        } else {
+            "sidecar-server"
+        };
+        self.clusterset.kill(cluster, Some(role), 10 * TIMEOUT);
+        let mut command = Command::new(binary);
+        command.args(["sidecar", "--workload", &format!("shop/{account}"), "--config"]);
+        command.arg(self.clusterset.clusters().join(cluster).join("cluster.toml"));
+        command.env(
+            "TOMBOLO_CLUSTER_DATA_DIR",
+            self.clusterset.data_dir().join("clusters").join(cluster),
+        );
+        tombolo_test_support::Running::start(&mut command)
     }
 
     /// Adds a policy to both clusters.
