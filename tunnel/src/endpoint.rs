@@ -91,6 +91,10 @@ impl EndpointConfig {
         Self {
             kind: Kind::Sidecar,
             reversible: false,
+            limits: Limits {
+                window: crate::limits::SIDECAR_WINDOW,
+                ..Limits::default()
+            },
             ..Self::gateway(cluster, None)
         }
     }

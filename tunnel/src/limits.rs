@@ -70,6 +70,9 @@ pub const FLOW_WINDOW: u32 = 1024 * 1024;
 /// block the others, which [`STALLED_MAX`] prevents.
 pub const TUNNEL_WINDOW: u32 = 64 * 1024 * 1024;
 
+/// The same in a sidecar. It has room for all flows of the tunnel, so that a client that stops reading never stops another one.
+pub const SIDECAR_WINDOW: u32 = FLOWS_PER_SIDECAR as u32 * FLOW_WINDOW;
+
 /// A reader that needs longer for one chunk (at most 64 KiB) counts as stopped. It is slower than 256 kbit/s.
 pub const STALL_AFTER: Duration = Duration::from_secs(2);
 
@@ -136,6 +139,8 @@ pub struct Limits {
     pub tunnels_per_identity: usize,
     /// See [`FLOWS_PER_TUNNEL`].
     pub flows_per_tunnel: usize,
+    /// See [`TUNNEL_WINDOW`].
+    pub window: u32,
     /// See [`HANDSHAKES_MAX`].
     pub handshakes: usize,
     /// See [`HANDSHAKES_PER_SOURCE`].
@@ -158,6 +163,7 @@ impl Default for Limits {
             tunnels: TUNNELS_MAX,
             tunnels_per_identity: TUNNELS_PER_IDENTITY,
             flows_per_tunnel: FLOWS_PER_TUNNEL,
+            window: TUNNEL_WINDOW,
             handshakes: HANDSHAKES_MAX,
             handshakes_per_source: HANDSHAKES_PER_SOURCE,
             header_timeout: HEADER_TIMEOUT,

@@ -95,7 +95,7 @@ impl H2Carrier {
         let io = Gathered::new(io);
         let handshake = h2::client::Builder::new()
             .initial_window_size(FLOW_WINDOW)
-            .initial_connection_window_size(TUNNEL_WINDOW)
+            .initial_connection_window_size(limits.window)
             .max_frame_size(FRAME_MAX)
             .max_header_list_size(HEADER_LIST_MAX)
             .max_send_buffer_size(SEND_BUFFER)
@@ -157,7 +157,7 @@ impl H2Carrier {
         let io = Gathered::new(io);
         let handshake = h2::server::Builder::new()
             .initial_window_size(FLOW_WINDOW)
-            .initial_connection_window_size(TUNNEL_WINDOW)
+            .initial_connection_window_size(limits.window)
             .max_frame_size(FRAME_MAX)
             .max_header_list_size(HEADER_LIST_MAX)
             .max_send_buffer_size(SEND_BUFFER)

@@ -18,7 +18,7 @@ use tombolo_daemon::seam::net::Network;
 
 use self::runtime::DeferringRuntime;
 use super::cut::{CutSet, CutSocket};
-use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FLOW_WINDOW, Limits, SEND_WINDOW, TUNNEL_WINDOW};
+use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FLOW_WINDOW, Limits, SEND_WINDOW};
 
 /// The protocol of the TLS handshake (RFC 7301). Change it only for what the hello's version cannot negotiate.
 pub(crate) const ALPN: &[u8] = b"tombolo/1";
@@ -104,7 +104,7 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     transport.max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS));
     transport.max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS));
     transport.stream_receive_window(VarInt::from_u32(FLOW_WINDOW));
-    transport.receive_window(VarInt::from_u32(TUNNEL_WINDOW));
+    transport.receive_window(VarInt::from_u32(limits.window));
     transport.send_window(SEND_WINDOW);
     transport.datagram_receive_buffer_size(Some(DATAGRAM_BUFFER));
     transport.datagram_send_buffer_size(DATAGRAM_SEND_BUFFER);

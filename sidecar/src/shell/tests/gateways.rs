@@ -246,3 +246,22 @@ async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost() {
     let reset = tokio::time::timeout(Duration::from_secs(3), flow.read_u8()).await;
     assert!(reset.expect("a reset within the timeout").is_err());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel() {
+    use tokio::io::AsyncReadExt;
+    use tombolo_tunnel::limits::{FLOW_WINDOW, TUNNEL_WINDOW};
+
+    let caller = Caller::new().await;
+    let header = &FlowHeader {
+        port: super::site::DOWNLOAD_PORT,
+        ..caller.header()
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..TUNNEL_WINDOW / FLOW_WINDOW + 16 {
+        let opened = caller.open(|tunnel| async move { tunnel.open(header).await });
+        let mut flow = in_time(opened).await.unwrap();
+        in_time(flow.read_exact(&mut [0; 4096])).await.unwrap();
+        stalled.push(flow);
+    }
+}

@@ -377,6 +377,9 @@ pub(super) fn unused_address() -> SocketAddr {
     Box::leak(Box::new(socket)).local_addr().unwrap()
 }
 
+/// At this port, the backend of a [`Remote`] sends without an end.
+pub(super) const DOWNLOAD_PORT: u16 = 19;
+
 /// The gateway of another cluster, with a backend of the same name.
 pub(super) struct Remote {
     pub(super) endpoint: Endpoint,
@@ -406,6 +409,11 @@ impl Accept for Backend {
                     while let Some(payload) = flow.recv().await {
                         let answer = [name.as_bytes(), b":", &payload[..]].concat();
                         drop(flow.send(answer.into()).await);
+                    }
+                }
+                (None, _) if flow.header().port == DOWNLOAD_PORT => {
+                    if let Ok(mut flow) = flow.accept().await {
+                        drop(tokio::io::copy(&mut tokio::io::repeat(7), &mut flow).await);
                     }
                 }
                 (None, _) => {
