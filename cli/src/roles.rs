@@ -19,7 +19,7 @@ use tombolo_kubernetes::{Kubernetes, PrepareError, Tunnels};
 use crate::commands::pod_resolver;
 use crate::policies::request::Caller;
 use crate::sample;
-use crate::site::Site;
+use crate::site::{Site, file_layout};
 use crate::up::PARENT_VARIABLE;
 
 /// Environment variable with the namespace of this pod.
@@ -103,6 +103,7 @@ pub(crate) async fn gateway(config: &Path) -> Result<()> {
         site,
         section: gateway,
         own_ports: agent.directory().is_none(),
+        layout: file_layout(),
     };
     run("gateway", &cluster, |seams, shutdown| {
         tombolo_gateway::run(config, seams, shutdown)
@@ -118,6 +119,7 @@ pub(crate) async fn dns(config: &Path) -> Result<()> {
             site,
             section: dns,
             service_ips: dns_service_ips().await,
+            layout: file_layout(),
         };
         tombolo_dns::run(config, seams, shutdown).await
     })

@@ -9,13 +9,27 @@ use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use tombolo_clusterset::{ClusterId, Label, Locality};
 use tombolo_discovery::config::PlatformSection;
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::local::{ClusterSite, FileLayout};
 
 use crate::output::warn;
 use crate::up::Layout;
 
 /// Environment variable that overrides a cluster's data directory. `up` sets it for its processes.
 pub(crate) const DATA_DIR_VARIABLE: &str = "TOMBOLO_CLUSTER_DATA_DIR";
+
+/// Environment variable with the directory of sockets, for processes that do not share their data directory. It is no key of the file,
+/// because it must change together with the volumes of a pod.
+const SOCKETS_VARIABLE: &str = "TOMBOLO_SOCKETS_DIR";
+
+/// Where this process finds the sockets of the others.
+pub(crate) fn file_layout() -> FileLayout {
+    match std::env::var_os(SOCKETS_VARIABLE) {
+        Some(sockets) => FileLayout::Separate {
+            sockets: sockets.into(),
+        },
+        None => FileLayout::Shared,
+    }
+}
 
 /// The contents of `cluster.toml`.
 #[derive(Debug, Deserialize)]
@@ -170,6 +184,7 @@ impl Site {
             site: self.site.clone(),
             section: self.agent.clone(),
             gateways: self.gateway.advertised(),
+            layout: file_layout(),
         }
     }
 

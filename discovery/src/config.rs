@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::local::{ClusterSite, FileLayout};
 
 /// `[agent]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -167,6 +167,8 @@ pub struct Config {
     /// Addresses at which other clusters reach this cluster's gateways (`gateway.advertise`). Empty if the gateways only dial
     /// out. The platform may replace them.
     pub gateways: Vec<SocketAddr>,
+    /// Where the sockets of gateway and DNS server are.
+    pub layout: FileLayout,
 }
 
 /// An invalid value.

@@ -6,6 +6,7 @@
 mod agent;
 mod drills;
 mod events;
+mod layout;
 mod links;
 mod listeners;
 mod needs;
@@ -25,6 +26,7 @@ use tombolo_daemon::seam::Seams;
 pub use agent::AgentConnection;
 pub use drills::{DrillFeed, RunningDrill, drill_stream};
 pub use events::{common_events, events_of_service, policy_event, policy_events};
+pub use layout::FileLayout;
 pub use links::{LinkTable, LinksFeed};
 pub use listeners::ListenersFeed;
 pub use needs::{NEEDS_MAX, Need, Needs};

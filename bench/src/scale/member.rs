@@ -18,7 +18,7 @@ use tombolo_discovery::shell::broker_channel::{ALPN, MAX_MESSAGE, connect};
 use tombolo_discovery::shell::identity::ClusterIdentity;
 use tombolo_discovery::shell::join::{JoinArgs, join};
 use tombolo_trust::{Permit, client_config};
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::local::{ClusterSite, FileLayout};
 use tombolo_wire::v1;
 use tombolo_wire::v1::publish_reply::Reply;
 use tombolo_wire::v1::publish_request::Request;
@@ -287,5 +287,6 @@ fn config(name: &str, data_dir: &Path) -> Result<Config> {
             leaf_ttl_hours: 1,
         },
         gateways: Vec::new(),
+        layout: FileLayout::Shared,
     })
 }

@@ -120,6 +120,7 @@ memory_limit = {{ . | quote }}
       valueFrom: { fieldRef: { fieldPath: status.podIPs } }
     - name: TOMBOLO_NODE_NAME
       valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+    - { name: TOMBOLO_SOCKETS_DIR, value: /run/tombolo }
   ports:
     {{- range .ports }}
     - {{ toJson . }}
@@ -156,13 +157,21 @@ memory_limit = {{ . | quote }}
   terminationMessagePolicy: FallbackToLogsOnError
   volumeMounts:
     - { name: config, mountPath: /etc/tombolo, readOnly: true }
-    {{- /* Pods connect to `mesh`. It must reach nothing but the socket that the agent has for it. */}}
-    {{- if ne .name "mesh" }}
+    {{- /* Only the agent has the signing key. Each other process reaches it through a socket that serves only this role. */}}
+    {{- if eq .name "agent" }}
     - { name: data, mountPath: /var/lib/tombolo }
     - { name: tmp, mountPath: /tmp }
-    {{- end }}
-    {{- if eq .name "agent" }}
     - { name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+    - { name: gateway-socket, mountPath: /run/tombolo/gateway }
+    - { name: dns-socket, mountPath: /run/tombolo/dns }
+    {{- else if ne .name "mesh" }}
+    - { name: {{ .name }}-data, mountPath: /var/lib/tombolo }
+    - { name: {{ .name }}-socket, mountPath: /run/tombolo/{{ .name }}, readOnly: true }
+    {{- end }}
+    {{- if eq .name "gateway" }}
+    - { name: links, mountPath: /run/tombolo/links }
+    {{- else if ne .name "mesh" }}
+    - { name: links, mountPath: /run/tombolo/links, readOnly: true }
     {{- end }}
     {{- if and .root.Values.mesh.enabled (has .name (list "agent" "mesh")) }}
     - { name: mesh, mountPath: /var/lib/tombolo-mesh }

@@ -99,10 +99,10 @@ spec:
       volumes:
         - name: config
           configMap: { name: tombolo }
-        - name: data
+        {{- range list "data" "tmp" "gateway-data" "dns-data" "gateway-socket" "dns-socket" "links" }}
+        - name: {{ . }}
           emptyDir: {}
-        - name: tmp
-          emptyDir: {}
+        {{- end }}
         - name: token
           projected:
             sources:

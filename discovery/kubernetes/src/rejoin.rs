@@ -68,7 +68,7 @@ mod tests {
     use tombolo_discovery::config::KubernetesSection;
     use tombolo_trust::bundle::certs_to_pem;
     use tombolo_trust::issue::{Root, Serial};
-    use tombolo_wire::local::ClusterSite;
+    use tombolo_wire::local::{ClusterSite, FileLayout};
 
     use super::*;
 
@@ -88,6 +88,7 @@ mod tests {
                 leaf_ttl_hours: 12,
             },
             gateways: Vec::new(),
+            layout: FileLayout::Shared,
         }
     }
 

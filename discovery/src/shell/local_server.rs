@@ -35,7 +35,7 @@ use crate::watched::Trust;
 pub const MAX_REPORTS: usize = 4;
 
 /// Largest drill report, bytes: 1,000 requests per second for 15 minutes, 40 bytes each.
-const MAX_REPORT: usize = 40 << 20;
+pub(super) const MAX_REPORT: usize = 40 << 20;
 
 /// Most `inspect` queries that wait for the agent's loop.
 pub const MAX_QUESTIONS: usize = 16;

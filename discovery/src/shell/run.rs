@@ -17,7 +17,7 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, Supervisor, TaskResult};
 use tombolo_daemon::uds::UdsError;
-use tombolo_wire::local::{ClusterSite, LinksFeed, ListenersFeed, Sidecars};
+use tombolo_wire::local::{ClusterSite, FileLayout, LinksFeed, ListenersFeed, Sidecars};
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
@@ -29,10 +29,10 @@ use super::directory::Directory;
 use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher};
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
-use super::mesh_server::MeshServer;
 use super::metrics::Metrics;
-use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, Source};
+use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
 use super::restore::{restore, restore_vips};
+use super::role_server::RoleServer;
 use super::sync::{BrokerGroup, Session, TrustAck};
 use crate::addresses::Addresses;
 use crate::config::{Config, PlatformSection, Section};
@@ -78,6 +78,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let Prepared {
         site,
         section,
+        layout,
         identity,
         membership,
         brokers,
@@ -171,19 +172,11 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         seams: seams.clone(),
         metrics: metrics.clone(),
     };
-    if let (Some(path), Some(tokens)) = (&section.mesh_socket, pod_tokens) {
-        let socket = seams.network.listen_local(path.clone()).await?;
-        let (server, draining) = (
-            MeshServer {
-                local: local.clone(),
-                tokens,
-            },
-            shutdown.clone(),
-        );
-        tasks.essential(
-            "mesh-server",
-            async move { Ok(server.serve(socket, draining).await?) },
-        );
+    for (role, path, tokens) in role_sockets(&site, &layout, &section, pod_tokens) {
+        let socket = seams.network.listen_local(path).await?;
+        let local = local.clone();
+        let serving = RoleServer { local, role, tokens }.serve(socket, shutdown.clone());
+        tasks.essential("role-server", async move { Ok(serving.await?) });
     }
     let draining = shutdown.clone();
     tasks.essential(
@@ -279,6 +272,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 struct Prepared {
     site: ClusterSite,
     section: Section,
+    layout: FileLayout,
     identity: Arc<ClusterIdentity>,
     membership: Membership,
     brokers: Vec<SocketAddr>,
@@ -294,6 +288,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepar
         site,
         section,
         gateways,
+        layout,
     } = config;
     let data_dir = site.data_dir.clone();
     let identity = ClusterIdentity::load(&data_dir, &site.cluster, seams.clone())?;
@@ -318,7 +313,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepar
 
     let restored = restore(&data_dir, &site.cluster, identity.trust_domain().as_str(), seams).await?;
     let now = unix_ms(seams.clock.wall());
-    let gateway = addresses.is_from_platform().then(|| site.gateway_socket());
+    let gateway = addresses.is_from_platform().then(|| layout.gateway_socket(&site));
     let denied = match &section.platform {
         PlatformSection::Directory(_) => BTreeSet::new(),
         PlatformSection::Kubernetes(kubernetes) => kubernetes.denied(),
@@ -334,12 +329,31 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepar
         reconciler: Reconciler::new(setup, restored, now),
         site,
         section,
+        layout,
         identity,
         membership,
         brokers,
         platform,
         gateway,
     })
+}
+
+/// The roles with a socket of their own, each with its path and the check for the tokens of pods.
+fn role_sockets(
+    site: &ClusterSite,
+    layout: &FileLayout,
+    section: &Section,
+    pod_tokens: Option<Arc<dyn PodTokens>>,
+) -> Vec<(tombolo_trust::Role, PathBuf, Option<Arc<dyn PodTokens>>)> {
+    use tombolo_trust::Role::{Dns, Gateway, Mesh};
+    let mut sockets = Vec::new();
+    if *layout != FileLayout::Shared {
+        sockets.extend([Gateway, Dns].map(|role| (role, layout.agent_socket(site, role), None)));
+    }
+    if let (Some(path), Some(tokens)) = (&section.mesh_socket, pod_tokens) {
+        sockets.push((Mesh, path.clone(), Some(tokens)));
+    }
+    sockets
 }
 
 /// Starts the tasks that renew certificates and forward drill reports.

@@ -103,3 +103,45 @@ async fn random_bytes_on_the_socket_are_harmless() {
     assert!(site.inspect().await.fresh);
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_socket_of_a_role_issues_only_its_own_certificate() {
+    let broker = FakeBroker::start();
+    let mut site = Site::joined("west", &broker).await;
+    let sockets = site.config.site.data_dir.with_file_name("sockets");
+    for folder in ["gateway", "dns"] {
+        std::fs::create_dir_all(sockets.join(folder)).unwrap();
+    }
+    site.config.layout = FileLayout::Separate {
+        sockets: sockets.clone(),
+    };
+    site.start();
+    wait_for_snapshot(&site.feed(), "fresh", |snapshot| snapshot.fresh).await;
+    for role in ["gateway", "dns"] {
+        let socket = sockets.join(role).join("agent.sock");
+        let mut client = AgentClient::new(connect_uds(&socket, Seams::host().network));
+        for subject in [
+            "role/gateway",
+            "role/dns",
+            "role/mesh",
+            "role/sidecar",
+            "ns/shop/sa/web",
+        ] {
+            for token in ["", "a token"] {
+                let (_, csr) = tombolo_trust::new_key_and_csr().unwrap();
+                let request = v1::IssueLeafRequest {
+                    subject: subject.to_owned(),
+                    csr: csr.to_vec().into(),
+                    token: token.to_owned(),
+                };
+                let refusal = client.issue_leaf(request).await.err().map(|status| status.code());
+                let is_own = subject == format!("role/{role}") && token.is_empty();
+                let expected = (!is_own).then_some(tonic::Code::PermissionDenied);
+                assert_eq!(refusal, expected, "{role} asks for {subject} with {token:?}");
+            }
+        }
+        let refused = client.inspect(v1::InspectRequest {}).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    }
+    site.stop().await;
+}

@@ -30,7 +30,7 @@ use tombolo_daemon::seam::clock::ManualClock;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_discovery::config::{DirectorySection, PlatformSection};
 use tombolo_discovery::{Config, Error, JoinArgs, JoinError, Section, Source, join};
-use tombolo_wire::local::{ClusterSite, DrillFeed, Interest, SnapshotFeed, connect_uds};
+use tombolo_wire::local::{ClusterSite, DrillFeed, FileLayout, Interest, SnapshotFeed, connect_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_client::AgentClient;
 use tombolo_wire::v1::entry::Entry;

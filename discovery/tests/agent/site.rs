@@ -35,6 +35,7 @@ impl Site {
                 leaf_ttl_hours: 12,
             },
             gateways: vec!["127.0.0.1:7443".parse().unwrap()],
+            layout: FileLayout::Shared,
         };
         std::fs::create_dir_all(&config.site.data_dir).unwrap();
         Self {

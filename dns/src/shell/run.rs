@@ -15,7 +15,9 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, TaskResult};
-use tombolo_wire::local::{ClusterSite, DrillFeed, Interest, LinksFeed, SnapshotFeed};
+use tombolo_wire::local::{
+    AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, LinksFeed, SnapshotFeed,
+};
 
 use super::forward::Forwarder;
 use super::metrics::Metrics;
@@ -78,6 +80,8 @@ pub struct Config {
     pub section: Section,
     /// Addresses at which clients reach a server that listens on all addresses. `ns.dns.clusterset.local` has them.
     pub service_ips: Vec<IpAddr>,
+    /// Where the sockets of agent and gateway are.
+    pub layout: FileLayout,
 }
 
 /// Why the server did not start, or why it ended.
@@ -117,16 +121,17 @@ pub struct Feeds {
     pub drills: DrillFeed,
 }
 
-/// Runs the server until `shutdown` begins. It connects to the agent and the gateway through their sockets in the site's data
-/// directory.
+/// Runs the server until `shutdown` begins. It connects to the agent and the gateway through their sockets.
 ///
 /// # Errors
 /// [`Error`] names the address or the task that failed.
 pub async fn run(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), Error> {
-    let (site, agent) = (&config.site, config.site.agent(&seams));
+    let (site, layout) = (&config.site, &config.layout);
+    let agent_socket = layout.agent_socket(site, tombolo_trust::Role::Dns);
+    let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
     let feeds = Feeds {
         snapshots: SnapshotFeed::start(&agent, site.cluster.clone(), Interest::default(), seams.clone()),
-        links: LinksFeed::start(&site.gateway_socket(), seams.clone()),
+        links: LinksFeed::start(&layout.gateway_socket(site), seams.clone()),
         drills: DrillFeed::start(&agent, seams.clone()),
     };
     serve(config, feeds, seams, shutdown).await
@@ -159,6 +164,7 @@ async fn run_server(config: Config, feeds: Feeds, seams: Seams, requested: Shutd
         site,
         section,
         service_ips,
+        layout: _,
     } = config;
     let Section {
         listen,

@@ -17,7 +17,9 @@ use tombolo_clusterset::{Label, Locality, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_dns::{Config, Error, Feeds, Section, serve};
-use tombolo_wire::local::{ClusterSite, DrillFeed, LinkTable, LinksFeed, RunningDrill, SnapshotFeed};
+use tombolo_wire::local::{
+    ClusterSite, DrillFeed, FileLayout, LinkTable, LinksFeed, RunningDrill, SnapshotFeed,
+};
 
 use crate::fixture::{HERE, id, shop};
 use crate::lookup::{Lookup, lookup};
@@ -78,6 +80,7 @@ impl Server {
                 site,
                 section,
                 service_ips: vec![SERVICE_IP],
+                layout: FileLayout::Shared,
             },
             feeds,
             Seams::host(),

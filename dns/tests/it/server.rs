@@ -20,7 +20,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_dns::{Config, Section};
 use tombolo_wire::convert::LinkReport;
-use tombolo_wire::local::{ClusterSite, LinkTable, RunningDrill};
+use tombolo_wire::local::{ClusterSite, FileLayout, LinkTable, RunningDrill};
 
 use crate::answers::query;
 use crate::fixture::{EKS, GKE, HERE, id, import, port, shop, snapshot};
@@ -323,6 +323,7 @@ async fn port_in_use_is_reported_with_address_and_section() {
             site,
             section,
             service_ips: Vec::new(),
+            layout: FileLayout::Shared,
         };
         tombolo_dns::run(config, Seams::host(), Shutdown::new(PATIENCE))
     }

@@ -20,7 +20,7 @@ use tombolo_proxy::upstream::Settings;
 use tombolo_tunnel::{
     BindError, Endpoint, EndpointConfig, IdentityConfig, LocalIdentity, LocalIdentityError, TransportChoice,
 };
-use tombolo_wire::local::{ClusterSite, DrillFeed, Interest, SnapshotFeed};
+use tombolo_wire::local::{AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, SnapshotFeed};
 use tracing::{info, warn};
 
 use super::context::{self, Context, LinkView};
@@ -133,6 +133,8 @@ pub struct Config {
     /// Whether clients of this cluster reach the gateway at gateway ports (Kubernetes) or at the addresses of the
     /// imports.
     pub own_ports: bool,
+    /// Where its sockets are.
+    pub layout: FileLayout,
 }
 
 /// Why the gateway could not start, or stopped.
@@ -176,6 +178,7 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
         site,
         section,
         own_ports,
+        layout,
     } = config;
     let listen_on = match own_ports {
         true => ListenOn::Own(section.listen.ip()),
@@ -210,9 +213,10 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
         source,
     })?;
     let mut supervisor = startup.supervise(listener, phases, &seams, state::late(Arc::clone(&state)));
-    let links_socket = seams.network.listen_local(site.gateway_socket()).await?;
+    let links_socket = seams.network.listen_local(layout.gateway_socket(&site)).await?;
 
-    let agent = site.agent(&seams);
+    let agent_socket = layout.agent_socket(&site, tombolo_trust::Role::Gateway);
+    let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
     // The gateway checks the access rules of endpoints without a sidecar.
     let interest = Interest {
         policies: true,

@@ -21,7 +21,7 @@ use tombolo_trust::{
     CertStore, Identity, Intermediate, Root, Serial, SpiffeId, TrustState, TrustStore, new_key_and_csr,
 };
 use tombolo_tunnel::LocalIdentity;
-use tombolo_wire::local::{ClusterSite, LinksFeed, ListenersFeed};
+use tombolo_wire::local::{ClusterSite, FileLayout, LinksFeed, ListenersFeed};
 
 use crate::agent;
 pub(crate) use service::Service;
@@ -314,6 +314,7 @@ impl World {
                 site,
                 section,
                 own_ports: self.with_ports == Some(cluster),
+                layout: FileLayout::Shared,
             },
             Seams::host(),
             shutdown.clone(),

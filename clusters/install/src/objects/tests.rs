@@ -323,9 +323,9 @@ fn pods_comply_with_the_restricted_profile() {
     }
 }
 
-/// Pods of all namespaces connect to the container `mesh`. It must not reach keys, tokens or the sockets of other roles.
+/// Strangers connect to all containers but the agent. These must not reach its key, its token or its sockets for other roles.
 #[test]
-fn the_server_for_sidecars_shares_only_its_socket() {
+fn only_the_agent_has_the_signing_key_and_the_token() {
     let volumes = |all: &[Object], name: &str| {
         let containers = &find(all, "Deployment", NAME)["spec"]["template"]["spec"]["containers"];
         let mut containers = containers.as_array().unwrap().iter();
@@ -339,8 +339,27 @@ fn the_server_for_sidecars_shares_only_its_socket() {
     assert_eq!(volumes(&policy, "mesh"), ["config", "mesh"]);
     assert_eq!(volumes(&webhook, "mesh"), ["config", "mesh", "webhook"]);
     for all in [policy, webhook] {
-        assert_eq!(volumes(&all, "agent"), ["config", "data", "tmp", "token", "mesh"]);
-        assert_eq!(volumes(&all, "gateway"), ["config", "data", "tmp"]);
+        assert_eq!(
+            volumes(&all, "agent"),
+            [
+                "config",
+                "data",
+                "tmp",
+                "token",
+                "gateway-socket",
+                "dns-socket",
+                "links",
+                "mesh"
+            ]
+        );
+        assert_eq!(
+            volumes(&all, "gateway"),
+            ["config", "gateway-data", "gateway-socket", "links"]
+        );
+        assert_eq!(
+            volumes(&all, "dns"),
+            ["config", "dns-data", "dns-socket", "links"]
+        );
     }
 }
 

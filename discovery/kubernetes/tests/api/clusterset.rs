@@ -17,7 +17,7 @@ use tombolo_test_support::within;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::state::TrustState;
 use tombolo_trust::{CertStore, Permit, TrustStore, client_config};
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::local::{ClusterSite, FileLayout};
 use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
 
@@ -217,6 +217,7 @@ pub(crate) fn gateway(site: ClusterSite, listen: SocketAddr, own_ports: bool) ->
             drain_seconds: 1,
         },
         own_ports,
+        layout: FileLayout::Shared,
     };
     Part::start(|seams, shutdown| async move {
         tombolo_gateway::run(config, seams, shutdown)

@@ -7,7 +7,7 @@ use tombolo_daemon::Seams;
 use tombolo_discovery::config::{DirectorySection, PlatformSection};
 use tombolo_discovery::{Config, JoinArgs, Section, Source};
 
-use tombolo_wire::local::{Interest, SnapshotFeed};
+use tombolo_wire::local::{FileLayout, Interest, SnapshotFeed};
 
 use super::clusterset::{Clusterset, Part, address, free, gateway, site};
 use super::objects::key;
@@ -47,6 +47,7 @@ impl Outside {
                 leaf_ttl_hours: 12,
             },
             gateways: vec![listen],
+            layout: FileLayout::Shared,
         };
         let args = JoinArgs {
             token: clusterset.token(name),

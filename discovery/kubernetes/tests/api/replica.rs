@@ -16,7 +16,7 @@ use tombolo_kubernetes::api::well_known::LEASE;
 use tombolo_kubernetes::desired::OwnPod;
 use tombolo_kubernetes::{Kubernetes, Tunnels};
 use tombolo_test_support::within;
-use tombolo_wire::local::{Interest, SnapshotFeed};
+use tombolo_wire::local::{FileLayout, Interest, SnapshotFeed};
 
 use super::clusterset::{Clusterset, Part, address, free, gateway, site};
 use super::member::{Member, NODE, SOON, SYSTEM, client};
@@ -71,6 +71,7 @@ impl Member {
                     leaf_ttl_hours: 12,
                 },
                 gateways: vec![listen],
+                layout: FileLayout::Shared,
             },
             listen,
             deaf_to: None,

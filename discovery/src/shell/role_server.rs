@@ -1,6 +1,5 @@
-//! The server on the mesh socket. The process `mesh` faces all pods of the cluster, so it gets only what pods need: snapshots, the
-//! running drill, a certificate for itself, and certificates for pods whose token proves who they are. It passes on the report of the
-//! pod that sends the requests of a drill.
+//! The server on the socket of one role. Strangers can reach gateway, DNS server and `mesh`. So each of them gets only snapshots, the
+//! running drill and a certificate for itself. `mesh` also gets certificates for pods whose token proves who they are.
 
 use std::sync::Arc;
 
@@ -9,41 +8,53 @@ use tombolo_clusterset::name::excerpt;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::Role;
-use tombolo_wire::local::{POD_REQUEST_MAX, incoming_uds, not_for_pods};
+use tombolo_wire::local::{POD_REQUEST_MAX, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tonic::{Request, Response, Status};
 
-use super::local_server::LocalServer;
+use super::local_server::{LocalServer, MAX_REPORT};
 use super::platform::{PodIdentity, PodTokens};
 
-/// Serves the mesh socket.
+/// Serves the socket of one role.
 #[derive(Debug)]
-pub struct MeshServer {
-    /// Answers what both sockets serve.
+pub struct RoleServer {
+    /// Answers what all sockets serve.
     pub local: LocalServer,
-    /// Checks the tokens of pods.
-    pub tokens: Arc<dyn PodTokens>,
+    /// The only role that can reach the socket.
+    pub role: Role,
+    /// Checks the tokens of pods. None if the role does not speak for pods.
+    pub tokens: Option<Arc<dyn PodTokens>>,
 }
 
-impl MeshServer {
+impl RoleServer {
     /// Serves `socket` until the drain begins.
     ///
     /// # Errors
     /// If the socket fails.
     pub async fn serve(self, socket: Socket, shutdown: Shutdown) -> Result<(), tonic::transport::Error> {
+        let request_max = match self.role {
+            Role::Gateway => MAX_REPORT,
+            _ => POD_REQUEST_MAX,
+        };
         tonic::transport::Server::builder()
-            .add_service(AgentServer::new(self).max_decoding_message_size(POD_REQUEST_MAX))
+            .add_service(AgentServer::new(self).max_decoding_message_size(request_max))
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })
             .await
     }
 
-    /// Whether the caller may have the requested certificate: the process `mesh` itself, or a pod.
+    /// Whether the caller may have the requested certificate: its own, or that of a pod.
     async fn may_have(&self, request: &v1::IssueLeafRequest) -> Result<(), Status> {
-        if request.subject == format!("role/{}", Role::Mesh) && request.token.is_empty() {
+        let own = format!("role/{}", self.role);
+        if request.subject == own && request.token.is_empty() {
             return Ok(());
         }
-        let pod = self.tokens.identify(request.token.clone()).await;
+        let Some(tokens) = &self.tokens else {
+            return Err(Status::permission_denied(format!(
+                "this socket issues only the certificate of {own}"
+            )));
+        };
+        let pod = tokens.identify(request.token.clone()).await;
         permit(&request.subject, &pod.map_err(Status::unauthenticated)?)
     }
 }
@@ -61,7 +72,7 @@ fn permit(requested: &str, pod: &PodIdentity) -> Result<(), Status> {
 }
 
 #[tonic::async_trait]
-impl Agent for MeshServer {
+impl Agent for RoleServer {
     type WatchSnapshotStream = BoxStream<'static, Result<v1::SnapshotEvent, Status>>;
     type WatchDrillsStream = BoxStream<'static, Result<v1::DrillsUpdate, Status>>;
 
@@ -92,11 +103,18 @@ impl Agent for MeshServer {
         &self,
         request: Request<v1::DrillReport>,
     ) -> Result<Response<v1::LocalReportDrillReply>, Status> {
+        if self.role == Role::Dns {
+            return Err(Status::permission_denied(
+                "the DNS server sends no traffic of drills",
+            ));
+        }
         self.local.report_drill(request).await
     }
 
     async fn inspect(&self, _: Request<v1::InspectRequest>) -> Result<Response<v1::InspectReply>, Status> {
-        Err(not_for_pods())
+        Err(Status::permission_denied(
+            "this call is only for the agent's own socket",
+        ))
     }
 }
 
