@@ -68,6 +68,25 @@ spec:
   ports:
     - { name: dns, protocol: UDP, port: 53, targetPort: dns }
     - { name: dns-tcp, protocol: TCP, port: 53, targetPort: dns-tcp }
+---
+# A pod whose agent fails is not ready, but its DNS server still answers. The cluster's DNS asks here if `tombolo-dns` does not answer.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tombolo-dns-fallback
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+    app.kubernetes.io/component: dns
+spec:
+  type: ClusterIP
+  {{- include "tombolo.families" . | nindent 2 }}
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "tombolo.selector" . | nindent 4 }}
+  ports:
+    - { name: dns, protocol: UDP, port: 53, targetPort: dns }
+    - { name: dns-tcp, protocol: TCP, port: 53, targetPort: dns-tcp }
 {{- if .Values.dns.internal.enabled }}
 {{- /* One load balancer for each protocol, because most internal ones support only one. */}}
 {{- range list (list "UDP" "dns") (list "TCP" "dns-tcp") }}

@@ -60,6 +60,16 @@ pub enum ClusterDns {
     Unknown,
 }
 
+/// The addresses of Tombolo's DNS servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Servers {
+    /// The Service of the ready pods.
+    pub ready: IpAddr,
+    /// The Service of all pods, for the time in which none is ready. Only a resolver that keeps the order of its servers gets it,
+    /// because it also leads to pods of lost nodes. None if the installation does not have it.
+    pub fallback: Option<IpAddr>,
+}
+
 /// A change of one key in a ConfigMap in [`NAMESPACE`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Edit {
@@ -121,11 +131,11 @@ pub fn detect(state: &DnsState) -> ClusterDns {
     }
 }
 
-/// The changes that forward `clusterset.local` to the DNS server at `dns`. Empty if everything is configured.
+/// The changes that forward `clusterset.local` to `dns`. Empty if everything is configured.
 ///
 /// # Errors
 /// [`HookError`].
-pub fn plan(state: &DnsState, dns: IpAddr) -> Result<Plan, HookError> {
+pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
     let mut plan = Plan::default();
     let edited = |place, text: &str| corefile::with_block(place, text, &corefile::block(dns, None));
     match detect(state) {
@@ -153,7 +163,7 @@ pub fn plan(state: &DnsState, dns: IpAddr) -> Result<Plan, HookError> {
                 "kube-dns",
                 "stubDomains",
                 old,
-                Some(kube_dns::with_stub(old, dns)?),
+                Some(kube_dns::with_stub(old, dns.ready)?),
             );
         }
         ClusterDns::EksAddon => {
@@ -164,7 +174,7 @@ pub fn plan(state: &DnsState, dns: IpAddr) -> Result<Plan, HookError> {
         }
         ClusterDns::CloudDns => plan.advice = Some(CLOUD_DNS.to_owned()),
         ClusterDns::EksAuto => plan.advice = Some(EKS_AUTO.to_owned()),
-        ClusterDns::Unknown => plan.advice = Some(unknown(dns)),
+        ClusterDns::Unknown => plan.advice = Some(unknown(dns.ready)),
     }
     // On GKE, the node-local cache uses the stub domains of kube-dns automatically.
     let node_local = state

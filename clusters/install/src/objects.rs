@@ -47,6 +47,8 @@ pub const OPTIONS_KEY: &str = "values.yaml";
 pub const GATEWAY_SERVICE: &str = "tombolo-gateway";
 /// The Service in front of the DNS servers.
 pub const DNS_SERVICE: &str = "tombolo-dns";
+/// The Service in front of all DNS servers, also those in pods that are not ready.
+pub const DNS_FALLBACK_SERVICE: &str = "tombolo-dns-fallback";
 
 /// A Kubernetes object, ready to apply.
 #[derive(Debug, Clone, PartialEq)]
@@ -195,6 +197,7 @@ pub(crate) fn all_object_names(namespace: &str) -> Vec<Object> {
         named("v1", "Secret", own_namespace, JOIN_SECRET),
         named("v1", "Service", own_namespace, GATEWAY_SERVICE),
         named("v1", "Service", own_namespace, DNS_SERVICE),
+        named("v1", "Service", own_namespace, DNS_FALLBACK_SERVICE),
         named("v1", "Service", own_namespace, MESH_SERVICE),
         named("v1", "Service", own_namespace, &internal("udp")),
         named("v1", "Service", own_namespace, &internal("tcp")),

@@ -130,8 +130,11 @@ async fn from_join_to_leave(version: Version) {
     let ip = test_cluster
         .kubectl("get service tombolo-dns -n tombolo-system -o jsonpath={.spec.clusterIP}")
         .await;
+    let fallback = test_cluster
+        .kubectl("get service tombolo-dns-fallback -n tombolo-system -o jsonpath={.spec.clusterIP}")
+        .await;
     assert!(
-        corefile.starts_with(COREFILE) && corefile.contains(&format!("forward . {ip}\n")),
+        corefile.starts_with(COREFILE) && corefile.contains(&format!("forward . {ip} {fallback} {{\n")),
         "{corefile}"
     );
     let pods = test_cluster.kubectl("get pods -n tombolo-system -o name").await;

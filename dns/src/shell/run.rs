@@ -129,8 +129,16 @@ pub async fn run(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(),
     let (site, layout) = (&config.site, &config.layout);
     let agent_socket = layout.agent_socket(site, tombolo_trust::Role::Dns);
     let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
+    let file = layout.snapshot_file(site, &seams);
+    let snapshots = SnapshotFeed::start_with_file(
+        &agent,
+        site.cluster.clone(),
+        Interest::default(),
+        file,
+        seams.clone(),
+    );
     let feeds = Feeds {
-        snapshots: SnapshotFeed::start(&agent, site.cluster.clone(), Interest::default(), seams.clone()),
+        snapshots: snapshots.await,
         links: LinksFeed::start(&layout.gateway_socket(site), seams.clone()),
         drills: DrillFeed::start(&agent, seams.clone()),
     };

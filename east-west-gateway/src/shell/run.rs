@@ -222,7 +222,9 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
         policies: true,
         ..Interest::default()
     };
-    let snapshots = SnapshotFeed::start(&agent, site.cluster.clone(), interest, seams.clone());
+    let file = layout.snapshot_file(&site, &seams);
+    let snapshots =
+        SnapshotFeed::start_with_file(&agent, site.cluster.clone(), interest, file, seams.clone()).await;
     if own_ports {
         supervisor.essential(
             "wait for agent",

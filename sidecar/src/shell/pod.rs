@@ -1,7 +1,6 @@
 //! Starts the sidecar of a pod. The pod's network sends it all TCP connections, incoming and outgoing.
 
 mod agent;
-mod cache;
 mod inbound;
 mod outbound;
 mod reports;
@@ -21,9 +20,10 @@ use tombolo_observability::workload::Workload;
 use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::upstream::OwnConnections;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity};
-use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, Needs, POD_REQUEST_MAX, SnapshotFeed};
+use tombolo_wire::local::{
+    ClusterSite, DrillFeed, LinksFeed, Needs, POD_REQUEST_MAX, SnapshotFeed, SnapshotFile,
+};
 
-use self::cache::Cache;
 use self::inbound::Applications;
 use self::outbound::Destinations;
 use super::core::{Core, Feeds, Setup, listen};
@@ -33,6 +33,9 @@ use crate::pools::Way;
 
 /// Kubernetes 1.35 and later copies this label from the node to the pod (KEP-4742).
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+/// Largest stored snapshot, bytes. The volume has 32 MiB, and the old file stays until the new one is complete.
+const STORED_SNAPSHOT_MAX: usize = 12 << 20;
 
 /// Runs the sidecar until `shutdown` has drained. It is ready once it has an identity and a snapshot.
 ///
@@ -59,7 +62,12 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     let connections = agent::Connections::new(&config, &cache_dir, identities, &seams).await?;
     let watching = connections.watching();
     let gateways: Vec<IpAddr> = config.settings.mesh.iter().map(SocketAddr::ip).collect();
-    let cache = Cache::new(&config.state, site.cluster.clone(), seams.clone());
+    let cache = SnapshotFile::new(
+        &config.state,
+        site.cluster.clone(),
+        STORED_SNAPSHOT_MAX,
+        seams.clone(),
+    );
     let feeds = Feeds {
         snapshots: SnapshotFeed::on_demand(
             &watching,
@@ -145,7 +153,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         Ok(async move { proxy.serve(stream, client, destination.await).await })
     });
     core.supervisor
-        .companion("cache", infallible(cache.keep(snapshots.clone())));
+        .companion("cache", infallible(cache.keep(snapshots.receiver())));
     core.supervisor.companion("snapshot", async move {
         if snapshots.first().await.is_some() {
             has_snapshot.mark_ready();

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use tombolo_daemon::Seams;
 use tombolo_trust::Role;
 
-use super::{AGENT_SOCKET, ClusterSite, GATEWAY_SOCKET};
+use super::{AGENT_SOCKET, ClusterSite, GATEWAY_SOCKET, SNAPSHOT_MESSAGE_MAX, SnapshotFile};
 
 /// Whether agent, gateway and DNS server share the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +28,19 @@ impl FileLayout {
             Self::Shared => site.agent_socket(),
             Self::Separate { sockets } => sockets.join(role.to_string()).join(AGENT_SOCKET),
         }
+    }
+
+    /// Where a process beside the agent stores its snapshot. None if it has no data directory of its own.
+    #[must_use]
+    pub fn snapshot_file(&self, site: &ClusterSite, seams: &Seams) -> Option<SnapshotFile> {
+        (*self != Self::Shared).then(|| {
+            SnapshotFile::new(
+                &site.data_dir,
+                site.cluster.clone(),
+                SNAPSHOT_MESSAGE_MAX,
+                seams.clone(),
+            )
+        })
     }
 
     /// The socket at which the gateway serves its links and listeners.

@@ -14,12 +14,12 @@ use tombolo_daemon::seam::clock::Clock;
 use tonic::{Code, Response, Status, Streaming};
 use tracing::warn;
 
-use super::AgentConnection;
 use super::events::{
     common_events, export_event, import_event, known_address_events, policy_events, service_event,
 };
 use super::needs::{Need, Needs};
 use super::subscription::{Event, TaskGuard, follow};
+use super::{AgentConnection, SnapshotFile};
 use crate::convert::{InvalidField, SnapshotBatch, meta_of};
 use crate::v1;
 
@@ -42,20 +42,47 @@ pub struct SnapshotFeed {
     /// None if the agent sends everything.
     needs: Option<Needs>,
     clock: Option<Arc<dyn Clock>>,
-    _task: Arc<TaskGuard>,
+    tasks: Vec<Arc<TaskGuard>>,
 }
 
 impl SnapshotFeed {
     /// Subscribes to the agent of `cluster`. Must be called inside a tokio runtime.
     #[must_use]
     pub fn start(agent: &AgentConnection, cluster: ClusterId, interest: Interest, seams: Seams) -> Self {
+        Self::subscribe(agent, cluster, &interest, None, seams)
+    }
+
+    /// Like [`start`](Self::start). With a `file`, it begins with the snapshot in there, and stores the later ones.
+    pub async fn start_with_file(
+        agent: &AgentConnection,
+        cluster: ClusterId,
+        interest: Interest,
+        file: Option<SnapshotFile>,
+        seams: Seams,
+    ) -> Self {
+        let Some(file) = file else {
+            return Self::start(agent, cluster, interest, seams);
+        };
+        let mut feed = Self::subscribe(agent, cluster, &interest, file.load().await, seams);
+        let storing = tokio::spawn(file.keep(feed.receiver()));
+        feed.tasks.push(Arc::new(TaskGuard::new(&storing)));
+        feed
+    }
+
+    fn subscribe(
+        agent: &AgentConnection,
+        cluster: ClusterId,
+        interest: &Interest,
+        stored: Option<Arc<Snapshot>>,
+        seams: Seams,
+    ) -> Self {
         let client = agent.client().max_decoding_message_size(SNAPSHOT_MESSAGE_MAX);
-        let request = v1::WatchSnapshotRequest::from(&interest);
+        let request = v1::WatchSnapshotRequest::from(interest);
         let open = move || {
             let (mut client, request) = (client.clone(), request.clone());
             async move { client.watch_snapshot(request).await }
         };
-        Self::follow(cluster, None, None, seams, open)
+        Self::follow(cluster, None, stored, seams, open)
     }
 
     /// Subscribes for the sidecar of a pod, which gets only the Services in `needs`. `stored` is the snapshot that an earlier process has
@@ -143,20 +170,19 @@ impl SnapshotFeed {
             lost,
             needs,
             clock: Some(clock),
-            _task: Arc::new(TaskGuard::new(&task)),
+            tasks: vec![Arc::new(TaskGuard::new(&task))],
         }
     }
 
     /// A feed whose values come from `newest`, for tests of the roles.
     #[must_use]
     pub fn from_receiver(newest: watch::Receiver<Option<Arc<Snapshot>>>) -> Self {
-        let idle = tokio::spawn(async {});
         Self {
             newest,
             lost: watch::channel(None).1,
             needs: None,
             clock: None,
-            _task: Arc::new(TaskGuard::new(&idle)),
+            tasks: Vec::new(),
         }
     }
 

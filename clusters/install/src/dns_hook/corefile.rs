@@ -1,8 +1,6 @@
 //! Adds, replaces and removes Tombolo's server block in a Corefile. The rest of the file is not changed.
 
-use std::net::IpAddr;
-
-use super::{DOMAIN, HookError};
+use super::{DOMAIN, HookError, Servers};
 
 /// The line before the block.
 pub const BLOCK_BEGIN: &str = "# BEGIN tombolo: written by `tombolo join`, taken out by `tombolo leave`";
@@ -11,9 +9,14 @@ pub const BLOCK_END: &str = "# END tombolo";
 
 /// The server block. It has no `cache`, because CoreDNS caches for at least 5 s, which is longer than a
 /// failover.
-pub(super) fn block(dns: IpAddr, bind: Option<&str>) -> String {
+pub(super) fn block(dns: Servers, bind: Option<&str>) -> String {
     let bind = bind.map(|line| format!("    {line}\n")).unwrap_or_default();
-    format!("{BLOCK_BEGIN}\n{DOMAIN}:53 {{\n    errors\n{bind}    forward . {dns}\n}}\n{BLOCK_END}\n")
+    let Servers { ready, fallback } = dns;
+    let forward = match fallback {
+        Some(fallback) => format!("{ready} {fallback} {{\n        policy sequential\n    }}"),
+        None => ready.to_string(),
+    };
+    format!("{BLOCK_BEGIN}\n{DOMAIN}:53 {{\n    errors\n{bind}    forward . {forward}\n}}\n{BLOCK_END}\n")
 }
 
 /// `text` with one block: it replaces an existing one, or is appended.

@@ -1,6 +1,21 @@
 use super::*;
 
-const DNS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 53));
+const DNS: Servers = Servers {
+    ready: address(53),
+    fallback: Some(address(153)),
+};
+
+const fn address(last: u8) -> IpAddr {
+    IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, last))
+}
+
+/// An installation without the second Service.
+fn single(last: u8) -> Servers {
+    Servers {
+        ready: address(last),
+        fallback: None,
+    }
+}
 
 /// The default of kubeadm and Kind.
 const KIND: &str = "\
@@ -183,7 +198,7 @@ fn changes_are_idempotent_and_reversible() {
         let hooked = after(&state, &first);
         assert_eq!(plan(&hooked, DNS).unwrap(), Plan::default(), "{hooked:?}");
         // Another address replaces the first.
-        let moved = after(&hooked, &plan(&hooked, "10.96.0.54".parse().unwrap()).unwrap());
+        let moved = after(&hooked, &plan(&hooked, single(54)).unwrap());
         assert!(!format!("{moved:?}").contains("10.96.0.53"), "{moved:?}");
         assert_eq!(after(&moved, &revert(&moved).unwrap()), state);
         assert_eq!(revert(&state).unwrap(), Plan::default());
@@ -194,7 +209,7 @@ fn changes_are_idempotent_and_reversible() {
 fn block_is_appended_to_the_corefile() {
     let hooked = after(&coredns(EKS), &plan(&coredns(EKS), DNS).unwrap());
     let expected = format!(
-        "{EKS}\n{BLOCK_BEGIN}\nclusterset.local:53 {{\n    errors\n    forward . 10.96.0.53\n}}\n{BLOCK_END}\n"
+        "{EKS}\n{BLOCK_BEGIN}\nclusterset.local:53 {{\n    errors\n    forward . 10.96.0.53 10.96.0.153 {{\n        policy sequential\n    }}\n}}\n{BLOCK_END}\n"
     );
     assert_eq!(hooked.corefile.as_deref(), Some(expected.as_str()));
     // Only the added newline at the end remains.
@@ -211,7 +226,7 @@ fn block_in_the_node_local_cache_has_the_bind_line() {
     let edits = plan(&state, DNS).unwrap().edits;
     let text = edits[1].value.as_deref().unwrap();
     assert!(
-        text.contains("    bind 169.254.20.10 10.96.0.10\n    forward . 10.96.0.53\n"),
+        text.contains("    bind 169.254.20.10 10.96.0.10\n    forward . 10.96.0.53 10.96.0.153 {\n"),
         "{text}"
     );
 }
@@ -220,10 +235,7 @@ fn block_in_the_node_local_cache_has_the_bind_line() {
 fn changes_around_the_block_are_kept() {
     let hooked = after(&coredns(KIND), &plan(&coredns(KIND), DNS).unwrap());
     let edited = format!("# on top\n{}# below\n", hooked.corefile.as_deref().unwrap());
-    let again = after(
-        &coredns(&edited),
-        &plan(&coredns(&edited), "10.96.0.99".parse().unwrap()).unwrap(),
-    );
+    let again = after(&coredns(&edited), &plan(&coredns(&edited), single(99)).unwrap());
     let text = again.corefile.clone().unwrap();
     assert!(
         text.starts_with("# on top\n.:53 {") && text.ends_with("# below\n"),

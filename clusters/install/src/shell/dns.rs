@@ -11,8 +11,8 @@ use super::cluster::Cluster;
 use super::error::{Error, is_conflict};
 use super::progress::Progress;
 use crate::cloud::Cloud;
-use crate::dns_hook::{self, AKS_KEY, DnsState, Edit, NAMESPACE, Plan};
-use crate::objects::{DNS_SERVICE, FIELD_MANAGER};
+use crate::dns_hook::{self, AKS_KEY, DnsState, Edit, NAMESPACE, Plan, Servers};
+use crate::objects::{DNS_FALLBACK_SERVICE, DNS_SERVICE, FIELD_MANAGER};
 
 /// Maximum number of attempts if another client changes the same ConfigMap.
 const ATTEMPTS: u32 = 5;
@@ -30,7 +30,11 @@ pub async fn hook(
     dry_run: bool,
     progress: &mut dyn Progress,
 ) -> Result<bool, Error> {
-    let ip = dns_ip(cluster, namespace).await?;
+    let ip = cluster_ip(cluster, namespace, DNS_SERVICE).await?;
+    let servers = Servers {
+        ready: ip.unwrap_or(PLACEHOLDER_IP),
+        fallback: cluster_ip(cluster, namespace, DNS_FALLBACK_SERVICE).await?,
+    };
     if ip.is_none() && !dry_run {
         return Err(Error::Stuck {
             what: format!("the lookup of the address of Service {namespace}/{DNS_SERVICE}"),
@@ -38,7 +42,7 @@ pub async fn hook(
         });
     }
     apply_plan(cluster, Direction::Add, dry_run, progress, |state| {
-        let mut plan = dns_hook::plan(state, ip.unwrap_or(PLACEHOLDER_IP))?;
+        let mut plan = dns_hook::plan(state, servers)?;
         if ip.is_none() {
             let placeholder = format!("<ClusterIP of Service {DNS_SERVICE}>");
             plan.advice = plan
@@ -205,12 +209,11 @@ async fn cloud(cluster: &Cluster) -> Result<Option<Cloud>, Error> {
     Ok(nodes.items.iter().find_map(super::survey::cloud))
 }
 
-/// The ClusterIP of Tombolo's DNS Service; `None` if the Service does not exist.
-pub(crate) async fn dns_ip(cluster: &Cluster, namespace: &str) -> Result<Option<IpAddr>, Error> {
+/// The ClusterIP of one of Tombolo's Services; `None` if the Service does not exist.
+async fn cluster_ip(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option<IpAddr>, Error> {
     let api: Api<Service> = Api::namespaced(cluster.client(), namespace);
-    let service = api.get_opt(DNS_SERVICE).await;
-    let service =
-        service.map_err(|error| Error::api(format!("read Service {namespace}/{DNS_SERVICE}"), &error))?;
+    let service = api.get_opt(name).await;
+    let service = service.map_err(|error| Error::api(format!("read Service {namespace}/{name}"), &error))?;
     let ip = service.and_then(|service| service.spec?.cluster_ip);
     Ok(ip.and_then(|ip| ip.parse().ok()))
 }
