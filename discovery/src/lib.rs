@@ -6,7 +6,7 @@
 //! - [`export_view`]: objects → exports. [`publish`]: exports → messages to the broker.
 //! - [`watched`]: messages from the broker → state of the clusterset. [`import_view`]: that state → imports.
 //! - [`addresses`] and [`vip`]: the addresses of imports.
-//! - [`reconcile`]: all inputs → the next snapshot. [`cache`]: state of the clusterset ↔ bytes.
+//! - [`reconcile`]: all inputs → the next snapshot. [`cache`]: state of the clusterset ↔ bytes. [`stored_state`]: its copy for new replicas.
 //! - [`drill_start`], [`description`] (locality, network and gateways of this cluster), [`renewal`] (lease renewals), [`config`].
 //!
 //! [`shell`] does the I/O: the manifest directory, the broker session, `agent.sock`, the identity files, `run` and `join`.
@@ -43,6 +43,7 @@ pub mod publish;
 pub mod reconcile;
 pub mod renewal;
 pub mod shell;
+pub mod stored_state;
 pub mod vip;
 pub mod watched;
 

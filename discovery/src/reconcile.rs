@@ -25,7 +25,7 @@ use crate::export_view::{ExportInputs, ExportView};
 use crate::import_view::ImportView;
 use crate::manifest::{Change, Manifests};
 use crate::platform::{AssignedAddresses, ExportState, OwnGateways};
-use crate::watched::{BatchStatus, Changes, Trust, WatchError, WatchState};
+use crate::watched::{BatchStatus, Changes, ClustersetState, Trust, WatchError, WatchState};
 
 pub use self::output::{Publication, Step};
 use self::refusals::Refusal;
@@ -305,6 +305,13 @@ impl Reconciler {
             }
         }
         Ok(taken)
+    }
+
+    /// Uses a state that another replica has stored, until a broker sends the current one.
+    pub fn use_stored_state(&mut self, state: ClustersetState, confirmed_unix_ms: u64) {
+        self.watch.use_stored(state, confirmed_unix_ms);
+        self.forget_unproven();
+        self.dirty = Dirty::All;
     }
 
     /// The watch stream ended. The state of leases is unknown until the next one.

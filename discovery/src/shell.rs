@@ -13,4 +13,5 @@ pub mod platform;
 mod restore;
 pub mod role_server;
 pub mod run;
+mod state_store;
 pub mod sync;

@@ -65,7 +65,7 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "The agent at a reaches no broker with a majority"
-              description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400. Do not restart Tombolo's pods meanwhile."
+              description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_publish_rejected_total{instance="a"}', values: 0+1x20 }

@@ -36,7 +36,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The agent at {{ $labels.instance }} reaches no broker with a majority"
-          description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400. Do not restart Tombolo's pods meanwhile."
+          description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
       - alert: TomboloExportRefused
         expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
         for: 1m

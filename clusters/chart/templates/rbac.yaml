@@ -256,6 +256,31 @@ rules:
   - watch
   - patch
 - apiGroups:
+  - ""
+  resourceNames:
+  - tombolo-state
+  - tombolo-state-a0
+  - tombolo-state-a1
+  - tombolo-state-a2
+  - tombolo-state-a3
+  - tombolo-state-a4
+  - tombolo-state-a5
+  - tombolo-state-a6
+  - tombolo-state-a7
+  - tombolo-state-b0
+  - tombolo-state-b1
+  - tombolo-state-b2
+  - tombolo-state-b3
+  - tombolo-state-b4
+  - tombolo-state-b5
+  - tombolo-state-b6
+  - tombolo-state-b7
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
   - coordination.k8s.io
   resources:
   - leases

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tombolo_clusterset::mesh::{MESH_SERVICE, SETTINGS_CONFIG_MAP};
 use tombolo_injection::Sidecar;
-use tombolo_kubernetes::api::well_known::{LEASE, RELEASED_PORTS};
+use tombolo_kubernetes::api::well_known::{LEASE, RELEASED_PORTS, STATE_CONFIG_MAP};
 
 pub(crate) use access::AGENT_ACCOUNT;
 pub use access::installer_objects;
@@ -193,6 +193,7 @@ pub(crate) fn all_object_names(namespace: &str) -> Vec<Object> {
         // Created by the agent.
         named("v1", "ConfigMap", own_namespace, RELEASED_PORTS),
         named("v1", "ConfigMap", own_namespace, SETTINGS_CONFIG_MAP),
+        named("v1", "ConfigMap", own_namespace, STATE_CONFIG_MAP),
         named("coordination.k8s.io/v1", "Lease", own_namespace, LEASE),
         named("v1", "Secret", own_namespace, JOIN_SECRET),
         named("v1", "Service", own_namespace, GATEWAY_SERVICE),

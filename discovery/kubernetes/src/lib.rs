@@ -3,7 +3,8 @@
 //! - Pure: [`api`] (resource types, names, labels), [`observe`] (Kubernetes objects → the agent's manifests), [`objects`]
 //!   (Tombolo's own objects), [`cache`] (objects that the watches delivered), [`desired`] (objects that should exist),
 //!   [`plan`] (writes that turn observed into desired), [`queue`] (work queue), [`reconciler`] (the state of one replica),
-//!   [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired).
+//!   [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
+//!   [`stored_state`] (what new replicas start from without a broker).
 //! - I/O: [`shell`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 #![cfg_attr(
@@ -29,6 +30,7 @@ pub mod queue;
 pub mod reconciler;
 pub mod rejoin;
 pub mod shell;
+pub mod stored_state;
 
 pub use shell::name_check::Resolver;
 pub use shell::platform::{Kubernetes, PrepareError, Tunnels, client, client_of, own_pod};

@@ -204,6 +204,15 @@ impl Reconciler {
         self.view.is_some() && self.cache.unsynced_kinds().is_empty()
     }
 
+    /// Whether this pod may become ready, which lets a rollout end another one. Without a state of the clusterset, it may only if no
+    /// other pod is ready. None before [`Reconciler::is_synced`].
+    #[must_use]
+    pub fn may_replace_other_pods(&self) -> Option<bool> {
+        let view = self.view.as_ref().filter(|_| self.is_synced())?;
+        let has_state = view.snapshot.version.incarnation != 0;
+        Some(has_state || self.cache.ready_pods().all(|pod| pod == self.pod.name))
+    }
+
     /// Number of waiting work items and of items in progress.
     #[must_use]
     pub fn queued(&self) -> (usize, usize) {

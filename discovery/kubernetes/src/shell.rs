@@ -12,6 +12,7 @@ pub mod name_check;
 mod own_problems;
 pub mod platform;
 mod port_records;
+pub mod state_store;
 pub mod token_reviews;
 mod watches;
 mod withdrawal;

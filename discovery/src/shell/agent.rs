@@ -5,12 +5,11 @@ mod serve;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tombolo_clusterset::Snapshot;
 use tombolo_daemon::ready::{Blocker, Readiness};
 use tombolo_daemon::seam::Seams;
@@ -27,13 +26,14 @@ use super::local_server::Question;
 use super::metrics::{Metrics, gauge};
 use super::run::broker_addresses;
 use super::sync::{BrokerGroup, FromBroker, TrustAck};
+use crate::cache::Cached;
 use crate::description::{Description, ResendTimer};
 use crate::drill_start::DrillStartTracker;
 use crate::manifest::{Change, ManifestError, Manifests};
 use crate::platform::{PlatformEvent, View};
 use crate::publish::Publisher;
 use crate::reconcile::Reconciler;
-use crate::watched::{BatchStatus, Changes};
+use crate::watched::{BatchStatus, Changes, ClustersetState};
 
 /// Cache of the clusterset's state, in the cluster's data directory.
 pub const CACHE_FILE: &str = "snapshot.bin";
@@ -41,10 +41,6 @@ pub const CACHE_FILE: &str = "snapshot.bin";
 pub const VIPS_FILE: &str = "vips.json";
 /// UIDs and creation times of exports.
 pub const EXPORT_IDENTITIES_FILE: &str = "exports.json";
-
-/// Without a cache and a broker, the agent serves only the services of its own cluster after this time, so that its pods do not
-/// wait for other clusters. A reachable broker answers much faster, and then the first snapshot is complete.
-const LOCAL_ONLY_AFTER: Duration = Duration::from_secs(3);
 
 /// Most messages per iteration. A burst then causes only one snapshot, and no query waits long.
 const BURST: usize = 4_096;
@@ -80,6 +76,8 @@ pub struct Agent {
     pub(super) sidecars: Sidecars,
     /// Queue of drill reports.
     pub(super) reports: mpsc::Sender<v1::DrillReport>,
+    /// The state that the platform should store.
+    pub(super) states: watch::Sender<Option<Arc<ClustersetState>>>,
     pub(super) views: watch::Sender<Option<Arc<View>>>,
     /// Counts changes of the exports to publish; 0 before the objects were read.
     pub(super) export_changes: watch::Sender<u64>,
@@ -111,7 +109,8 @@ struct LoopState {
     sent_unix_ms: Option<u64>,
     trust_changed: bool,
     directory_error: Option<String>,
-    local_only_at: Instant,
+    /// No broker has answered in time, and the agent serves what it has.
+    has_waited: bool,
     retry_store_at: Option<Instant>,
     /// When an address may be free for an import that has none.
     retry_allocation_at: Option<Instant>,
@@ -128,7 +127,7 @@ struct LoopState {
 }
 
 impl Agent {
-    /// Runs until the drain begins, then stores the cache.
+    /// Runs until the drain begins, then stores the cache. Without a state of the clusterset, it serves nothing before `stored` ends.
     ///
     /// # Errors
     /// If the tasks that feed the agent have died.
@@ -138,6 +137,7 @@ impl Agent {
         mut from_broker: mpsc::Receiver<FromBroker>,
         mut questions: mpsc::Receiver<Question>,
         mut links: Option<watch::Receiver<Arc<LinkTable>>>,
+        stored: impl Future<Output = Option<Cached>>,
         shutdown: Shutdown,
     ) -> TaskResult {
         let mut state = LoopState {
@@ -150,7 +150,7 @@ impl Agent {
             // The cached trust bundle may be newer than the identity's.
             trust_changed: self.reconciler.has_clusterset_state(),
             directory_error: None,
-            local_only_at: self.seams.clock.now() + LOCAL_ONLY_AFTER,
+            has_waited: false,
             retry_store_at: None,
             retry_allocation_at: None,
             serve_at: None,
@@ -161,6 +161,8 @@ impl Agent {
             cache_first: false,
         };
         self.reconciler.set_key_sets(self.key_sets.borrow().clone());
+        self.share_state();
+        let mut stored = std::pin::pin!(stored);
         loop {
             let drill_end = self
                 .drill
@@ -204,7 +206,13 @@ impl Agent {
                 () = at(state.serve_at) => {}
                 () = at(state.verdicts_at) => self.send_view(&mut state),
                 () = at(drill_end) => { self.drill.send_replace(None); }
-                () = sleep_until(state.local_only_at), if self.snapshots.borrow().is_none() && self.seams.clock.now() < state.local_only_at => {}
+                stored = &mut stored, if !state.has_waited && !self.reconciler.has_clusterset_state() => {
+                    state.has_waited = true;
+                    if let Some(stored) = stored {
+                        tracing::warn!(stored.watched.revision, stored.confirmed_unix_ms, "no broker answers; starting from the stored state of the clusterset");
+                        self.reconciler.use_stored_state(stored.watched, stored.confirmed_unix_ms);
+                    }
+                }
                 else => return if shutdown.is_draining() { Ok(()) } else { Err("the tasks that feed the agent have died".into()) },
             }
             if std::mem::take(&mut state.cache_first) {
@@ -213,7 +221,7 @@ impl Agent {
             self.apply_trust(&mut state);
             self.step(&mut state).await;
         }
-        if self.reconciler.has_clusterset_state() {
+        if self.reconciler.watch().is_complete() {
             self.store_cache(&mut state).await;
         }
         Ok(())

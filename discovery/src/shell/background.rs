@@ -255,14 +255,21 @@ async fn wait_until(remaining: impl Fn() -> Duration) {
 
 /// Keeps `all` equal to the problems of both sources. Runs until it is dropped.
 pub(super) async fn collect_problems(
-    [mut first, mut second]: [watch::Receiver<Vec<ClusterProblem>>; 2],
+    mut sources: [watch::Receiver<Vec<ClusterProblem>>; 3],
     all: watch::Sender<Vec<ClusterProblem>>,
 ) {
     loop {
-        all.send_replace([first.borrow().clone(), second.borrow().clone()].concat());
+        all.send_replace(
+            sources
+                .iter()
+                .flat_map(|source| source.borrow().clone())
+                .collect(),
+        );
+        let [first, second, third] = &mut sources;
         tokio::select! {
             Ok(()) = first.changed() => {}
             Ok(()) = second.changed() => {}
+            Ok(()) = third.changed() => {}
             else => std::future::pending().await,
         }
     }

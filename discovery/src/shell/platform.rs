@@ -16,6 +16,7 @@ use tombolo_daemon::supervise::TaskResult;
 use tombolo_wire::local::ClusterSite;
 
 use crate::platform::{ClusterProblem, PlatformEvent, View};
+use crate::stored_state::StoredState;
 
 /// Capacity of the queue of platform events. A platform that sends faster waits.
 pub const MAX_PLATFORM_EVENTS: usize = 64;
@@ -51,10 +52,24 @@ pub struct PodIdentity {
     pub pod: String,
 }
 
+/// Keeps the state of the clusterset for replicas that start without a broker. Errors are sentences for the operator.
+pub trait StateStore: Send + Sync + std::fmt::Debug {
+    /// The stored state. None if there is no complete one.
+    fn load(&self) -> BoxFuture<'_, Result<Option<StoredState>, String>>;
+
+    /// Stores `state`, unless a newer one is stored: first its members, then its exports.
+    fn store(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>>;
+}
+
 /// A platform that is not started yet.
 pub trait Platform: Send + std::fmt::Debug {
     /// Checks the tokens of pods. None: the platform has no pods.
     fn pod_tokens(&self) -> Option<Arc<dyn PodTokens>> {
+        None
+    }
+
+    /// None: the data directory outlives the agent, so its cache is enough.
+    fn state_store(&self) -> Option<Arc<dyn StateStore>> {
         None
     }
 

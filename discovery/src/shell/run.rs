@@ -33,6 +33,7 @@ use super::metrics::Metrics;
 use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
 use super::restore::{restore, restore_vips};
 use super::role_server::RoleServer;
+use super::state_store::{StateWriter, load_unless_a_broker_answers};
 use super::sync::{BrokerGroup, Session, TrustAck};
 use crate::addresses::Addresses;
 use crate::config::{Config, PlatformSection, Section};
@@ -141,7 +142,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         readiness: startup.readiness().clone(),
         problems: problems_sender,
     };
-    let pod_tokens = platform.pod_tokens();
+    let (pod_tokens, state_store) = (platform.pod_tokens(), platform.state_store());
     let platform = platform.start(attachment, startup.registry(), seams.clone(), requested.clone());
 
     let admin_listener = seams.network.listen(section.admin).await.map_err(Error::Admin)?;
@@ -172,10 +173,9 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         seams: seams.clone(),
         metrics: metrics.clone(),
     };
-    for (role, path, tokens) in role_sockets(&site, &layout, &section, pod_tokens) {
-        let socket = seams.network.listen_local(path).await?;
-        let local = local.clone();
-        let serving = RoleServer { local, role, tokens }.serve(socket, shutdown.clone());
+    let mesh = section.mesh_socket.clone().zip(pod_tokens);
+    for (server, path) in role_servers(&local, &site, &layout, mesh) {
+        let serving = server.serve(seams.network.listen_local(path).await?, shutdown.clone());
         tasks.essential("role-server", async move { Ok(serving.await?) });
     }
     let draining = shutdown.clone();
@@ -230,7 +230,27 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         seams: seams.clone(),
     };
     tasks.essential("token-keys", until_drain(shutdown.clone(), fetcher.run()));
-    let collecting = collect_problems([platform_problems, key_problems], all_problems);
+    let (states_sender, states) = watch::channel(None);
+    let (store_problems_sender, store_problems) = watch::channel(Vec::new());
+    if let Some(store) = state_store.clone() {
+        let writer = StateWriter {
+            store,
+            cluster: site.cluster.clone(),
+            states,
+            snapshots,
+            problems: store_problems_sender,
+            seams: seams.clone(),
+        };
+        tasks.essential(
+            "stored-state",
+            until_drain(shutdown.clone(), writer.run(leading.clone())),
+        );
+    } else {
+        drop(states);
+    }
+    let trust_domain = identity.trust_domain().to_string();
+    let stored = load_unless_a_broker_answers(state_store, site.cluster.clone(), trust_domain);
+    let collecting = collect_problems([platform_problems, key_problems, store_problems], all_problems);
     tasks.essential("problems", until_drain(shutdown.clone(), collecting));
 
     let agent = Agent {
@@ -243,6 +263,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         drill: drill_sender,
         sidecars,
         reports,
+        states: states_sender,
         views: view_sender,
         export_changes: export_changes_sender,
         description: description_sender,
@@ -261,7 +282,14 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let links = links.as_ref().map(LinksFeed::receiver);
     tasks.essential(
         "agent",
-        agent.run(platform_events, from_broker, questions_queue, links, shutdown),
+        agent.run(
+            platform_events,
+            from_broker,
+            questions_queue,
+            links,
+            stored,
+            shutdown,
+        ),
     );
     // The supervisor has already logged the tasks that missed the deadline.
     let _ = tasks.run_until_shutdown().await?;
@@ -338,22 +366,24 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepar
     })
 }
 
-/// The roles with a socket of their own, each with its path and the check for the tokens of pods.
-fn role_sockets(
+/// The servers for the roles with a socket of their own, each with its path.
+fn role_servers(
+    local: &LocalServer,
     site: &ClusterSite,
     layout: &FileLayout,
-    section: &Section,
-    pod_tokens: Option<Arc<dyn PodTokens>>,
-) -> Vec<(tombolo_trust::Role, PathBuf, Option<Arc<dyn PodTokens>>)> {
+    mesh: Option<(PathBuf, Arc<dyn PodTokens>)>,
+) -> Vec<(RoleServer, PathBuf)> {
     use tombolo_trust::Role::{Dns, Gateway, Mesh};
-    let mut sockets = Vec::new();
+    let server = |role, tokens| RoleServer {
+        local: local.clone(),
+        role,
+        tokens,
+    };
+    let mut servers = Vec::from_iter(mesh.map(|(path, tokens)| (server(Mesh, Some(tokens)), path)));
     if *layout != FileLayout::Shared {
-        sockets.extend([Gateway, Dns].map(|role| (role, layout.agent_socket(site, role), None)));
+        servers.extend([Gateway, Dns].map(|role| (server(role, None), layout.agent_socket(site, role))));
     }
-    if let (Some(path), Some(tokens)) = (&section.mesh_socket, pod_tokens) {
-        sockets.push((Mesh, path.clone(), Some(tokens)));
-    }
-    sockets
+    servers
 }
 
 /// Starts the tasks that renew certificates and forward drill reports.

@@ -66,6 +66,8 @@ pub struct WatchState {
     current: ClustersetState,
     /// Log index up to which the stream was processed, with or without changes. Used only to resume; the cache does not store it.
     processed_revision: u64,
+    /// The state is a stored one. Its exports may be older than its revision, so deltas cannot bring it up to date.
+    is_stored: bool,
     fresh: bool,
     confirmed_unix_ms: u64,
     staging: Option<ClustersetState>,
@@ -89,6 +91,19 @@ impl WatchState {
             confirmed_unix_ms,
             ..Self::default()
         }
+    }
+
+    /// Uses a state that another replica has stored. A full state that is being received replaces it, unless that is older.
+    pub fn use_stored(&mut self, state: ClustersetState, confirmed_unix_ms: u64) {
+        self.processed_revision = state.revision;
+        (self.current, self.confirmed_unix_ms) = (state, confirmed_unix_ms);
+        self.is_stored = true;
+    }
+
+    /// Whether the state is exactly that of its revision, so that it may be cached and stored.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.current.incarnation != 0 && !self.is_stored
     }
 
     /// The latest complete state.
@@ -118,7 +133,10 @@ impl WatchState {
     /// Where to resume: (incarnation, revision).
     #[must_use]
     pub fn resume_from(&self) -> (u64, u64) {
-        (self.current.incarnation, self.processed_revision)
+        match self.is_stored {
+            true => (0, 0),
+            false => (self.current.incarnation, self.processed_revision),
+        }
     }
 
     /// The stream broke. Drops the incomplete batch and marks the state as not fresh. Returns whether it was fresh before.
@@ -166,7 +184,7 @@ impl WatchState {
                     .take()
                     .ok_or(WatchError::OutOfOrder("InitDone without Init"))?;
                 let (incarnation, revision) = (done.incarnation, done.revision);
-                let ours = self.resume_from();
+                let ours = (self.current.incarnation, self.processed_revision);
                 if (incarnation, revision) < ours {
                     return Err(WatchError::Behind {
                         incarnation,
@@ -176,7 +194,7 @@ impl WatchState {
                     });
                 }
                 (staged.incarnation, staged.revision) = (incarnation, revision);
-                self.current = staged;
+                (self.current, self.is_stored) = (staged, false);
                 self.processed_revision = revision;
                 let changes = Changes {
                     all: true,
@@ -190,7 +208,7 @@ impl WatchState {
                 Ok(self.confirm(changes, &done))
             }
             Event::Progress(progress) => {
-                if self.staging.is_some() {
+                if self.staging.is_some() || self.is_stored {
                     return Err(WatchError::OutOfOrder("Progress before InitDone"));
                 }
                 if progress.incarnation != self.current.incarnation {

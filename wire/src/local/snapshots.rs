@@ -146,7 +146,7 @@ impl SnapshotFeed {
                 Event::Message(event) => match batch.take(&event, log_invalid_entry) {
                     Ok(None) => true,
                     Ok(Some(snapshot)) => {
-                        publish(&sender, snapshot);
+                        publish(&sender, snapshot, answers.is_some());
                         if let Some(needs) = &answers {
                             needs.answer(answered(&event));
                         }
@@ -243,15 +243,24 @@ fn log_invalid_entry(invalid: InvalidField) {
 }
 
 /// Replaces the current snapshot, unless `snapshot` is older. Versions never decrease, also not after a restart of the agent.
-fn publish(sender: &watch::Sender<Option<Arc<Snapshot>>>, snapshot: Arc<Snapshot>) {
+///
+/// The sidecar of a pod `changes_agents`, and the next agent may have a lower revision of the same state. Only that agent knows the
+/// current pods and policies. So such a sidecar uses its snapshot, but with the version and the trust that it already has.
+fn publish(sender: &watch::Sender<Option<Arc<Snapshot>>>, mut snapshot: Arc<Snapshot>, changes_agents: bool) {
     sender.send_if_modified(|newest| {
-        let older = newest.as_ref().is_some_and(|newest| {
-            (snapshot.version.incarnation, snapshot.version.revision)
-                < (newest.version.incarnation, newest.version.revision)
-        });
-        if older {
-            warn!(version = ?snapshot.version, "the agent sent an older snapshot; keeping the newer one");
-            return false;
+        let position = |snapshot: &Snapshot| (snapshot.version.incarnation, snapshot.version.revision);
+        if let Some(newer) = newest
+            .as_ref()
+            .filter(|newest| position(&snapshot) < position(newest))
+        {
+            if !changes_agents || snapshot.version.incarnation != newer.version.incarnation {
+                warn!(version = ?snapshot.version, "the agent sent an older snapshot; keeping the newer one");
+                return false;
+            }
+            let merged = Arc::make_mut(&mut snapshot);
+            merged.version.revision = newer.version.revision;
+            merged.roots.clone_from(&newer.roots);
+            merged.denied.clone_from(&newer.denied);
         }
         *newest = Some(snapshot);
         true
@@ -412,15 +421,37 @@ mod tests {
         let (sender, newest) = watch::channel(None);
         mark_stale(&sender);
         assert!(newest.borrow().is_none());
-        publish(&sender, Arc::new(confirmed.clone()));
+        publish(&sender, Arc::new(confirmed.clone()), false);
         mark_stale(&sender);
         let left = newest.borrow().clone().unwrap();
         assert_eq!((left.fresh, &left.imports), (false, &confirmed.imports));
-        publish(&sender, Arc::new(confirmed));
+        publish(&sender, Arc::new(confirmed), false);
         assert!(
             newest.borrow().as_ref().unwrap().fresh,
             "the same snapshot is fresh again"
         );
+    }
+
+    #[test]
+    fn a_pod_follows_an_agent_with_a_lower_revision_but_keeps_its_trust() {
+        let at = |incarnation, revision, import, denied: &[[u8; 32]]| {
+            let mut snapshot = snapshot(1, &[import]);
+            (snapshot.version.incarnation, snapshot.version.revision) = (incarnation, revision);
+            snapshot.denied = denied.to_vec();
+            Arc::new(snapshot)
+        };
+        let evicted = [[7; 32]];
+        let known = at(1, 9, "shop/a", &evicted);
+        for (changes_agents, sent, expected) in [
+            (true, at(1, 8, "shop/b", &[]), at(1, 9, "shop/b", &evicted)),
+            (true, at(1, 10, "shop/b", &[]), at(1, 10, "shop/b", &[])),
+            (true, at(0, 0, "shop/b", &[]), Arc::clone(&known)),
+            (false, at(1, 8, "shop/b", &[]), Arc::clone(&known)),
+        ] {
+            let (sender, newest) = watch::channel(Some(Arc::clone(&known)));
+            publish(&sender, sent, changes_agents);
+            assert_eq!(*newest.borrow(), Some(expected));
+        }
     }
 
     fn expect_valid(invalid: InvalidField) {

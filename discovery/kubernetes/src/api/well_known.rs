@@ -69,6 +69,8 @@ pub const GATEWAY_SERVICE: &str = "tombolo-gateway";
 pub const LEASE: &str = "tombolo-agent";
 /// The ConfigMap with released gateway ports that are in quarantine.
 pub const RELEASED_PORTS: &str = "tombolo-released-ports";
+/// The ConfigMap with the stored state of the clusterset. The names of those with its exports begin with it.
+pub const STATE_CONFIG_MAP: &str = "tombolo-state";
 /// The Secret with the cluster's identity.
 pub const IDENTITY_SECRET: &str = "tombolo-identity";
 /// The Secret with the join token.

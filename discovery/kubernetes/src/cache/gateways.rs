@@ -87,6 +87,12 @@ impl Cache {
         })
     }
 
+    /// Gateway pods whose containers are all ready.
+    pub fn ready_pods(&self) -> impl Iterator<Item = &str> {
+        let ready = self.pods_on_ready_nodes().filter(|(_, pod)| pod.ready);
+        ready.map(|(id, _)| id.name.as_str())
+    }
+
     /// Gateway pods with a container that is not ready, for example the agent.
     #[must_use]
     pub fn unready_pods(&self) -> BTreeSet<&str> {

@@ -80,6 +80,8 @@ pub(super) struct Controller {
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
     pub(super) secret_sync: SecretSync,
     pub(super) synced: Blocker,
+    /// Blocks readiness while this pod would replace one that knows more. None once it has not.
+    pub(super) informed: Option<Blocker>,
 }
 
 /// State of the loop that the reconciler does not need.
@@ -138,6 +140,7 @@ impl Controller {
                     .extend(self.reconciler.take_updates(self.now().into_std()));
             }
             self.update_metrics(&state);
+            self.update_readiness();
             self.publish_problems(&inputs.own_problems.borrow_and_update());
             let lowest = state.concurrency.lowest_priority(state.jobs.len());
             let due = self.reconciler.next_due(lowest, self.now().into_std());
@@ -371,6 +374,20 @@ impl Controller {
             Err(error) => {
                 tracing::error!(%error, "the task that reads the records of gateway ports failed; retrying");
                 state.retry_read_at = Some(self.now() + state.read_backoff.next(&mut state.rng));
+            }
+        }
+    }
+
+    fn update_readiness(&mut self) {
+        let Some(blocker) = &self.informed else { return };
+        match self.reconciler.may_replace_other_pods() {
+            None => {}
+            Some(false) => blocker.mark_unready(
+                "no broker answers and no state is stored; the other pods of Tombolo keep serving",
+            ),
+            Some(true) => {
+                blocker.mark_ready();
+                self.informed = None;
             }
         }
     }

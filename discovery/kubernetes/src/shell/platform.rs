@@ -20,7 +20,7 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::supervise::{TaskError, TaskResult};
 use tombolo_discovery::Config;
 use tombolo_discovery::config::{KubernetesSection, PlatformSection};
-use tombolo_discovery::shell::platform::{Attachment, Platform, PodTokens};
+use tombolo_discovery::shell::platform::{Attachment, Platform, PodTokens, StateStore};
 
 use super::controller::{Controller, Inputs};
 use super::election::{Candidate, LeaderWatch};
@@ -29,6 +29,7 @@ use super::limiter::Limiter;
 use super::metrics::Metrics;
 use super::name_check::{self, Resolver};
 use super::own_problems::OwnProblems;
+use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
 use super::{events, hostnames, watches};
 use crate::desired::OwnPod;
@@ -229,6 +230,13 @@ impl Platform for Kubernetes {
         Some(self.tokens.clone())
     }
 
+    fn state_store(&self) -> Option<Arc<dyn StateStore>> {
+        Some(Arc::new(StateMaps::new(
+            self.client.clone(),
+            &self.section.system_namespace,
+        )))
+    }
+
     fn start(
         self: Box<Self>,
         attachment: Attachment,
@@ -238,6 +246,7 @@ impl Platform for Kubernetes {
     ) -> BoxFuture<'static, TaskResult> {
         let metrics = Metrics::new(registry);
         let synced = attachment.readiness.block("api-server-seen");
+        let informed = attachment.readiness.block("clusterset-state");
         Box::pin(async move {
             let Self {
                 section,
@@ -322,6 +331,7 @@ impl Platform for Kubernetes {
                 hostnames,
                 problems,
                 synced,
+                informed: Some(informed),
             };
             let ended = controller.run(inputs, shutdown).await;
             // The candidate releases the Lease, which has its own timeout.

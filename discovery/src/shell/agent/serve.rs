@@ -28,7 +28,7 @@ impl Agent {
         if state.retry_store_at.is_none() {
             self.publish(state).await;
         }
-        if self.reconciler.has_clusterset_state() || self.seams.clock.now() >= state.local_only_at {
+        if self.reconciler.has_clusterset_state() || state.has_waited {
             self.serve(state).await;
         }
     }
@@ -160,6 +160,7 @@ impl Agent {
         let now = self.seams.clock.now();
         state.cached_at = Some(now);
         state.cache_at = None;
+        self.share_state();
         let path = self.site.data_dir.join(CACHE_FILE);
         if let Err(error) = self
             .seams
@@ -170,6 +171,14 @@ impl Agent {
             self.metrics.store_failures.inc();
             tracing::error!(%error, "cannot store the cache of the clusterset's state; retrying");
             state.cache_at = Some(now + CACHE_EVERY);
+        }
+    }
+
+    /// Hands the state to the task that stores it in the platform, if there is one.
+    pub(super) fn share_state(&self) {
+        let watch = self.reconciler.watch();
+        if watch.is_complete() && self.states.receiver_count() > 0 {
+            self.states.send_replace(Some(Arc::new(watch.current().clone())));
         }
     }
 

@@ -1,0 +1,153 @@
+//! Stores the state of the clusterset in the platform, and loads it when no broker answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tombolo_clusterset::{ClusterId, Snapshot};
+use tombolo_daemon::backoff::Backoff;
+use tombolo_daemon::seam::Seams;
+use tombolo_daemon::seam::clock::at;
+
+use super::platform::StateStore;
+use crate::cache::Cached;
+use crate::platform::ClusterProblem;
+use crate::stored_state::{LastWrite, StoredState};
+use crate::watched::ClustersetState;
+
+/// How long an agent without a cache waits for a broker. A reachable one answers much faster. After this time the agent uses the stored
+/// state, or serves only the services of its own cluster.
+const BROKER_WAIT: Duration = Duration::from_secs(3);
+
+/// Attempts to load the state. The agent serves nothing meanwhile.
+const LOAD_ATTEMPTS: u32 = 3;
+
+/// Pause after a failed read or write, and the longest one. An eviction must be stored soon after the API server is back.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Waits for as long as a broker may need, then loads the stored state. None if there is no usable one.
+pub(super) async fn load_unless_a_broker_answers(
+    store: Option<Arc<dyn StateStore>>,
+    cluster: ClusterId,
+    trust_domain: String,
+) -> Option<Cached> {
+    sleep(BROKER_WAIT).await;
+    let stored = load(store?.as_ref()).await?;
+    if stored.version.trust_domain != trust_domain {
+        tracing::warn!(
+            stored.version.trust_domain,
+            "the stored state belongs to another clusterset and is ignored"
+        );
+        return None;
+    }
+    let decoded = stored.decode(&cluster);
+    let unusable = |error: &_| tracing::error!(%error, "the stored state of the clusterset cannot be used");
+    decoded.inspect_err(unusable).ok()
+}
+
+async fn load(store: &dyn StateStore) -> Option<StoredState> {
+    for attempt in 1..=LOAD_ATTEMPTS {
+        match store.load().await {
+            Ok(stored) => return stored,
+            Err(error) => tracing::error!(error, attempt, "cannot load the stored state of the clusterset"),
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    None
+}
+
+/// Stores the state while this agent is the leader.
+#[derive(Debug)]
+pub(super) struct StateWriter {
+    pub(super) store: Arc<dyn StateStore>,
+    pub(super) cluster: ClusterId,
+    /// The latest state that came from a broker or from the cache.
+    pub(super) states: watch::Receiver<Option<Arc<ClustersetState>>>,
+    pub(super) snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
+    pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
+    pub(super) seams: Seams,
+}
+
+impl StateWriter {
+    /// Runs until the agent ends. A write stops with the term, so that two replicas do not mix their parts.
+    pub(super) async fn run(mut self, mut leading: watch::Receiver<Option<u64>>) {
+        loop {
+            let leads = leading.borrow_and_update().is_some();
+            tokio::select! {
+                biased;
+                Ok(()) = leading.changed() => self.report(None),
+                () = self.write_changes(), if leads => break,
+                else => break,
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn write_changes(&mut self) {
+        let mut last: Option<LastWrite> = None;
+        let (mut backoff, mut rng) = (Backoff::full(RETRY_AFTER, RETRY_MAX), self.seams.entropy.rng());
+        loop {
+            let state = self.states.borrow_and_update().clone();
+            let snapshot = self.snapshots.borrow_and_update().clone();
+            let now = self.seams.clock.now().into_std();
+            let due = state
+                .as_ref()
+                .zip(snapshot.as_ref())
+                .and_then(|(state, snapshot)| match &last {
+                    Some(last) => last.next_write(state, snapshot.fresh, now),
+                    None => Some(now),
+                });
+            if let (Some(state), Some(snapshot)) = (state, snapshot)
+                && due.is_some_and(|due| due <= now)
+            {
+                let written = self.write(Arc::clone(&state), snapshot.confirmed_unix_ms).await;
+                self.report(written.as_ref().err());
+                match written {
+                    Ok(bytes) => {
+                        backoff.reset();
+                        last = Some(LastWrite::new(state, bytes, now));
+                    }
+                    Err(_) => sleep(backoff.next(&mut rng)).await,
+                }
+                continue;
+            }
+            let changed = tokio::select! {
+                changed = self.states.changed() => changed,
+                changed = self.snapshots.changed() => changed,
+                () = at(due.map(Into::into)) => Ok(()),
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the size of the exports.
+    async fn write(&self, state: Arc<ClustersetState>, confirmed_unix_ms: u64) -> Result<usize, String> {
+        let cluster = self.cluster.clone();
+        let encode = move || StoredState::encode(&cluster, &state, confirmed_unix_ms);
+        let stored = self.seams.disk.blocking(encode).await;
+        let stored = stored.map_err(|error| error.to_string())?;
+        let bytes = stored.exports.len();
+        self.store.store(stored).await?;
+        Ok(bytes)
+    }
+
+    fn report(&self, error: Option<&String>) {
+        let problems = Vec::from_iter(error.map(|error| ClusterProblem {
+            message: format!("cannot store the state of the clusterset: {error}"),
+            advice: "new pods of Tombolo need a broker until this is solved".to_owned(),
+            is_warning: true,
+        }));
+        self.problems.send_if_modified(|known| {
+            let changed = *known != problems;
+            if let Some(error) = error.filter(|_| changed) {
+                tracing::warn!(error, "cannot store the state of the clusterset; retrying");
+            }
+            *known = problems;
+            changed
+        });
+    }
+}
