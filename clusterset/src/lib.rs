@@ -18,6 +18,7 @@
 pub mod affinity;
 pub mod calls;
 pub mod conditions;
+pub mod confirmation;
 pub mod dispatch;
 pub mod drill;
 pub mod edges;

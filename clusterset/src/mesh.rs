@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::endpoint::Endpoint;
 use crate::locality::Locality;
-use crate::name::{ClusterId, Label};
+use crate::name::{ClusterId, Label, ServiceKey};
 use crate::snapshot::Snapshot;
 
 /// Label of namespaces and pods: `enabled` requests a sidecar. `disabled` on a pod excepts it from its namespace.
@@ -39,6 +39,9 @@ pub const MESH_SERVICE: &str = "tombolo-mesh";
 
 /// Port of [`MESH_SERVICE`] and of the processes behind it.
 pub const MESH_PORT: u16 = 7450;
+
+/// Admin port of these processes.
+pub const MESH_ADMIN_PORT: u16 = 7452;
 
 /// Port of this cluster's gateways for tunnels. They run in the pods behind [`MESH_SERVICE`].
 pub const GATEWAY_PORT: u16 = 7443;
@@ -128,6 +131,9 @@ pub struct SidecarSettings {
     pub region: String,
     /// Address of [`MESH_SERVICE`] for each IP family. Names may not resolve yet when a sidecar starts.
     pub mesh: Vec<SocketAddr>,
+    /// That Service. A sidecar resolves its name if the addresses do not answer. None if the agent is of an earlier release.
+    #[serde(default)]
+    pub mesh_service: Option<ServiceKey>,
     /// Trust domain of the clusterset.
     pub trust_domain: String,
     /// Trusted root certificates: base64 of DER.
@@ -135,16 +141,17 @@ pub struct SidecarSettings {
 }
 
 impl SidecarSettings {
-    /// The current settings of the cluster with this view. `mesh` are the ClusterIPs of [`MESH_SERVICE`]. None without them, or
-    /// while the roots are unknown.
+    /// The current settings of the cluster with this view. `mesh` are the ClusterIPs of `service`, the [`MESH_SERVICE`]. None
+    /// without them, or while the roots are unknown.
     #[must_use]
-    pub fn new(snapshot: &Snapshot, mesh: &[IpAddr]) -> Option<Self> {
+    pub fn new(snapshot: &Snapshot, service: &ServiceKey, mesh: &[IpAddr]) -> Option<Self> {
         let own = snapshot.clusters.get(&snapshot.cluster)?;
         let settings = Self {
             cluster: snapshot.cluster.clone(),
             network: own.network.clone(),
             region: own.locality.region.clone(),
             mesh: mesh.iter().map(|ip| SocketAddr::new(*ip, MESH_PORT)).collect(),
+            mesh_service: Some(service.clone()),
             trust_domain: snapshot.trust_domain.clone(),
             roots: snapshot.roots.iter().map(|root| BASE64.encode(root)).collect(),
         };

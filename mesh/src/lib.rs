@@ -8,6 +8,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod calls;
+mod confirmations;
 mod follower;
 mod run;
 mod server;

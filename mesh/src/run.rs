@@ -6,18 +6,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
-use tombolo_clusterset::Snapshot;
+use tombolo_clusterset::{Snapshot, confirmation};
 use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::startup::Startup;
-use tombolo_daemon::supervise::{SuperviseError, infallible};
+use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::report;
 use tombolo_trust::{Permit, Subject, server_config_optional_client};
 use tombolo_tunnel::{IdentityConfig, LocalIdentity, LocalIdentityError};
-use tombolo_wire::listen::{Counters, Limits, incoming};
+use tombolo_wire::listen::{Connection, Counters, Limits, incoming};
 use tombolo_wire::local::{
     AgentConnection, ClusterSite, DrillFeed, Interest, POD_REQUEST_MAX, Sidecars, SnapshotFeed,
 };
@@ -25,6 +27,7 @@ use tombolo_wire::v1::agent_server::AgentServer;
 use tombolo_wire::v1::mesh_server::MeshServer;
 
 use crate::calls::Reported;
+use crate::confirmations::Confirmations;
 use crate::server::SidecarServer;
 use crate::view::View;
 use crate::webhook;
@@ -63,6 +66,9 @@ const VIEW_EVERY: Duration = Duration::from_millis(500);
 /// connection.
 const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for the sidecars to close their connections after their streams have ended.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `[mesh]` of `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -131,6 +137,11 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let (reported, view, cluster) = (calls.clone(), newest.clone(), site.cluster.clone());
     startup.answer(report::PATH, move || {
         json!(reported.traffic(cluster.clone(), view.borrow().as_deref()))
+    });
+    let confirmations = Arc::<Mutex<Confirmations>>::default();
+    let (confirmed, clock) = (Arc::clone(&confirmations), Arc::clone(&seams.clock));
+    startup.answer(confirmation::PATH, move || {
+        json!(confirmed.lock().recent(clock.now().into_std()))
     });
     let counters = register(startup.registry().sub_registry_with_prefix("tombolo_mesh"));
     let everything = Interest {
@@ -201,6 +212,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         snapshots: snapshots.clone(),
         views: newest,
         calls,
+        confirmations,
+        is_ending: watch::channel(true).1,
         drills,
         agent,
         clock,
@@ -208,19 +221,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         sidecars: Sidecars::default(),
         sender: Arc::default(),
     };
-    let services = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(PING_EVERY))
-        .http2_keepalive_timeout(Some(PING_TIMEOUT))
-        .max_concurrent_streams(STREAMS_MAX)
-        .concurrency_limit_per_connection(CALLS_MAX)
-        .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
-        .add_service(AgentServer::new(server).max_decoding_message_size(POD_REQUEST_MAX));
-    let drain = shutdown.clone();
-    supervisor.essential("sidecars", async move {
-        Ok(services
-            .serve_with_incoming_shutdown(connections, async move { drain.drain().await })
-            .await?)
-    });
+    supervisor.essential("sidecars", serve_sidecars(server, connections, shutdown.clone()));
     if let Some(section) = section.webhook {
         let listener = listen("mesh.webhook.listen", section.listen).await?;
         let settings = webhook::settings_of(snapshots.clone(), section.service.clone());
@@ -236,6 +237,52 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     // The supervisor has already logged the tasks that missed the deadline.
     let _ = supervisor.run_until_shutdown().await?;
     Ok(())
+}
+
+/// Serves sidecars until the drain begins. While the agent is away, this process has no news for them. So it sends them away too, and
+/// they connect to another pod.
+async fn serve_sidecars(
+    mut server: SidecarServer,
+    mut connections: impl Stream<Item = io::Result<Connection>> + Unpin,
+    shutdown: Shutdown,
+) -> TaskResult {
+    let agent = server.snapshots.clone();
+    loop {
+        tokio::select! {
+            biased;
+            () = shutdown.drain() => return Ok(()),
+            () = agent.wait_until_connected() => {}
+            Some(refused) = connections.next() => {
+                drop(refused);
+                continue;
+            }
+        }
+        let (ending, mut is_ending) = watch::channel(false);
+        server.is_ending = is_ending.clone();
+        let end = async {
+            tokio::select! {
+                () = shutdown.drain() => {}
+                () = agent.wait_until_away() => tracing::warn!("the agent is away; closing the connections of sidecars"),
+            }
+            ending.send_replace(true);
+        };
+        let serving = tonic::transport::Server::builder()
+            .http2_keepalive_interval(Some(PING_EVERY))
+            .http2_keepalive_timeout(Some(PING_TIMEOUT))
+            .max_concurrent_streams(STREAMS_MAX)
+            .concurrency_limit_per_connection(CALLS_MAX)
+            .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
+            .add_service(AgentServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
+            .serve_with_incoming_shutdown(&mut connections, end);
+        let late = async {
+            drop(is_ending.wait_for(|is_ending| *is_ending).await);
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
+        };
+        tokio::select! {
+            served = serving => served?,
+            () = late => {}
+        }
+    }
 }
 
 /// Prepares each new snapshot for the sidecars.

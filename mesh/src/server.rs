@@ -3,15 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tombolo_clusterset::{DrillId, DrillKind};
 use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::seam::clock::{Clock, unix_ms};
-use tombolo_trust::SpiffeId;
-use tombolo_trust::Subject;
+use tombolo_trust::{SpiffeId, Subject};
 use tombolo_wire::listen::Caller;
 use tombolo_wire::local::{
     AgentConnection, DrillFeed, Interest, Sidecars, SnapshotFeed, drill_stream, not_for_pods, sends_traffic,
@@ -24,6 +23,7 @@ use tombolo_wire::version::negotiate;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::calls::Reported;
+use crate::confirmations::Confirmations;
 use crate::follower::follow;
 use crate::view::View;
 
@@ -36,6 +36,9 @@ pub(crate) struct SidecarServer {
     pub(crate) agent: AgentConnection,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) calls: Reported,
+    pub(crate) confirmations: Arc<Mutex<Confirmations>>,
+    /// Becomes true when the sidecars must connect to another process.
+    pub(crate) is_ending: watch::Receiver<bool>,
     /// Certificates that are being issued, by the address of the caller.
     pub(crate) issuing: Crowd<IpAddr>,
     /// The sidecars that follow the drills.
@@ -62,7 +65,7 @@ impl Agent for SidecarServer {
         let interest = Interest::try_from(request.get_ref());
         let interest = interest.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
         let events = snapshot_stream(self.snapshots.receiver(), interest);
-        Ok(Response::new(events.map(Ok).boxed()))
+        Ok(self.until_the_end(events.map(Ok)))
     }
 
     async fn watch_drills(
@@ -86,7 +89,7 @@ impl Agent for SidecarServer {
             }
             Some(sends)
         });
-        Ok(Response::new(updates.map(Ok).boxed()))
+        Ok(self.until_the_end(updates.map(Ok)))
     }
 
     /// The agent checks the token in the request.
@@ -141,7 +144,7 @@ impl Mesh for SidecarServer {
             ));
         };
         let events = follow(namespace.clone(), self.views.clone(), request.into_inner()).await?;
-        Ok(Response::new(events.boxed()))
+        Ok(self.until_the_end(events))
     }
 
     async fn report_calls(
@@ -152,6 +155,34 @@ impl Mesh for SidecarServer {
         self.calls
             .add(request.get_ref(), &id, unix_ms(self.clock.wall()) / 1_000)?;
         Ok(Response::new(v1::CallReportReply {}))
+    }
+
+    async fn confirm(
+        &self,
+        request: Request<v1::ConfirmRequest>,
+    ) -> Result<Response<v1::ConfirmReply>, Status> {
+        let (id, source) = certified(&request)?;
+        let Subject::Workload { namespace, .. } = id.subject() else {
+            return Err(Status::permission_denied("only pods confirm"));
+        };
+        let now = self.clock.now().into_std();
+        self.confirmations
+            .lock()
+            .add(source, namespace.clone(), request.into_inner(), now)?;
+        Ok(Response::new(v1::ConfirmReply {}))
+    }
+}
+
+impl SidecarServer {
+    /// A response with `stream`, which ends when the sidecars must leave.
+    fn until_the_end<T>(
+        &self,
+        stream: impl Stream<Item = T> + Send + 'static,
+    ) -> Response<BoxStream<'static, T>> {
+        let mut is_ending = self.is_ending.clone();
+        // Without a sender, the server has ended too.
+        let end = async move { drop(is_ending.wait_for(|is_ending| *is_ending).await) };
+        Response::new(stream.take_until(end).boxed())
     }
 }
 
@@ -205,7 +236,10 @@ mod tests {
         let second = Duration::from_secs(1);
         let (drill, running) = watch::channel(None);
         let seams = Seams::host();
+        let (_ending, is_ending) = watch::channel(false);
         let server = SidecarServer {
+            confirmations: Arc::default(),
+            is_ending,
             views: watch::channel(None).1,
             calls: Reported::new(),
             snapshots: SnapshotFeed::from_receiver(watch::channel(None).1),

@@ -103,7 +103,7 @@ pub(crate) fn settings_of(snapshots: SnapshotFeed, service: ServiceKey) -> Setti
     Box::new(move || {
         let snapshot = snapshots.current()?;
         let service = snapshot.services.get(&service)?;
-        serde_json::to_string(&SidecarSettings::new(&snapshot, &service.ips)?).ok()
+        serde_json::to_string(&SidecarSettings::new(&snapshot, &service.key, &service.ips)?).ok()
     })
 }
 

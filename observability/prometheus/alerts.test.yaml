@@ -68,6 +68,19 @@ tests:
               description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
   - interval: 1m
     input_series:
+      - { series: 'tombolo_agent_kubernetes_sidecar_lags{instance="a",sidecar="shop/web-1"}', values: 1x20 }
+      - { series: 'tombolo_agent_kubernetes_sidecar_lags{instance="a",sidecar="shop/web-2"}', values: 1 stale }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloSidecarLags, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloSidecarLags
+        exp_alerts:
+          - exp_labels: { severity: critical, sidecar: shop/web-1 }
+            exp_annotations:
+              summary: "The sidecar of shop/web-1 does not learn of new policies and endpoints"
+              description: "It has lost the process `mesh`. `tombolo explain pod shop/web-1` shows what it knows, and which NetworkPolicies block it."
+  - interval: 1m
+    input_series:
       - { series: 'tombolo_agent_publish_rejected_total{instance="a"}', values: 0+1x20 }
       - { series: 'tombolo_agent_publish_rejected_total{instance="b"}', values: 4x20 }
     alert_rule_test:

@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The agent at {{ $labels.instance }} reaches no broker with a majority"
           description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
+      - alert: TomboloSidecarLags
+        expr: max by (sidecar) (tombolo_agent_kubernetes_sidecar_lags) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The sidecar of {{ $labels.sidecar }} does not learn of new policies and endpoints"
+          description: "It has lost the process `mesh`. `tombolo explain pod {{ $labels.sidecar }}` shows what it knows, and which NetworkPolicies block it."
       - alert: TomboloExportRefused
         expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
         for: 1m

@@ -20,7 +20,7 @@ use tombolo_clusterset::endpoint::{Endpoint, Readiness};
 use tombolo_clusterset::link::{LinkProfile, LinkTracker};
 use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::reachability::best_path;
-use tombolo_clusterset::{ClusterId, Link, LinkState, Snapshot};
+use tombolo_clusterset::{ClusterId, Link, LinkState, ServiceKey, Snapshot};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_wire::local::LinkTable;
 
@@ -48,12 +48,14 @@ pub struct Gateway {
 pub enum Way {
     /// Through the gateway on this machine, which reports its address with its links. Without it, by tunnels to their gateways.
     Local,
-    /// Through the gateways of its own cluster. They run in the pods behind the Service with one of these addresses.
+    /// Through the gateways of its own cluster. They run in the pods behind the Service of the process `mesh`.
     OwnGateways {
         /// The own cluster.
         cluster: ClusterId,
-        /// The addresses.
-        service: Vec<IpAddr>,
+        /// The Service. None if the agent is of an earlier release.
+        service: Option<ServiceKey>,
+        /// Its addresses when the pod was created. They identify it if its name is unknown.
+        addresses: Vec<IpAddr>,
     },
 }
 
@@ -76,9 +78,16 @@ impl Way {
                     .map(gateway)
                     .collect()
             }
-            Self::OwnGateways { cluster, service } => {
+            Self::OwnGateways {
+                cluster,
+                service,
+                addresses,
+            } => {
                 let services = snapshot.services.values();
-                let named = services.filter(|named| named.ips.iter().any(|ip| service.contains(ip)));
+                let named = services.filter(|named| match service {
+                    Some(service) => named.key == *service,
+                    None => named.ips.iter().any(|ip| addresses.contains(ip)),
+                });
                 let own = named.filter_map(|named| named.clusters.get(cluster));
                 let pods = own.flat_map(|own| &own.slices).flat_map(|slice| &slice.endpoints);
                 let ready = pods.filter(|pod| pod.readiness == Readiness::Ready);

@@ -28,6 +28,7 @@ pub(super) fn memory_mib(bed: &Bed, signer: &Signer, servers: &[SocketAddr]) -> 
         network: Label::parse("bench")?,
         region: String::new(),
         mesh: servers.to_vec(),
+        mesh_service: None,
         trust_domain: signer.trust_domain().to_string(),
         roots: vec![BASE64.encode(signer.root())],
     };

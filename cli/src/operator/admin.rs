@@ -38,6 +38,16 @@ pub(crate) enum Admin {
 }
 
 impl Admin {
+    /// The admin server at `port` of a pod.
+    pub(crate) fn pod(cluster: &Cluster, namespace: &Namespace, name: &str, port: u16) -> Self {
+        Self::Pod {
+            cluster: Box::new(cluster.clone()),
+            namespace: namespace.clone(),
+            name: name.to_owned(),
+            port,
+        }
+    }
+
     /// The JSON at `path`.
     pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let (status, body) = self.get(path, REPORT_TIMEOUT).await?;

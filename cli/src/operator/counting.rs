@@ -6,8 +6,9 @@ use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tombolo_clusterset::calls::{CallCount, Calls, CallsAnswer};
+use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
 use tombolo_clusterset::{Namespace, shortened_list};
-use tombolo_install::shell::admin::{GATEWAY_PORT, MESH_PORT, system_pods};
+use tombolo_install::shell::admin::{GATEWAY_PORT, system_pods};
 use tombolo_install::shell::cluster::Cluster;
 
 use super::admin::Admin;
@@ -88,15 +89,10 @@ impl Reached {
                 let of_pod = pods.iter().flat_map(|pod| {
                     let roles = [("gateway", GATEWAY_PORT)]
                         .into_iter()
-                        .chain(pod.has_mesh.then_some(("mesh", MESH_PORT)));
+                        .chain(pod.has_mesh.then_some(("mesh", MESH_ADMIN_PORT)));
                     roles.map(|(role, port)| Process {
                         name: format!("the container {role} of {} in {}", pod.name, cluster.context()),
-                        admin: Admin::Pod {
-                            cluster: Box::new(cluster.clone()),
-                            namespace: namespace.clone(),
-                            name: pod.name.clone(),
-                            port,
-                        },
+                        admin: Admin::pod(cluster, namespace, &pod.name, port),
                     })
                 });
                 Ok(of_pod.collect())

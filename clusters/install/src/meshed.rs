@@ -14,7 +14,7 @@ pub mod request;
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::{Namespace, shortened_list};
+use tombolo_clusterset::{Namespace, confirmation, shortened_list};
 
 use crate::istio::{INJECT, NO_INJECTION};
 use modes::{Modes, Mtls};
@@ -58,6 +58,8 @@ pub enum State {
     Ready,
     /// Its sidecar is not ready.
     Starting,
+    /// Its sidecar has lost the process `mesh`.
+    Lagging,
     /// It should have a sidecar, but was created without one.
     Missing,
     /// It has no sidecar and needs none, although its namespace has the label.
@@ -75,6 +77,7 @@ impl State {
         match self {
             Self::Ready => "ready",
             Self::Starting => "starting",
+            Self::Lagging => "lagging",
             Self::Missing => "missing",
             Self::Excepted => "excepted",
             Self::Refused => "refused",
@@ -85,7 +88,10 @@ impl State {
     /// Whether a ready sidecar is still to come.
     #[must_use]
     pub fn is_pending(self) -> bool {
-        matches!(self, Self::Starting | Self::Missing | Self::Refused)
+        matches!(
+            self,
+            Self::Starting | Self::Lagging | Self::Missing | Self::Refused
+        )
     }
 }
 
@@ -104,6 +110,20 @@ pub struct MeshedPod {
     pub mtls: Option<Mtls>,
     /// Why it has no ready sidecar, or what to do. Empty if there is nothing to say.
     pub note: String,
+}
+
+impl MeshedPod {
+    /// Whether its sidecar should confirm to the process `mesh` that it follows it.
+    #[must_use]
+    pub fn should_confirm(&self) -> bool {
+        self.state == State::Ready && self.sidecar.as_deref().is_some_and(confirmation::is_supported_by)
+    }
+
+    /// Records that its sidecar has not done so.
+    pub fn mark_lagging(&mut self) {
+        self.state = State::Lagging;
+        self.note = "the sidecar has lost `mesh` and does not learn of new policies and endpoints; see `tombolo explain pod`".to_owned();
+    }
 }
 
 impl Mesh {

@@ -1,6 +1,7 @@
 //! The cache of API objects that the watches delivered. Pure: watch events go in; [`Effects`] list what they affect.
 
 mod cluster_wide;
+pub mod confirmations;
 mod enforcement;
 pub mod entries;
 pub mod gateways;
@@ -102,6 +103,8 @@ pub struct Cache {
     pods: Store<CachedPod>,
     /// Labels of all pods.
     pod_labels: Store<PodLabels>,
+    /// What sidecars have confirmed.
+    pub confirmations: confirmations::Confirmations,
     cidrs: Store<Vec<IpFamily>>,
     properties: Store<CachedProperty>,
     released: Store<BTreeMap<String, String>>,
@@ -137,6 +140,7 @@ impl Cache {
             nodes: Store::default(),
             pods: Store::default(),
             pod_labels: Store::default(),
+            confirmations: confirmations::Confirmations::default(),
             cidrs: Store::default(),
             properties: Store::default(),
             released: Store::default(),

@@ -89,6 +89,7 @@ pub enum Observation {
     Node(Box<Event<Node>>),
     Pod(Box<Event<Pod>>),
     PodLabels(Box<Event<PartialObjectMeta<Pod>>>),
+    RunningSidecars(Box<Event<PartialObjectMeta<Pod>>>),
     Cidr(Box<Event<ServiceCIDR>>),
     Property(Box<Event<ClusterProperty>>),
     Released(Box<Event<ConfigMap>>),
@@ -242,6 +243,7 @@ impl Reconciler {
             Observation::Node(event) => self.cache.node_event(*event, &mut effects),
             Observation::Pod(event) => self.cache.pod_event(*event, &mut effects),
             Observation::PodLabels(event) => self.cache.pod_labels_event(*event, &mut effects),
+            Observation::RunningSidecars(event) => self.cache.confirmations.running_event(*event),
             Observation::Cidr(event) => self.cache.cidr_event(*event, &mut effects),
             Observation::Property(event) => self.cache.property_event(*event, &mut effects),
             Observation::Released(event) => self.cache.released_event(*event, &mut effects),
@@ -410,6 +412,8 @@ impl Reconciler {
         self.refusals.clear();
         self.refused_writes.clear();
         self.resting_addresses.clear();
+        self.cache.confirmations.forget();
+        self.refresh_cluster_problems();
     }
 
     /// When [`Reconciler::tick`] or [`Reconciler::next_job`] must be called next. `lowest` is the lowest priority that may

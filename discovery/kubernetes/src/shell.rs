@@ -1,5 +1,6 @@
 //! I/O: requests to the API server, watches, timers, files and tasks.
 
+mod confirmations;
 mod controller;
 mod election;
 mod events;

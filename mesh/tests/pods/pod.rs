@@ -52,6 +52,7 @@ impl Pod {
             network: "flat".parse().unwrap(),
             region: String::new(),
             mesh: vec![cluster.address],
+            mesh_service: None,
             trust_domain: snapshot.trust_domain,
             roots: snapshot.roots.iter().map(|root| BASE64.encode(root)).collect(),
         };

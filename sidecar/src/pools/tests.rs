@@ -201,13 +201,15 @@ fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
     ending.address = "10.1.0.9".parse().unwrap();
     ending.readiness = Readiness::Terminating;
     own.slices[0].endpoints.push(ending);
+    let key = service.key.clone();
     snapshot
         .services
-        .insert(service.key.clone(), std::sync::Arc::new(service));
-    let way = |ip: &str| {
+        .insert(key.clone(), std::sync::Arc::new(service));
+    let way = |service, ip: &str| {
         let way = Way::OwnGateways {
             cluster: cluster("home"),
-            service: vec![ip.parse().unwrap()],
+            service,
+            addresses: vec![ip.parse().unwrap()],
         };
         way.gateways(&snapshot, &LinkTable::new())
     };
@@ -215,6 +217,11 @@ fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
         cluster: cluster("home"),
         address: SocketAddr::new(ready, GATEWAY_PORT),
     };
-    assert_eq!(way("10.96.0.7"), [expected]);
-    assert_eq!(way("10.96.0.8"), []);
+    assert_eq!(way(None, "10.96.0.7"), std::slice::from_ref(&expected));
+    assert_eq!(way(None, "10.96.0.8"), []);
+    assert_eq!(
+        way(Some(key), "10.96.0.8"),
+        [expected],
+        "the Service has a new address"
+    );
 }

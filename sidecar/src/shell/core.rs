@@ -269,12 +269,16 @@ fn state(setup: &Setup, feeds: &Feeds, parts: Option<&Parts>, listeners: Option<
             "fresh": snapshot.fresh,
             "imports": snapshot.imports.len(),
             "services": snapshot.services.len(),
+            "service_names": snapshot.services.keys().collect::<Vec<_>>(),
+            "policies": snapshot.policies.keys().collect::<Vec<_>>(),
         })
     });
     json!({
         "cluster": setup.site.cluster,
         "workload": setup.subject,
         "snapshot": version,
+        "disconnected_seconds": feeds.snapshots.disconnected_for().map(|time| time.as_secs()),
+        "unchanged_seconds": feeds.snapshots.unchanged_for().map(|time| time.as_secs()),
         "drill": feeds.drills.current().map(|running| format!("{:?}", running.drill.kind)),
         "links": parts.map(links),
         "gateways": parts.map(paths),

@@ -1,6 +1,7 @@
 //! Starts the sidecar of a pod. The pod's network sends it all TCP connections, incoming and outgoing.
 
 mod agent;
+mod confirmations;
 mod inbound;
 mod outbound;
 mod reports;
@@ -72,7 +73,10 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         snapshots: SnapshotFeed::on_demand(
             &watching,
             site.cluster.clone(),
-            Needs::always(&[config.ips.as_slice(), &gateways].concat()),
+            Needs::always(
+                &[config.ips.as_slice(), &gateways].concat(),
+                config.settings.mesh_service.clone(),
+            ),
             cache.load().await,
             seams.clone(),
         ),
@@ -108,7 +112,8 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         admin: SocketAddr::new(any, SIDECAR_ADMIN_PORT),
         way: Way::OwnGateways {
             cluster: site.cluster.clone(),
-            service: gateways,
+            service: config.settings.mesh_service.clone(),
+            addresses: gateways,
         },
         // The gateways of a cluster have thousands of tunnels to pods.
         profile: LinkProfile::WAN,
@@ -154,6 +159,13 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     });
     core.supervisor
         .companion("cache", infallible(cache.keep(snapshots.receiver())));
+    let confirming = confirmations::keep(
+        snapshots.clone(),
+        watching.clone(),
+        config.namespace.clone(),
+        config.pod.clone(),
+    );
+    core.supervisor.companion("confirmations", infallible(confirming));
     core.supervisor.companion("snapshot", async move {
         if snapshots.first().await.is_some() {
             has_snapshot.mark_ready();

@@ -1,6 +1,5 @@
 //! The way to the agent of this cluster.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tombolo_daemon::seam::net::Network;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::connect_uds;
+use super::{MeshAddresses, connect_uds};
 use crate::v1::agent_client::AgentClient;
 use crate::v1::mesh_client::MeshClient;
 
@@ -53,20 +52,24 @@ impl AgentConnection {
     /// The process `mesh` at one of `addresses`. `tls` is asked for each new connection.
     #[must_use]
     pub fn secured(
-        addresses: &[SocketAddr],
+        addresses: Arc<MeshAddresses>,
         network: Arc<dyn Network>,
         tls: impl Fn() -> BoxFuture<'static, Arc<ClientConfig>> + Send + Sync + 'static,
     ) -> Self {
-        let (all, tls): (Arc<[SocketAddr]>, _) = (addresses.into(), Arc::new(tls));
-        let name = addresses.first().map(ToString::to_string).unwrap_or_default();
+        let tls = Arc::new(tls);
+        let name = addresses
+            .current()
+            .first()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let connector = tower::service_fn(move |_: Uri| {
-            let (all, tls, network) = (Arc::clone(&all), Arc::clone(&tls), Arc::clone(&network));
+            let (all, tls, network) = (Arc::clone(&addresses), Arc::clone(&tls), Arc::clone(&network));
             async move {
                 let tls = TlsConnector::from(tls().await);
                 let mut last = io::Error::other("the mesh has no address");
-                for address in all.iter() {
+                for address in all.current() {
                     let connected = async {
-                        let stream = network.dial(*address).await?;
+                        let stream = network.dial(address).await?;
                         tls.connect(address.ip().into(), stream).await
                     };
                     let connected = timeout(CONNECT_TIMEOUT, connected).await;
@@ -75,6 +78,7 @@ impl AgentConnection {
                         Err(error) => last = error,
                     }
                 }
+                all.resolve().await;
                 Err(last)
             }
         });

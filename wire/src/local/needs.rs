@@ -52,10 +52,11 @@ impl Asked {
 }
 
 impl Needs {
-    /// The Services with these addresses are always needed.
+    /// `service` and the Services with these addresses are always needed.
     #[must_use]
-    pub fn always(addresses: &[IpAddr]) -> Self {
-        let first: Arc<[Need]> = addresses.iter().map(|address| Need::Address(*address)).collect();
+    pub fn always(addresses: &[IpAddr], service: Option<ServiceKey>) -> Self {
+        let addresses = addresses.iter().map(|address| Need::Address(*address));
+        let first: Arc<[Need]> = addresses.chain(service.map(Need::Service)).collect();
         let mut asked = Asked::default();
         first.iter().for_each(|need| asked.add(need.clone()));
         Self {
@@ -165,7 +166,7 @@ mod tests {
     async fn a_new_stream_repeats_all_needs_and_continues_with_new_ones() {
         let empty = Snapshot::empty(ClusterId::parse("here").unwrap());
         let service = Need::Service(ServiceKey::parse("shop/web").unwrap());
-        let needs = Needs::always(&["10.1.0.7".parse().unwrap()]);
+        let needs = Needs::always(&["10.1.0.7".parse().unwrap()], None);
         let mut stream = Box::pin(needs.requests());
         assert_eq!(stream.next().await.unwrap().addresses.len(), 1);
         assert!(needs.ask(&service, &empty));
@@ -189,7 +190,7 @@ mod tests {
     #[tokio::test]
     async fn addresses_that_are_gone_make_room() {
         let empty = Snapshot::empty(ClusterId::parse("here").unwrap());
-        let needs = Needs::always(&["10.1.0.7".parse().unwrap()]);
+        let needs = Needs::always(&["10.1.0.7".parse().unwrap()], None);
         let mut stream = Box::pin(needs.requests());
         stream.next().await.unwrap();
         for number in 1..u32::try_from(NEEDS_MAX).unwrap() {

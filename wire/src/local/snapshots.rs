@@ -39,6 +39,8 @@ pub struct SnapshotFeed {
     newest: watch::Receiver<Option<Arc<Snapshot>>>,
     /// Since when the agent is not connected. None: it is.
     lost: watch::Receiver<Option<Instant>>,
+    /// When the agent sent the last change. None if it has sent none.
+    received: watch::Receiver<Option<Instant>>,
     /// None if the agent sends everything.
     needs: Option<Needs>,
     clock: Option<Arc<dyn Clock>>,
@@ -134,6 +136,7 @@ impl SnapshotFeed {
         let clock = Arc::clone(&seams.clock);
         let (sender, newest) = watch::channel(stored);
         let (connection, lost) = watch::channel(Some(clock.now()));
+        let (receiving, received) = watch::channel(None);
         let (answers, now) = (needs.clone(), Arc::clone(&clock));
         let task = tokio::spawn(async move {
             let mut batch = SnapshotBatch::new(cluster.clone());
@@ -147,6 +150,7 @@ impl SnapshotFeed {
                     Ok(None) => true,
                     Ok(Some(snapshot)) => {
                         publish(&sender, snapshot, answers.is_some());
+                        receiving.send_replace(Some(now.now()));
                         if let Some(needs) = &answers {
                             needs.answer(answered(&event));
                         }
@@ -168,6 +172,7 @@ impl SnapshotFeed {
         Self {
             newest,
             lost,
+            received,
             needs,
             clock: Some(clock),
             tasks: vec![Arc::new(TaskGuard::new(&task))],
@@ -180,6 +185,7 @@ impl SnapshotFeed {
         Self {
             newest,
             lost: watch::channel(None).1,
+            received: watch::channel(None).1,
             needs: None,
             clock: None,
             tasks: Vec::new(),
@@ -202,7 +208,44 @@ impl SnapshotFeed {
     pub async fn wait_until_disconnected(&self) {
         let mut lost = self.lost.clone();
         // An error means that the feed has ended, so it is not connected either.
-        let _ = lost.wait_for(Option::is_some).await;
+        drop(lost.wait_for(Option::is_some).await);
+    }
+
+    /// Waits until the agent is connected.
+    pub async fn wait_until_connected(&self) {
+        if self.lost.clone().wait_for(Option::is_none).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Waits until the agent has been disconnected for longer than a restart takes.
+    pub async fn wait_until_away(&self) {
+        loop {
+            self.wait_until_disconnected().await;
+            if tokio::time::timeout(AWAY_AFTER, self.wait_until_connected())
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    /// For how long the agent has been disconnected. None while it is connected.
+    #[must_use]
+    pub fn disconnected_for(&self) -> Option<Duration> {
+        Some(self.clock.as_ref()?.now().duration_since((*self.lost.borrow())?))
+    }
+
+    /// The time since the agent sent the last change. None if it has sent nothing to this process.
+    #[must_use]
+    pub fn unchanged_for(&self) -> Option<Duration> {
+        Some(
+            self.clock
+                .as_ref()?
+                .now()
+                .duration_since((*self.received.borrow())?),
+        )
     }
 
     /// Waits until the snapshot has what the agent knows about `need`. It does not wait long, and not at all while the agent has been away

@@ -11,6 +11,7 @@ use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
 
 use super::Findings;
 use crate::operator::counting::Reached;
+use crate::operator::lagging::mark_lagging;
 
 /// Most pods or callers that one finding names.
 const NAMED_MAX: usize = 5;
@@ -28,7 +29,10 @@ pub(super) async fn check(
         namespace: namespace.cloned(),
         system_namespace: system_namespace.clone(),
     };
-    let (listed, explained) = explain_all(cluster, &scope).await?;
+    let (mut listed, explained) = explain_all(cluster, &scope).await?;
+    if let Err(error) = mark_lagging(cluster, system_namespace, &mut listed.pods).await {
+        findings.warning(context, format!("{error:#}"), "check the pods of Tombolo");
+    }
     findings.record_check(format!("sidecars of {context}"));
     findings.record_check(format!("NetworkPolicies of {context}"));
     findings.record_check(format!("access policies of {context}"));

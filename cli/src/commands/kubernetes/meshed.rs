@@ -10,6 +10,7 @@ use tombolo_install::shell::meshed::{Listed, Scope, list, wait};
 use super::progress::ProgressLines;
 use crate::args::{Meshed, Target};
 use crate::commands::get::text_or_dash;
+use crate::operator::lagging::mark_lagging;
 use crate::output::{Tone, eprint_line, paint, print, table, warn};
 
 /// The pods of the mesh.
@@ -31,7 +32,7 @@ pub(super) struct MeshedItem {
     pub(super) ready: bool,
     /// `strict`, `permissive`, `disabled`, or `mixed` if the ports differ; null if there is no sidecar or the mode is unknown.
     pub(super) mtls: Option<&'static str>,
-    /// `ready`, `starting`, `missing`, `excepted`, `refused` or `outside`.
+    /// `ready`, `starting`, `lagging`, `missing`, `excepted`, `refused` or `outside`.
     pub(super) state: &'static str,
     /// Why there is no ready sidecar, or what to do; may be empty.
     pub(super) note: String,
@@ -57,7 +58,7 @@ pub(crate) async fn run(target: &Target, args: Meshed) -> Result<()> {
         namespace: args.namespace,
         system_namespace: args.kube.tombolo_namespace,
     };
-    let listed = if args.wait {
+    let mut listed = if args.wait {
         let mut progress = ProgressLines { dry_run: false };
         wait(&cluster, &scope, args.timeout, &mut progress).await?
     } else {
@@ -70,6 +71,9 @@ pub(crate) async fn run(target: &Target, args: Meshed) -> Result<()> {
         eprint_line(&hint);
     }
     let late = pending(&listed.pods).filter(|_| args.wait);
+    if let Err(error) = mark_lagging(&cluster, &scope.system_namespace, &mut listed.pods).await {
+        warn(&format!("{error:#}"));
+    }
     let installed = match listed.installation {
         Installation::Version(version) => Some(version),
         Installation::Unknown | Installation::Absent => None,
@@ -118,7 +122,7 @@ fn ready_cell(state: &str) -> String {
     match state {
         "ready" => paint(Tone::Good, "yes"),
         "starting" => paint(Tone::Warn, "no"),
-        "missing" | "refused" => paint(Tone::Bad, "no"),
+        "lagging" | "missing" | "refused" => paint(Tone::Bad, "no"),
         _ => "-".to_owned(),
     }
 }

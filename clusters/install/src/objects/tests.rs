@@ -409,7 +409,7 @@ fn templates_agree_with_the_code() {
         ports.last().unwrap()["containerPort"].clone()
     };
     assert_eq!(admin_port(1), crate::shell::admin::GATEWAY_PORT);
-    assert_eq!(admin_port(3), crate::shell::admin::MESH_PORT);
+    assert_eq!(admin_port(3), tombolo_clusterset::mesh::MESH_ADMIN_PORT);
 }
 
 #[test]

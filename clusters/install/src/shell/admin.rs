@@ -1,6 +1,8 @@
 //! Reaches the admin ports of pods through the API server, with the permissions of the caller. Port forwarding is not subject to
 //! NetworkPolicies, and arrives at the loopback address of the pod.
 
+use std::net::IpAddr;
+
 use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
@@ -13,12 +15,19 @@ use super::error::Error;
 use super::list;
 use crate::meshed::pod::is_ending;
 use crate::objects::selector;
+use crate::pod_state::{PodState, pod_state};
 
 /// The admin port of the gateway in Tombolo's pods.
 pub const GATEWAY_PORT: u16 = 7422;
 
-/// The admin port of the process `mesh` there.
-pub const MESH_PORT: u16 = 7452;
+/// The admin port of the agent there.
+pub const AGENT_PORT: u16 = 7412;
+
+/// The admin port of the DNS server there.
+pub const DNS_ADMIN_PORT: u16 = 7432;
+
+/// The port at which it answers queries.
+pub const DNS_PORT: u16 = 5353;
 
 /// One of Tombolo's own pods.
 #[derive(Debug, Clone)]
@@ -27,9 +36,13 @@ pub struct SystemPod {
     pub name: String,
     /// Whether it serves sidecars.
     pub has_mesh: bool,
+    /// Whether all its containers are ready.
+    pub is_ready: bool,
+    /// Its first address.
+    pub ip: Option<IpAddr>,
 }
 
-/// The running pods of Tombolo in `namespace`.
+/// The running pods of Tombolo in `namespace`, the ready ones first.
 ///
 /// # Errors
 /// If they cannot be listed, or there are none.
@@ -49,7 +62,16 @@ pub async fn system_pods(cluster: &Cluster, namespace: &Namespace) -> Result<Vec
             .iter()
             .any(|container| container.name == "mesh");
         let name = pod.metadata.name.clone().filter(|_| !is_ending(&pod))?;
-        Some(SystemPod { name, has_mesh })
+        let ip = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.pod_ip.as_ref()?.parse().ok());
+        Some(SystemPod {
+            name,
+            has_mesh,
+            is_ready: pod_state(&pod) == PodState::Ready,
+            ip,
+        })
     };
     let pods = list::all(
         &Api::namespaced(cluster.client(), namespace.as_str()),
@@ -57,7 +79,7 @@ pub async fn system_pods(cluster: &Cluster, namespace: &Namespace) -> Result<Vec
         read,
     )
     .await;
-    let pods = pods.map_err(|error| Error::api(format!("list the pods of {namespace}"), &error))?;
+    let mut pods = pods.map_err(|error| Error::api(format!("list the pods of {namespace}"), &error))?;
     if pods.is_empty() {
         let reason = format!(
             "no pod of Tombolo runs in {namespace} of {}; see --tombolo-namespace",
@@ -65,6 +87,7 @@ pub async fn system_pods(cluster: &Cluster, namespace: &Namespace) -> Result<Vec
         );
         return Err(Error::Refused { reason });
     }
+    pods.sort_by_key(|pod| !pod.is_ready);
     Ok(pods)
 }
 

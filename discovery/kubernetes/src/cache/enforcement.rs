@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tombolo_clusterset::confirmation::{ROOT_NAMESPACE, fingerprint};
 use tombolo_clusterset::{ServiceKey, ServiceName};
 use tombolo_traffic::{Kind, Object};
 
@@ -9,9 +10,6 @@ use super::policies::status_item;
 use super::store::ObjectId;
 use super::{Cache, Effects, PodLabels};
 use crate::desired::policy_status::Enforcement;
-
-/// Policies of this namespace are for all pods, unless they name Services.
-const ROOT_NAMESPACE: &str = "tombolo-system";
 
 impl Cache {
     /// None if `object` protects no pods.
@@ -27,7 +25,7 @@ impl Cache {
         let targets = object.spec["targetRefs"]
             .as_array()
             .filter(|targets| !targets.is_empty());
-        let pods: Vec<&PodLabels> = match targets {
+        let pods: Vec<(&ObjectId, &PodLabels)> = match targets {
             Some(targets) => {
                 let names = targets
                     .iter()
@@ -39,27 +37,26 @@ impl Cache {
                     .iter()
                     .flat_map(|service| self.slices_of_service(service));
                 let pods: BTreeSet<&String> = slices.flat_map(|(_, slice)| &slice.pods).collect();
-                pods.into_iter()
-                    .filter_map(|pod| self.pod_labels.get(&ObjectId::new(namespace.as_str(), pod)))
-                    .collect()
+                let pods = pods.into_iter().map(|pod| ObjectId::new(namespace.as_str(), pod));
+                pods.filter_map(|id| self.pod_labels.get_with_id(&id)).collect()
             }
             None if namespace.as_str() == ROOT_NAMESPACE => {
                 // These pods never get a sidecar.
-                let pods = self
-                    .pod_labels
-                    .iter()
-                    .filter(|(id, _)| id.namespace != "kube-system" && id.namespace != namespace.as_str());
-                pods.map(|(_, pod)| pod).collect()
+                let pods = self.pod_labels.iter();
+                pods.filter(|(id, _)| id.namespace != "kube-system" && id.namespace != namespace.as_str())
+                    .collect()
             }
-            None => self
-                .pod_labels
-                .in_namespace(namespace.as_str())
-                .map(|(_, pod)| pod)
-                .collect(),
+            None => self.pod_labels.in_namespace(namespace.as_str()).collect(),
         };
+        let policy = fingerprint(&object.name.to_string(), &object.spec);
+        let with_sidecar = || pods.iter().filter(|(_, pod)| pod.has_sidecar());
+        let unconfirmed = with_sidecar().filter(|(id, _)| self.confirmations.is_missing(id, policy));
         Some(Enforcement {
             selected: pods.len(),
-            with_sidecar: pods.iter().filter(|pod| pod.has_sidecar()).count(),
+            with_sidecar: with_sidecar().count(),
+            unconfirmed: unconfirmed
+                .map(|(id, _)| format!("{}/{}", id.namespace, id.name))
+                .collect(),
         })
     }
 

@@ -87,6 +87,12 @@ impl Cache {
         })
     }
 
+    /// The first address of each gateway pod on a ready node.
+    pub fn pod_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.pods_on_ready_nodes()
+            .filter_map(|(_, pod)| pod.ips.first().copied())
+    }
+
     /// Gateway pods whose containers are all ready.
     pub fn ready_pods(&self) -> impl Iterator<Item = &str> {
         let ready = self.pods_on_ready_nodes().filter(|(_, pod)| pod.ready);

@@ -94,6 +94,13 @@ impl<T: PartialEq> Store<T> {
         self.objects.get(id).map(|(_, object)| object)
     }
 
+    #[must_use]
+    pub fn get_with_id(&self, id: &ObjectId) -> Option<(&ObjectId, &T)> {
+        self.objects
+            .get_key_value(id)
+            .map(|(id, (_, object))| (id, object))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&ObjectId, &T)> {
         self.objects.iter().map(|(id, (_, object))| (id, object))
     }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
-use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
+use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, shortened_list};
 use tombolo_traffic::review::parent_path;
 use tombolo_traffic::{Finding, Kind};
 
@@ -14,6 +14,9 @@ const PARENTS_MAX: usize = 32;
 
 /// Longest message of a condition, characters. The API accepts 32,768 bytes.
 const MESSAGE_CHARS: usize = 4_000;
+
+/// Most pods that a message names.
+const PODS_NAMED: usize = 5;
 
 const ACCEPTED: &str = "Accepted";
 const ENFORCED: &str = "Enforced";
@@ -49,16 +52,18 @@ pub struct Review<'a> {
     /// What is wrong between the policy and others.
     pub findings: &'a [Finding],
     /// None if the policy protects no pods.
-    pub enforcement: Option<Enforcement>,
+    pub enforcement: Option<&'a Enforcement>,
 }
 
 /// The pods that an access policy selects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Enforcement {
     /// All of them.
     pub selected: usize,
-    /// Those that enforce it.
+    /// Those with a sidecar.
     pub with_sidecar: usize,
+    /// Those whose sidecar runs and has not confirmed the policy, as `NAMESPACE/NAME`.
+    pub unconfirmed: Vec<String>,
 }
 
 /// Whether a condition holds, its reason and its message.
@@ -239,16 +244,19 @@ fn accepted(review: Review<'_>) -> Verdict {
     }
 }
 
-fn enforced(
-    Enforcement {
-        selected,
-        with_sidecar,
-    }: Enforcement,
-) -> Verdict {
-    let count = format!("{with_sidecar} of {selected} selected pods enforce the policy");
+fn enforced(pods: &Enforcement) -> Verdict {
+    let (selected, enforcing) = (pods.selected, pods.with_sidecar - pods.unconfirmed.len());
+    let count = format!("{enforcing} of {selected} selected pods enforce the policy");
     match selected {
         0 => (false, "NoPods", "the policy selects no pod".to_owned()),
-        _ if with_sidecar == selected => (true, ENFORCED, count),
+        _ if enforcing == selected => (true, ENFORCED, count),
+        _ if !pods.unconfirmed.is_empty() => {
+            let names = shortened_list(&pods.unconfirmed, PODS_NAMED);
+            let message = format!(
+                "{count}; it is not confirmed by {names}; `tombolo get meshed` shows sidecars that lag or are outdated"
+            );
+            (false, "NotConfirmed", message)
+        }
         _ => {
             let others = "the others have no sidecar, so only calls to them through a gateway are checked";
             (false, "PodsWithoutSidecar", format!("{count}; {others}"))

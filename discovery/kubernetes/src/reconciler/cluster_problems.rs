@@ -1,9 +1,13 @@
 //! Problems of the whole cluster, for operators.
 
+use tombolo_clusterset::shortened_list;
 use tombolo_discovery::platform::ClusterProblem;
 
 use super::Reconciler;
 use crate::api::well_known::{CLUSTER_PROPERTY, CLUSTERSET_PROPERTY};
+
+/// Most pods that a problem names.
+const PODS_NAMED: usize = 5;
 
 impl Reconciler {
     /// The problems that follow from the observed objects.
@@ -12,7 +16,7 @@ impl Reconciler {
         &self.cluster_problems
     }
 
-    /// Call it after a change of nodes, pods or ClusterProperties.
+    /// Call it after a change of nodes, pods, ClusterProperties or confirmations.
     pub(super) fn refresh_cluster_problems(&mut self) {
         let system = &self.config.system;
         let on_one_node = self.cache.node_of_all_gateways().map(|node| ClusterProblem {
@@ -41,7 +45,17 @@ impl Reconciler {
         let properties = [CLUSTER_PROPERTY, CLUSTERSET_PROPERTY]
             .into_iter()
             .filter_map(foreign);
-        self.cluster_problems = on_one_node.into_iter().chain(properties).collect();
+        let lagging = self.lagging_sidecars();
+        let lagging = (!lagging.is_empty()).then(|| ClusterProblem {
+            message: format!(
+                "sidecars have lost `mesh` and do not learn of new policies: {}",
+                shortened_list(&lagging, PODS_NAMED)
+            ),
+            advice: "`tombolo explain pod` shows what a sidecar knows, and which NetworkPolicies block it"
+                .to_owned(),
+            is_warning: false,
+        });
+        self.cluster_problems = on_one_node.into_iter().chain(properties).chain(lagging).collect();
     }
 
     /// The value that the ClusterProperty `name` should have. None if it is not known yet.

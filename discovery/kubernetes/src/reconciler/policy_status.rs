@@ -1,10 +1,12 @@
 //! The status of traffic policies.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use tombolo_clusterset::confirmation::Confirmation;
 use tombolo_clusterset::{ServiceKey, ServicePort};
-use tombolo_traffic::{Finding, Object, ObjectName};
+use tombolo_traffic::{Finding, Kind, Object, ObjectName};
 
 use super::Reconciler;
 use crate::cache::WorkItem;
@@ -37,15 +39,19 @@ impl Reconciler {
             }
             Err(invalid) => Some(invalid.reason.as_str()),
         };
+        let enforcement = policy
+            .manifest
+            .as_ref()
+            .ok()
+            .and_then(|manifest| self.cache.enforcement(&manifest.object));
+        if enforcement.is_some() && !self.cache.confirmations.is_known() {
+            return None;
+        }
         let review = Review {
             problem,
             warnings: &warnings,
             findings: self.findings.by_policy.get(name).map_or(&[], Vec::as_slice),
-            enforcement: policy
-                .manifest
-                .as_ref()
-                .ok()
-                .and_then(|manifest| self.cache.enforcement(&manifest.object)),
+            enforcement: enforcement.as_ref(),
         };
         let exists = |service: &ServiceKey, port, name: Option<&str>| self.has_service(service, port, name);
         let status = state.next_status(name.kind, review, exists, wall)?;
@@ -54,6 +60,33 @@ impl Reconciler {
             resource_version: state.resource_version.clone(),
             status,
         })
+    }
+
+    /// The addresses of the pods whose process `mesh` must be asked for the confirmations of sidecars. None if this replica does not
+    /// lead, or there is no mesh.
+    #[must_use]
+    pub fn mesh_pods(&self) -> Option<Vec<IpAddr>> {
+        self.allocator.as_ref().filter(|_| self.cache.has_sidecars())?;
+        Some(self.cache.pod_addresses().collect())
+    }
+
+    /// Applies their answers.
+    pub fn set_confirmations(&mut self, answers: Vec<Confirmation>, now: Instant) {
+        if self.allocator.is_none() || !self.cache.confirmations.update(answers, now) {
+            return;
+        }
+        self.refresh_cluster_problems();
+        let is_about_access =
+            |item: &WorkItem| matches!(item, WorkItem::PolicyStatus(name) if name.kind == Kind::AccessPolicy);
+        for item in self.cache.policy_statuses().filter(is_about_access) {
+            self.queue.mark_dirty(item, Priority::Normal, now);
+        }
+    }
+
+    /// The pods whose sidecars have lost `mesh`, as `NAMESPACE/NAME`. Only the leader knows them.
+    #[must_use]
+    pub fn lagging_sidecars(&self) -> Vec<String> {
+        self.cache.confirmations.lagging()
     }
 
     /// Whether callers in this cluster know a service with a port of this number and name.

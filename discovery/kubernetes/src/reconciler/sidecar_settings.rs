@@ -1,6 +1,7 @@
 //! The settings that new sidecars need.
 
-use tombolo_clusterset::mesh::SidecarSettings;
+use tombolo_clusterset::mesh::{MESH_SERVICE, SidecarSettings};
+use tombolo_clusterset::{ServiceKey, ServiceName};
 
 use super::Reconciler;
 use crate::plan::Action;
@@ -16,6 +17,11 @@ impl Reconciler {
 
     /// The current settings. None if the mesh is not installed, or while the roots are unknown.
     fn sidecar_settings(&self) -> Option<SidecarSettings> {
-        SidecarSettings::new(&self.view.as_ref()?.snapshot, self.cache.mesh_addresses())
+        let service = ServiceKey::new(self.config.system.clone(), ServiceName::parse(MESH_SERVICE).ok()?);
+        SidecarSettings::new(
+            &self.view.as_ref()?.snapshot,
+            &service,
+            self.cache.mesh_addresses(),
+        )
     }
 }

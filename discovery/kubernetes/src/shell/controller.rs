@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::confirmation::Confirmation;
 use tombolo_clusterset::places::BoundPlaces;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::ready::Blocker;
@@ -24,6 +25,7 @@ use tombolo_discovery::shell::platform::Leadership;
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Finding, ObjectName};
 
+use super::confirmations;
 use super::election::{LeaderStatus, LeaderWatch};
 use super::identity::SecretSync;
 use super::jobs::{log_missing_permissions, run_job};
@@ -93,6 +95,9 @@ struct LoopState {
     port_records: JoinSet<Result<PortRecords, String>>,
     /// At most one review of all traffic policies.
     policy_review: JoinSet<Vec<(ObjectName, Finding)>>,
+    /// At most one round of questions to the processes `mesh`, and when the next one may begin.
+    confirmations: JoinSet<Vec<Confirmation>>,
+    ask_at: Option<Instant>,
     retry_read_at: Option<Instant>,
     read_backoff: Backoff,
     leads: bool,
@@ -117,6 +122,8 @@ impl Controller {
             concurrency: ConcurrencyLimit::default(),
             port_records: JoinSet::new(),
             policy_review: JoinSet::new(),
+            confirmations: JoinSet::new(),
+            ask_at: None,
             retry_read_at: None,
             read_backoff: Backoff::full(READ_RETRY_BASE, READ_RETRY_MAX),
             leads: false,
@@ -133,6 +140,14 @@ impl Controller {
                 && let Some(policies) = self.reconciler.take_policies_to_review()
             {
                 state.policy_review.spawn_blocking(move || review(&policies));
+            }
+            if state.confirmations.is_empty()
+                && state.ask_at.is_none()
+                && let Some(pods) = self.reconciler.mesh_pods()
+            {
+                state
+                    .confirmations
+                    .spawn(confirmations::ask(pods, self.seams.clone()));
             }
             if state.pending_updates.is_empty() {
                 state
@@ -179,6 +194,13 @@ impl Controller {
                     let findings = reviewed.map_err(|error| format!("a review of policies panicked: {error}"))?;
                     self.reconciler.set_policy_findings(findings, self.now().into_std());
                 }
+                Some(answers) = state.confirmations.join_next() => {
+                    let answers = answers.map_err(|error| format!("the task that asks `mesh` panicked: {error}"))?;
+                    self.reconciler.set_confirmations(answers, self.now().into_std());
+                    self.metrics.set_lagging_sidecars(self.reconciler.lagging_sidecars());
+                    state.ask_at = Some(self.now() + confirmations::ASK_EVERY);
+                }
+                () = at(state.ask_at) => state.ask_at = None,
                 () = at(state.retry_read_at) => {
                     state.retry_read_at = None;
                     self.read_port_records(&mut state);
@@ -332,6 +354,7 @@ impl Controller {
         state.retry_read_at = None;
         // Another replica may have changed the gateway ports, so the allocator is discarded.
         self.reconciler.step_down();
+        self.metrics.set_lagging_sidecars(Vec::new());
         if leads {
             self.read_port_records(state);
         }

@@ -24,6 +24,16 @@ pub(super) struct WatchLabels {
     kind: &'static str,
 }
 
+/// Most sidecars that the gauge `sidecar_lags` names.
+const SIDECARS_NAMED: usize = 50;
+
+/// Labels of the gauge `sidecar_lags`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SidecarLabels {
+    /// `NAMESPACE/NAME` of the pod.
+    sidecar: String,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
     pub(super) written_seconds: Histogram,
@@ -34,6 +44,7 @@ pub(super) struct Metrics {
     pub(super) gateway_ports_quarantined: Gauge,
     pub(super) event_failures: Counter,
     pub(super) names_resolve: Gauge,
+    sidecar_lags: Family<SidecarLabels, Gauge>,
     writes: Family<WriteLabels, Counter>,
     watch_failures: Family<WatchLabels, Counter>,
 }
@@ -61,6 +72,12 @@ impl Metrics {
             "Kubernetes Events that could not be written",
             event_failures.clone(),
         );
+        let sidecar_lags = Family::default();
+        registry.register(
+            "sidecar_lags",
+            "1 for each sidecar that has lost the process mesh, up to 50 (reported by the leader)",
+            sidecar_lags.clone(),
+        );
         let mut gauge = |name: &str, help: &str| {
             let gauge = Gauge::default();
             registry.register(name, help, gauge.clone());
@@ -83,6 +100,7 @@ impl Metrics {
                 "names_resolve",
                 "Whether pods of this cluster can resolve clusterset.local (1) or not (0)",
             ),
+            sidecar_lags,
             event_failures,
             writes,
             watch_failures,
@@ -95,6 +113,15 @@ impl Metrics {
             result: result.as_ref().map_or_else(Failure::metric_label, |_| "done"),
         };
         self.writes.get_or_create_owned(&labels).inc();
+    }
+
+    pub(super) fn set_lagging_sidecars(&self, pods: Vec<String>) {
+        self.sidecar_lags.clear();
+        for sidecar in pods.into_iter().take(SIDECARS_NAMED) {
+            self.sidecar_lags
+                .get_or_create_owned(&SidecarLabels { sidecar })
+                .set(1);
+        }
     }
 
     pub(super) fn count_watch_failure(&self, kind: &'static str) {

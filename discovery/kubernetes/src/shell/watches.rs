@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, SETTINGS_CONFIG_MAP};
+use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, SETTINGS_CONFIG_MAP, SIDECAR_LABEL};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 
@@ -146,6 +146,12 @@ pub(super) fn start(
         WatchMessage::Event(Observation::PodLabels(Box::new(event)))
     };
     tasks.spawn(optional.clone().run("pod-labels", pod_labels, all.clone(), wrap));
+    let sidecars = Api::<PartialObjectMeta<Pod>>::all(new_client());
+    let running = all.clone().labels(SIDECAR_LABEL).fields("status.phase=Running");
+    let wrap = |event: Event<PartialObjectMeta<Pod>>| {
+        WatchMessage::Event(Observation::RunningSidecars(Box::new(event.modify(keep_labels))))
+    };
+    tasks.spawn(optional.clone().run("running-sidecars", sidecars, running, wrap));
     for kind in policy_kinds(istio_kinds) {
         let policies = Api::<DynamicObject>::all_with(new_client(), &resource(kind));
         let wrap = move |event| WatchMessage::Event(Observation::Policy(kind, Box::new(event)));

@@ -108,7 +108,7 @@ fn settings(stage: &Stage) {
     let service = ServiceKey::parse(&format!("{SYSTEM}/{MESH_SERVICE}")).unwrap();
     east.until("the same settings in the snapshot", &Some(settings), |_| {
         let snapshot = snapshots.current()?;
-        SidecarSettings::new(&snapshot, &snapshot.services.get(&service)?.ips)
+        SidecarSettings::new(&snapshot, &service, &snapshot.services.get(&service)?.ips)
     });
 }
 

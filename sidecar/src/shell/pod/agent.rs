@@ -7,11 +7,12 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ClientConfig;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::mesh::MESH_PORT;
 use tombolo_daemon::Seams;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{Permit, Role, TrustState, TrustStore, WallClock, anonymous_client_config};
 use tombolo_tunnel::LocalIdentity;
-use tombolo_wire::local::AgentConnection;
+use tombolo_wire::local::{AgentConnection, MeshAddresses};
 
 use crate::pod::PodConfig;
 use crate::shell::run::Error;
@@ -22,7 +23,7 @@ const ALPN: &[u8] = b"h2";
 #[derive(Debug)]
 pub(super) struct Connections {
     cluster: ClusterId,
-    addresses: Vec<std::net::SocketAddr>,
+    addresses: Arc<MeshAddresses>,
     /// For the time before this process has an identity.
     trust: Arc<TrustStore>,
     identity: watch::Receiver<Option<LocalIdentity>>,
@@ -44,9 +45,15 @@ impl Connections {
             _ => config.roots.clone(),
         };
         let state = TrustState::new(config.trust_domain.clone(), roots, Default::default(), 0)?;
+        let service = config.settings.mesh_service.as_ref();
+        let name = service.map(|service| format!("{}.{}.svc:{MESH_PORT}", service.name, service.namespace));
         Ok(Self {
             cluster: config.settings.cluster.clone(),
-            addresses: config.settings.mesh.clone(),
+            addresses: Arc::new(MeshAddresses::new(
+                config.settings.mesh.clone(),
+                name,
+                Arc::clone(&seams.clock),
+            )),
             trust: TrustStore::with_clock(state, WallClock::new(seams.wall())),
             identity,
             seams: seams.clone(),
@@ -92,6 +99,6 @@ impl Connections {
         &self,
         tls: impl Fn() -> BoxFuture<'static, Arc<ClientConfig>> + Send + Sync + 'static,
     ) -> AgentConnection {
-        AgentConnection::secured(&self.addresses, Arc::clone(&self.seams.network), tls)
+        AgentConnection::secured(Arc::clone(&self.addresses), Arc::clone(&self.seams.network), tls)
     }
 }

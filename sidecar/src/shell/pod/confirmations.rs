@@ -1,0 +1,73 @@
+//! Tells the process `mesh` that this sidecar follows it, and which access policies it has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+use tombolo_clusterset::confirmation::{CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint};
+use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::{Namespace, Snapshot};
+use tombolo_wire::local::{AgentConnection, SnapshotFeed};
+use tombolo_wire::v1::ConfirmRequest;
+use tonic::{Code, Status};
+
+/// Time limit of a confirmation, and the pause after a failed one.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Confirms until the process ends.
+pub(super) async fn keep(feed: SnapshotFeed, mesh: AgentConnection, namespace: Namespace, pod: String) {
+    let mut snapshots = feed.receiver();
+    loop {
+        while timeout(LAG_AFTER, feed.wait_until_connected()).await.is_err() {
+            let seconds = feed.disconnected_for().unwrap_or_default().as_secs();
+            tracing::warn!(
+                seconds,
+                "no connection to the process `mesh`; this sidecar does not learn of new policies and endpoints"
+            );
+        }
+        let policies = access_policies(feed.current().as_deref(), &namespace);
+        let request = ConfirmRequest {
+            pod: pod.clone(),
+            policies: policies.iter().filter_map(fingerprint_of).collect(),
+        };
+        let sent = timeout(CONFIRM_TIMEOUT, mesh.mesh_client().confirm(request)).await;
+        let pause = match sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
+            // An earlier release of `mesh` does not know the call.
+            Err(status) if status.code() != Code::Unimplemented => {
+                tracing::debug!(%status, "policies not confirmed");
+                CONFIRM_TIMEOUT
+            }
+            _ => CONFIRM_EVERY,
+        };
+        let have_changed =
+            |newest: &Option<Arc<Snapshot>>| access_policies(newest.as_deref(), &namespace) != policies;
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = feed.wait_until_disconnected() => {}
+            true = async { snapshots.wait_for(have_changed).await.is_ok() } => {}
+        }
+    }
+}
+
+/// The AccessPolicies that may select a pod of `namespace`.
+fn access_policies(snapshot: Option<&Snapshot>, namespace: &Namespace) -> Vec<(String, Arc<PolicyObject>)> {
+    let mut found = Vec::new();
+    if let Some(Snapshot { policies, .. }) = snapshot {
+        for namespace in [ROOT_NAMESPACE, namespace.as_str()] {
+            let prefix = format!("AccessPolicy/{namespace}/");
+            let own = policies
+                .range(prefix.clone()..)
+                .take_while(|(name, _)| name.starts_with(&prefix));
+            found.extend(own.map(|(name, policy)| (name.clone(), Arc::clone(policy))));
+        }
+    }
+    found.truncate(POLICIES_MAX);
+    found
+}
+
+/// None for a document that the sidecar cannot read, and so does not enforce.
+fn fingerprint_of((name, policy): &(String, Arc<PolicyObject>)) -> Option<u64> {
+    let document: Value = serde_json::from_str(&policy.document).ok()?;
+    Some(fingerprint(name, &document["spec"]))
+}
