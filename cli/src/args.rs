@@ -14,8 +14,8 @@ use crate::policies::request::{Caller, parse_header, parse_label};
 
 pub(crate) use drill::{Drill, DrillKind, DrillRun, HttpFaultOptions};
 pub(crate) use kubernetes::{
-    Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, JoinKube, Leave, Meshed, Probe,
-    Upgrade,
+    BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, JoinKube, Leave,
+    Meshed, Probe, Upgrade,
 };
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
 
@@ -125,12 +125,14 @@ pub(crate) enum Command {
     Resolve {
         /// DNS name, for example checkout.shop.svc.clusterset.local
         name: String,
-        /// The cluster whose DNS server is asked
-        #[arg(long)]
+        /// The cluster on this machine whose DNS server is asked
+        #[arg(long, conflicts_with = "contexts")]
         cluster: Option<ClusterId>,
         /// Record type: A, AAAA, SRV or TXT
         #[arg(long = "type", default_value = "A", value_name = "TYPE")]
         record_type: String,
+        #[command(flatten)]
+        clusters: Clusters,
     },
     /// Explain how a service is routed (which export won, the order of the endpoints, and why endpoints were
     /// excluded), what happens to one request, or why a pod has a sidecar
@@ -141,8 +143,10 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "FILE")]
         tests: Vec<PathBuf>,
         /// Use the traffic policies in these files and folders; default: those of the running clusterset
-        #[arg(short, long = "file", num_args = 1.., value_name = "PATH")]
+        #[arg(short, long = "file", num_args = 1.., value_name = "PATH", conflicts_with = "contexts")]
         files: Vec<PathBuf>,
+        #[command(flatten)]
+        clusters: Clusters,
     },
     /// Translate policies of Linkerd and SMI, and Istio's Telemetry
     Convert {
@@ -170,6 +174,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         mesh: Counted,
     },
+    /// Write versions, findings, states and logs of a Kubernetes cluster into one archive, without keys, tokens and headers
+    BugReport(BugReport),
     /// Print a shell completion script
     Completions {
         /// The shell
@@ -195,6 +201,8 @@ pub(crate) struct Get {
     /// Show the view of this cluster
     #[arg(long)]
     pub(crate) cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub(crate) clusters: Clusters,
     #[command(subcommand)]
     pub(crate) command: Option<GetCommand>,
 }
@@ -215,12 +223,14 @@ pub(crate) struct Explain {
     /// NAMESPACE/NAME, or the DNS name under clusterset.local
     #[arg(required = true)]
     pub(crate) name: Option<String>,
-    /// The calling cluster
-    #[arg(long, required = true)]
+    /// The calling cluster; default: that of the first --context
+    #[arg(long, required_unless_present = "contexts")]
     pub(crate) from: Option<ClusterId>,
     /// Service port; default: the first port
     #[arg(long)]
     pub(crate) port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) clusters: Clusters,
     #[command(subcommand)]
     pub(crate) command: Option<ExplainCommand>,
 }
@@ -244,8 +254,8 @@ pub(crate) struct ExplainRequest {
     /// A line of the access log or of `tombolo tap`, instead of method and URL; `-` reads it from standard input
     #[arg(long, value_name = "LINE", conflicts_with_all = ["method", "url"])]
     pub(crate) log: Option<String>,
-    /// The calling cluster
-    #[arg(long, required_unless_present = "log")]
+    /// The calling cluster; default: that of the first --context
+    #[arg(long, required_unless_present_any = ["log", "contexts"])]
     pub(crate) from: Option<ClusterId>,
     /// The calling workload; default: default/default
     #[arg(long = "as", value_name = "NAMESPACE/ACCOUNT")]
@@ -259,6 +269,8 @@ pub(crate) struct ExplainRequest {
     /// Use the traffic policies in these files and folders; default: those of the cluster
     #[arg(short, long = "file", num_args = 1.., value_name = "PATH")]
     pub(crate) files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) clusters: Clusters,
 }
 
 #[derive(Debug, Clone, ClapArgs)]
@@ -518,10 +530,15 @@ mod tests {
             ("get meshed --context east --namespace shop --wait", true),
             ("get", false),
             ("get meshed", false),
-            ("get imports --context east", false),
+            ("get imports --context east --context west", true),
             ("get meshed --context east --timeout 1m", false),
             ("explain shop/checkout --from west", true),
             ("explain pod shop/web-1 --context east", true),
+            ("explain shop/checkout --context west", true),
+            ("explain shop/checkout", false),
+            ("explain request GET http://web.shop/ --context west", true),
+            ("explain request GET http://web.shop/", false),
+            ("resolve shop/checkout --context west --cluster east", false),
             ("explain pod web-1 --context east", false),
         ] {
             let words = std::iter::once("tombolo").chain(words.split(' '));

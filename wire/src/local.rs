@@ -46,6 +46,9 @@ pub const AGENT_SOCKET: &str = "agent.sock";
 /// File name of the gateway's socket in the cluster's data directory.
 pub const GATEWAY_SOCKET: &str = "gateway.sock";
 
+/// The path of the agent's admin server that answers with an `AgentView`.
+pub const VIEW_PATH: &str = "/view";
+
 /// The cluster that a process belongs to, and its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSite {

@@ -288,6 +288,15 @@ pub(crate) struct Meshed {
 }
 
 #[derive(Debug, ClapArgs)]
+pub(crate) struct BugReport {
+    #[command(flatten)]
+    pub(crate) kube: MeshKube,
+    /// File to write; must not exist yet
+    #[arg(long, value_name = "FILE", default_value = "tombolo-bug-report.tar.gz")]
+    pub(crate) out: PathBuf,
+}
+
+#[derive(Debug, ClapArgs)]
 pub(crate) struct ExplainPod {
     /// NAMESPACE/NAME of the pod
     pub(crate) pod: PodName,

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::status::findings::{Finding, unencrypted};
 use crate::args::{Counted, Target};
-use crate::operator::counting::clusters;
+use crate::operator::counting::{Reached, clusters};
 use crate::output::{Tone, paint, print};
 use crate::policies::read_all;
 use crate::site::Site;
@@ -94,6 +94,13 @@ pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode>
         mesh::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
     }
     report(target, findings)
+}
+
+/// What [`run_mesh`] finds in all namespaces of one cluster.
+pub(super) async fn findings_of_mesh(cluster: &Reached) -> Result<Vec<Finding>> {
+    let mut findings = Findings::default();
+    mesh::check(cluster, None, &mut findings).await?;
+    Ok(findings.found)
 }
 
 /// Checks the objects of Istio in Kubernetes clusters, which need not have joined.

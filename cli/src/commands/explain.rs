@@ -15,16 +15,25 @@ use tombolo_clusterset::{ClusterId, ExportRecord, Label, Namespace, ServiceKey, 
 use super::get::PortItem;
 use super::status::findings::{Finding, reported};
 use super::status::services;
-use crate::args::Target;
+use crate::args::{Clusters, Target};
 use crate::operator::BrokerRecords;
 use crate::operator::listeners::FailedListener;
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{Source, View};
 use crate::output::print;
 
-pub(crate) async fn run(target: &Target, name: &str, from: ClusterId, port: Option<u16>) -> Result<()> {
+pub(crate) async fn run(
+    target: &Target,
+    name: &str,
+    from: Option<ClusterId>,
+    port: Option<u16>,
+    clusters: &Clusters,
+) -> Result<()> {
     let (key, host) = parse(name)?;
-    let mut view = View::gather(target).await?;
+    let mut view = View::gather_in(target, clusters).await?;
+    let from = from
+        .or_else(|| view.first_context(clusters))
+        .context("name the calling cluster with --from")?;
     view.query_listeners().await;
     // A manifest that is not used may be the reason for what follows.
     let unused: Vec<Finding> = view

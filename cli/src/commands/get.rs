@@ -11,14 +11,14 @@ mod exports;
 mod imports;
 mod links;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use serde::Serialize;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::IpFamily;
 use tombolo_clusterset::export::ServicePort;
 use tombolo_wire::v1;
 
-use crate::args::{ResourceKind, Target};
+use crate::args::{self, ResourceKind, Target};
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{Source, View};
 use crate::output::{Tone, eprint_line, paint, print};
@@ -36,21 +36,27 @@ struct Listing<'a, T> {
     items: &'a [T],
 }
 
-pub(crate) async fn run(target: &Target, what: ResourceKind, cluster: Option<ClusterId>) -> Result<()> {
-    let view = View::gather(target).await?;
+pub(crate) async fn run(
+    target: &Target,
+    what: ResourceKind,
+    cluster: Option<ClusterId>,
+    contexts: &args::Clusters,
+) -> Result<()> {
+    let view = View::gather_in(target, contexts).await?;
     let clusters: Vec<&ObservedCluster> = match &cluster {
         Some(cluster) => vec![view.of_cluster(cluster)?],
         None => view.observed.iter().collect(),
     };
-    if clusters.is_empty()
-        && matches!(
-            what,
-            ResourceKind::Imports | ResourceKind::Endpoints | ResourceKind::Links
-        )
-    {
-        eprint_line(
-            "no cluster runs on this machine; imports, links and verdicts are only available where a cluster's processes run",
-        );
+    if clusters.is_empty() {
+        const ADVICE: &str = "no cluster runs on this machine; name a Kubernetes cluster with --context";
+        match what {
+            ResourceKind::Imports | ResourceKind::Links => match view.unreachable.first() {
+                Some((_, reason)) => bail!("{reason}"),
+                None => bail!("only a cluster knows its imports and links, and {ADVICE}"),
+            },
+            ResourceKind::Endpoints => eprint_line(&format!("the verdicts are missing, because {ADVICE}")),
+            ResourceKind::Clusters | ResourceKind::Exports => {}
+        }
     }
     let source = &view.source;
     let format = target.output;

@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod broker_add;
 mod broker_group;
+mod bug_report;
 mod ca;
 mod capture;
 mod check;
@@ -101,11 +102,16 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             name,
             cluster,
             record_type,
+            clusters,
         } => {
-            return resolve::run(&target, &name, cluster, &record_type).await;
+            return resolve::run(&target, &name, cluster, &record_type, &clusters).await;
         }
         Command::Explain(args) => explain(&target, args).await?,
-        Command::Test { tests, files } => return test::run(&target, &tests, &files).await,
+        Command::Test {
+            tests,
+            files,
+            clusters,
+        } => return test::run(&target, &tests, &files, &clusters).await,
         Command::Convert { files } => return convert::run(&files),
         Command::Drill(command) => return drill::run(&target, command).await,
         Command::Ca(command) => ca::run(&target, command).await?,
@@ -122,6 +128,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             anyhow::bail!("--namespace needs --context")
         }
         Command::Check { config, .. } => return check::run(&target, config).await,
+        Command::BugReport(args) => bug_report::run(args).await?,
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "tombolo", &mut script);
@@ -148,8 +155,9 @@ async fn get(target: &Target, args: Get) -> Result<()> {
         Get {
             what: Some(what),
             cluster,
+            clusters,
             ..
-        } => get::run(target, what, cluster).await,
+        } => get::run(target, what, cluster, &clusters).await,
         Get { .. } => bail!("say what to list, for example `tombolo get clusters`"),
     }
 }
@@ -166,10 +174,11 @@ async fn explain(target: &Target, args: Explain) -> Result<()> {
         } => kubernetes::pod::run(target, pod).await,
         Explain {
             name: Some(name),
-            from: Some(from),
+            from,
             port,
+            clusters,
             ..
-        } => explain::run(target, &name, from, port).await,
+        } => explain::run(target, &name, from, port, &clusters).await,
         Explain { .. } => {
             bail!("name a service and the calling cluster: `tombolo explain shop/checkout --from CLUSTER`")
         }

@@ -9,8 +9,10 @@ use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use serde::Serialize;
 use tombolo_clusterset::ClusterId;
+use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::{admin, workloads};
 
-use crate::args::Target;
+use crate::args::{Clusters, Target};
 use crate::operator::dns;
 use crate::output::print;
 use crate::up::{ClusterAddresses, Layout};
@@ -24,7 +26,7 @@ struct Answer {
     /// The cluster of the DNS server.
     cluster: String,
     server: SocketAddr,
-    /// `udp`, or `tcp` after a truncated answer.
+    /// `udp`, or `tcp` after a truncated answer and with `--context`.
     transport: &'static str,
     took_ms: u64,
     /// `NOERROR`, `NXDOMAIN`, `REFUSED`, `SERVFAIL`, …
@@ -49,13 +51,34 @@ pub(crate) async fn run(
     name: &str,
     cluster: Option<ClusterId>,
     record_type: &str,
+    clusters: &Clusters,
 ) -> Result<ExitCode> {
     let name = parse_name(name)?;
     let record_type = parse_type(record_type)?;
-    let (cluster, server) = server(target, cluster)?;
-    let reply = dns::query(server, &name, record_type)
-        .await
-        .with_context(|| format!("cannot query the DNS server of {cluster}"))?;
+    let (cluster, server, reply) = match clusters.contexts.as_slice() {
+        [] => {
+            let (cluster, server) = server(target, cluster)?;
+            (cluster, server, dns::query(server, &name, record_type).await)
+        }
+        [context] => {
+            let (cluster, system) = (
+                Cluster::connect(context, clusters.kubeconfig.as_deref()).await?,
+                &clusters.tombolo_namespace,
+            );
+            let pods = admin::system_pods(&cluster, system).await?;
+            let pod = pods.iter().find_map(|pod| Some((&pod.name, pod.ip?)));
+            let (pod, ip) = pod.context("no pod of Tombolo has an address")?;
+            let stream = admin::connect(&cluster, system, pod, admin::DNS_PORT).await?;
+            let reply = dns::query_over(stream, &name, record_type).await;
+            (
+                workloads::cluster_id(&cluster, system).await?,
+                SocketAddr::new(ip, admin::DNS_PORT),
+                reply,
+            )
+        }
+        _ => bail!("resolve asks one cluster; give --context once"),
+    };
+    let reply = reply.with_context(|| format!("cannot query the DNS server of {cluster}"))?;
     let answer = answer(
         &name,
         record_type,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tombolo_clusterset::ClusterId;
 
 use super::explain::request::explained;
-use crate::args::Target;
+use crate::args::{Clusters, Target};
 use crate::operator::view::View;
 use crate::output::{Tone, paint, print};
 use crate::policies::files::Files;
@@ -56,9 +56,20 @@ struct CaseResult {
     differences: Vec<String>,
 }
 
-pub(crate) async fn run(target: &Target, tests: &[PathBuf], files: &[PathBuf]) -> Result<ExitCode> {
+pub(crate) async fn run(
+    target: &Target,
+    tests: &[PathBuf],
+    files: &[PathBuf],
+    clusters: &Clusters,
+) -> Result<ExitCode> {
     let world = match files.is_empty() {
-        true => World::Running(Box::new(View::gather(target).await?)),
+        true => {
+            let view = View::gather_in(target, clusters).await?;
+            World::Running {
+                default_from: view.first_context(clusters),
+                view: Box::new(view),
+            }
+        }
         false => World::Files(Files::read(files)?),
     };
     let mut results = Vec::new();
@@ -122,7 +133,11 @@ fn read(file: &Path) -> Result<Vec<Case>> {
 /// What requests are tested against.
 enum World {
     Files(Files),
-    Running(Box<View>),
+    Running {
+        view: Box<View>,
+        /// The calling cluster of requests that name none.
+        default_from: Option<ClusterId>,
+    },
 }
 
 impl World {
@@ -150,7 +165,8 @@ impl World {
                 let from = ClusterId::parse(from.unwrap_or("unknown"))?;
                 explained(None, Some(files), (&from, &caller), &request)?
             }
-            (Self::Running(view), from) => {
+            (Self::Running { view, default_from }, from) => {
+                let from = from.or(default_from.as_ref().map(ClusterId::as_str));
                 let from = ClusterId::parse(from.context("`from` is missing: the calling cluster")?)?;
                 explained(Some(view), None, (&from, &caller), &request)?
             }

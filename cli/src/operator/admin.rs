@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::name::excerpt;
 use tombolo_install::shell::admin;
 use tombolo_install::shell::cluster::Cluster;
 
@@ -50,10 +51,24 @@ impl Admin {
 
     /// The JSON at `path`.
     pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let (status, body) = self.get(path, REPORT_TIMEOUT).await?;
+        Ok(serde_json::from_slice(&self.bytes(path).await?)?)
+    }
+
+    /// The body at `path`.
+    pub(crate) async fn bytes(&self, path: &str) -> Result<Bytes> {
+        let (status, body) = self.answer(path).await?;
         ensure!(status != 404, "it is too old for this command; upgrade it");
-        ensure!(status == 200, "it answers {status}");
-        Ok(serde_json::from_slice(&body)?)
+        ensure!(
+            status == 200,
+            "it answers {status}: {}",
+            excerpt(String::from_utf8_lossy(&body).trim())
+        );
+        Ok(body)
+    }
+
+    /// Status and body at `path`.
+    pub(crate) async fn answer(&self, path: &str) -> Result<(u16, Bytes)> {
+        self.get(path, REPORT_TIMEOUT).await
     }
 
     async fn get(&self, path: &str, limit: Duration) -> Result<(u16, Bytes)> {

@@ -10,6 +10,7 @@ use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::shell::admin::{GATEWAY_PORT, system_pods};
 use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::owners::Owners;
 
 use super::admin::Admin;
 use crate::args::{Clusters, Target};
@@ -128,6 +129,19 @@ impl Reached {
         }
         failures.iter().for_each(|failure| warn(failure));
         Ok(answers)
+    }
+
+    /// The pods and nodes behind the addresses of callers without mTLS. Warns if they cannot be read.
+    pub(crate) async fn owners(&self, calls: &[CallCount]) -> Owners {
+        match self {
+            Self::Kubernetes(cluster, _) if calls.iter().any(|row| !row.call.mtls) => {
+                Owners::read(cluster).await.unwrap_or_else(|error| {
+                    warn(&format!("callers are shown by their address: {error}"));
+                    Owners::default()
+                })
+            }
+            _ => Owners::default(),
+        }
     }
 
     /// Who calls the workloads of `namespace`, or of all namespaces.

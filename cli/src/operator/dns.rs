@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::{Edns, Message, MessageType, Query};
 use hickory_proto::rr::{Name, RecordType};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
@@ -31,6 +31,23 @@ pub(crate) struct Reply {
 /// Queries `server`, which must be authoritative for the name.
 pub(crate) async fn query(server: SocketAddr, name: &Name, record_type: RecordType) -> Result<Reply> {
     exchange(server, build_query(name, record_type)).await
+}
+
+/// Queries the server at the other end of a TCP connection. It must be authoritative for the name.
+pub(crate) async fn query_over(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    name: &Name,
+    record_type: RecordType,
+) -> Result<Reply> {
+    let (started, query) = (Instant::now(), build_query(name, record_type));
+    let packet = query.to_vec().context("cannot encode the DNS query")?;
+    let answer = timeout(TCP_TIMEOUT, over_stream(stream, &packet, &query)).await;
+    Ok(Reply {
+        message: answer
+            .with_context(|| format!("there was no answer within {} s", TCP_TIMEOUT.as_secs()))??,
+        transport: "tcp",
+        duration: started.elapsed(),
+    })
 }
 
 /// Queries a recursive resolver.
@@ -112,7 +129,14 @@ async fn over_udp(server: SocketAddr, packet: &[u8], query: &Message) -> Result<
 }
 
 async fn over_tcp(server: SocketAddr, packet: &[u8], query: &Message) -> Result<Message> {
-    let mut stream = TcpStream::connect(server).await?;
+    over_stream(TcpStream::connect(server).await?, packet, query).await
+}
+
+async fn over_stream(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    packet: &[u8],
+    query: &Message,
+) -> Result<Message> {
     let len = u16::try_from(packet.len()).context("the DNS query is too long")?;
     stream
         .write_all(&[&len.to_be_bytes()[..], packet].concat())

@@ -30,7 +30,7 @@ use crate::up::{ClusterAddresses, Layout};
 /// A local process that does not answer in this time counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The clusterset as seen by the agent and the gateway of one local cluster.
+/// The clusterset as seen by the agent and the gateway of one cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct ObservedCluster {
     pub(crate) cluster: ClusterId,
@@ -190,8 +190,11 @@ async fn links(socket: &Path) -> Result<LinkTable> {
         .message()
         .await?
         .context("the gateway closed the link stream too early")?;
-    let reports = update
-        .links
+    link_table(&update.links)
+}
+
+pub(super) fn link_table(links: &[v1::Link]) -> Result<LinkTable> {
+    let reports = links
         .iter()
         .map(|link| LinkReport::try_from(link).map(|link| (link.cluster.clone(), link)));
     Ok(reports.collect::<Result<_, _>>()?)

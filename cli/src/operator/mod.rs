@@ -1,5 +1,5 @@
 //! Access to the clusterset: through a broker with an operator certificate, or through the agents on this
-//! machine.
+//! machine or in pods.
 
 pub(crate) mod admin;
 mod broker;
@@ -8,6 +8,7 @@ pub(crate) mod dns;
 pub(crate) mod lagging;
 pub(crate) mod listeners;
 pub(crate) mod local;
+pub(crate) mod pods;
 mod records;
 pub(crate) mod view;
 

@@ -14,8 +14,9 @@ use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_wire::v1;
 
 use super::local::{ObservedCluster, query_all};
+use super::pods::query_contexts;
 use super::{BrokerConnector, BrokerRecords, CALL_TIMEOUT, status_error};
-use crate::args::Target;
+use crate::args::{Clusters, Target};
 use crate::output::{eprint_line, format_duration};
 use crate::up::{ClusterAddresses, Layout};
 
@@ -50,7 +51,7 @@ pub(crate) struct View {
     /// Why no broker answered, in one line. None if the view comes from a broker.
     pub(crate) broker_failure: Option<String>,
     pub(crate) records: BrokerRecords,
-    /// Clusters whose processes run on this machine. Empty if the operator works remotely.
+    /// The clusters of `--context`, or else those whose processes run on this machine. May be empty.
     pub(crate) observed: Vec<ObservedCluster>,
     /// Local clusters whose agent does not answer, with the reason.
     pub(crate) unreachable: Vec<(String, String)>,
@@ -86,15 +87,8 @@ impl View {
                 (source, None, records)
             }
             Err(error) => {
-                let Some(best) = observed.iter().max_by_key(|one| freshness(one)) else {
+                let Some((source, records)) = from_agents(&observed) else {
                     return Err(no_answer_error(error, &unreachable));
-                };
-                let records = BrokerRecords::from_agent(&best.snapshot, &best.inspect.records);
-                let source = Source {
-                    from: From::Agent,
-                    by: best.cluster.to_string(),
-                    age_ms: age_ms(records.unix_ms),
-                    fresh: records.fresh,
                 };
                 let reason = join_lines(&error);
                 eprint_line(&stale_line(&reason, &source));
@@ -109,6 +103,32 @@ impl View {
             unreachable,
             addresses,
         })
+    }
+
+    /// Queries the agents of the Kubernetes clusters that `clusters` names, which needs no operator's identity. Without such a cluster,
+    /// it is [`gather`](Self::gather).
+    pub(crate) async fn gather_in(target: &Target, clusters: &Clusters) -> Result<Self> {
+        let observed = query_contexts(clusters).await?;
+        let Some((source, records)) = from_agents(&observed) else {
+            return Self::gather(target).await;
+        };
+        if !source.fresh {
+            eprint_line(&stale_line("the agents reach no broker with a quorum", &source));
+        }
+        Ok(Self {
+            source,
+            broker_failure: None,
+            records,
+            observed,
+            unreachable: Vec::new(),
+            addresses: BTreeMap::new(),
+        })
+    }
+
+    /// The cluster of the first `--context`, which calls unless another one is named.
+    pub(crate) fn first_context(&self, clusters: &Clusters) -> Option<ClusterId> {
+        let first = self.observed.first().filter(|_| !clusters.contexts.is_empty());
+        first.map(|first| first.cluster.clone())
     }
 
     /// Asks the gateways and sidecars on this machine for ports without a listener.
@@ -126,7 +146,7 @@ impl View {
         }
         if self.records.members.contains_key(cluster) {
             bail!(
-                "{cluster} does not run on this machine; run this command on the machine of its agent, with its --data-dir"
+                "{cluster} does not run on this machine; name its Kubernetes cluster with --context, or run this command beside its agent"
             );
         }
         let known: Vec<&str> = self.records.members.keys().map(ClusterId::as_str).collect();
@@ -135,6 +155,19 @@ impl View {
             known.join(", ")
         )
     }
+}
+
+/// The records of the agent that has the newest ones.
+fn from_agents(observed: &[ObservedCluster]) -> Option<(Source, BrokerRecords)> {
+    let best = observed.iter().max_by_key(|one| freshness(one))?;
+    let records = BrokerRecords::from_agent(&best.snapshot, &best.inspect.records);
+    let source = Source {
+        from: From::Agent,
+        by: best.cluster.to_string(),
+        age_ms: age_ms(records.unix_ms),
+        fresh: records.fresh,
+    };
+    Some((source, records))
 }
 
 fn freshness(observed: &ObservedCluster) -> (u64, u64, u64) {

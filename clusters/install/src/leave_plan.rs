@@ -42,6 +42,12 @@ struct ClusterToml {
     cluster: ClusterId,
 }
 
+/// The id of the cluster in the ConfigMap with `cluster.toml`.
+pub(crate) fn cluster_of(config: &ConfigMap) -> Option<ClusterId> {
+    let file: ClusterToml = toml::from_str(config.data.as_ref()?.get("cluster.toml")?).ok()?;
+    Some(file.cluster)
+}
+
 impl Installed {
     /// Collects the state of an installation. `stored_options` are the options of the last `join` or
     /// `upgrade`; they exist even if the Deployment was deleted.
@@ -53,10 +59,7 @@ impl Installed {
         stored_options: Option<&str>,
         has_identity: bool,
     ) -> Self {
-        let toml = config.and_then(|config| config.data.as_ref()?.get("cluster.toml"));
-        let cluster = toml
-            .and_then(|text| toml::from_str::<ClusterToml>(text).ok())
-            .map(|file| file.cluster);
+        let cluster = config.and_then(cluster_of);
         let annotation = |key: &str| deployment?.metadata.annotations.as_ref()?.get(key).cloned();
         let label = |key: &str| namespace?.metadata.labels.as_ref()?.get(key).cloned();
         Self {

@@ -24,7 +24,9 @@ pub use crds::{crds, is_ours as is_our_crd};
 pub use generated::generated_templates;
 pub(crate) use security::{container_security, pod_security};
 pub use sidecars::FIRST_MINOR_WITH_POLICY;
-pub(crate) use sidecars::{POLICY as SIDECAR_POLICY, SIDECAR, WEBHOOK_DOMAIN, WEBHOOK_SECRET, policy_names};
+pub use tombolo_injection::parts::SIDECAR;
+
+pub(crate) use sidecars::{POLICY as SIDECAR_POLICY, WEBHOOK_DOMAIN, WEBHOOK_SECRET, policy_names};
 pub use templates::RenderError;
 
 use crate::options::InstallOptions;

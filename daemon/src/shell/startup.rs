@@ -80,6 +80,14 @@ impl Startup {
         self.further = std::mem::take(&mut self.further).merge(admin::lines::router(path, open));
     }
 
+    /// Lets the admin server answer `path` with the bytes of `answer`, for clients at a loopback address.
+    pub fn answer_bytes<F>(&mut self, path: &str, answer: impl Fn() -> F + Send + Sync + Clone + 'static)
+    where
+        F: Future<Output = Result<Vec<u8>, String>> + Send + 'static,
+    {
+        self.further = std::mem::take(&mut self.further).merge(admin::lines::bytes_router(path, answer));
+    }
+
     /// The metrics that the admin server reports.
     pub fn registry(&mut self) -> &mut Registry {
         &mut self.registry

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tombolo_clusterset::Snapshot;
@@ -15,7 +16,8 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::local::{
-    Interest, RunningDrill, Sidecars, drill_stream, incoming_uds, sends_traffic, snapshot_stream,
+    Interest, LinkTable, RunningDrill, Sidecars, drill_stream, encode_snapshot, incoming_uds, sends_traffic,
+    snapshot_stream,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
@@ -164,6 +166,33 @@ impl Agent for LocalServer {
 }
 
 impl LocalServer {
+    /// The encoded `AgentView`, for commands that reach this agent through its admin port.
+    pub(super) async fn view(self, links: Arc<LinkTable>) -> Result<Vec<u8>, String> {
+        let inspect = self.inspect(Request::new(v1::InspectRequest {})).await;
+        let inspect = inspect
+            .map_err(|status| status.message().to_owned())?
+            .into_inner();
+        let snapshot = self
+            .snapshots
+            .borrow()
+            .clone()
+            .ok_or("the agent has no snapshot yet")?;
+        let encode = move || {
+            let view = v1::AgentView {
+                cluster: snapshot.cluster.to_string(),
+                snapshot: encode_snapshot(&snapshot).into(),
+                inspect: Some(inspect),
+                links: links.values().map(v1::Link::from).collect(),
+            };
+            view.encode_to_vec()
+        };
+        self.seams
+            .disk
+            .blocking(encode)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
     /// Issues a leaf certificate if the caller may have it.
     pub(super) fn issue_if(
         &self,

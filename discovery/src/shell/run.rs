@@ -17,7 +17,7 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, Supervisor, TaskResult};
 use tombolo_daemon::uds::UdsError;
-use tombolo_wire::local::{ClusterSite, FileLayout, LinksFeed, ListenersFeed, Sidecars};
+use tombolo_wire::local::{ClusterSite, FileLayout, LinksFeed, ListenersFeed, Sidecars, VIEW_PATH};
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
@@ -157,7 +157,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         requested: requested.clone(),
         work: shutdown.clone(),
     };
-    let mut tasks = startup.supervise(admin_listener, phases, &seams, state);
 
     let sidecars = Sidecars::default();
     let local = LocalServer {
@@ -173,6 +172,12 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         seams: seams.clone(),
         metrics: metrics.clone(),
     };
+    let (viewed, table) = (local.clone(), links.as_ref().map(LinksFeed::receiver));
+    startup.answer_bytes(VIEW_PATH, move || {
+        let links = table.as_ref().map(|table| Arc::clone(&table.borrow()));
+        viewed.clone().view(links.unwrap_or_default())
+    });
+    let mut tasks = startup.supervise(admin_listener, phases, &seams, state);
     let mesh = section.mesh_socket.clone().zip(pod_tokens);
     for (server, path) in role_servers(&local, &site, &layout, mesh) {
         let serving = server.serve(seams.network.listen_local(path).await?, shutdown.clone());

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use tombolo_clusterset::calls::Call;
+use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
 use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
+use tombolo_install::shell::owners::Owners;
 
 use super::Findings;
 use crate::operator::counting::Reached;
@@ -69,7 +70,8 @@ pub(super) async fn check(
     match reached.calls(namespace).await {
         Ok(answer) => plain_callers(
             context,
-            answer.calls.iter().map(|counted| &counted.call),
+            &answer.calls,
+            &reached.owners(&answer.calls).await,
             findings,
         ),
         Err(error) => findings.warning(
@@ -112,10 +114,13 @@ fn pods<'a>(
 }
 
 /// One finding for each callee of callers without mTLS.
-fn plain_callers<'a>(context: &str, calls: impl Iterator<Item = &'a Call>, findings: &mut Findings) {
+fn plain_callers(context: &str, calls: &[CallCount], owners: &Owners, findings: &mut Findings) {
     let mut callers: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     // Without a callee, a gateway has counted a call to a pod that has no sidecar.
-    for call in calls.filter(|call| !call.mtls && !call.callee.is_empty()) {
+    for CallCount { call, count } in calls
+        .iter()
+        .filter(|row| !row.call.mtls && !row.call.callee.is_empty())
+    {
         let callee = call
             .service
             .as_ref()
@@ -123,7 +128,7 @@ fn plain_callers<'a>(context: &str, calls: impl Iterator<Item = &'a Call>, findi
         callers
             .entry(format!("{callee}:{}", call.port))
             .or_default()
-            .insert(&call.caller);
+            .insert(owners.name(&call.caller, count.last_unix).unwrap_or(&call.caller));
     }
     for (callee, callers) in callers {
         let callers: Vec<&str> = callers.into_iter().collect();

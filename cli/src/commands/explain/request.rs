@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use tombolo_clusterset::ClusterId;
 use tombolo_observability::entry::Entry;
 use tombolo_traffic::Policies;
@@ -24,7 +24,6 @@ const LINE_MAX: u64 = 64 << 10;
 pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
     let logged = args.log.as_deref().map(entry).transpose()?;
     let from = args.from.or_else(|| logged.as_ref()?.from.clone());
-    let from = from.context("the line does not name the calling cluster; add --from CLUSTER")?;
     let caller = args
         .caller
         .or_else(|| {
@@ -54,7 +53,24 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
     let files = (!args.files.is_empty())
         .then(|| Files::read(&args.files))
         .transpose()?;
-    let view = match View::gather(target).await {
+    let view = View::gather_in(target, &args.clusters).await;
+    let from = match (from, &view) {
+        (Some(from), _) => from,
+        (None, Err(error)) if !args.clusters.contexts.is_empty() => bail!("{error:#}"),
+        (None, view) => {
+            let first = view
+                .as_ref()
+                .ok()
+                .and_then(|view| view.first_context(&args.clusters));
+            first.context("the line does not name the calling cluster; add --from CLUSTER")?
+        }
+    };
+    // The brokers alone do not know what a cluster sees.
+    let view = view.and_then(|view| match view.observed.is_empty() {
+        true => view.of_cluster(&from).map(drop).map(|()| view),
+        false => Ok(view),
+    });
+    let view = match view {
         Err(error) if files.is_some() => {
             warn(&format!(
                 "the shares are those with all backends ready: {error:#}"

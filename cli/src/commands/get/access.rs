@@ -3,6 +3,7 @@
 use anyhow::Result;
 use serde::Serialize;
 use tombolo_clusterset::calls::{Call, CallCount};
+use tombolo_install::shell::owners::Owners;
 
 use super::text_or_dash;
 use crate::args::{Counted, Target};
@@ -16,6 +17,8 @@ struct AccessItem {
     cluster: String,
     /// Identity of the caller, or its address if it used plain text.
     caller: String,
+    /// `NAMESPACE/POD` or `node NAME` for that address; null if it is unknown.
+    caller_name: Option<String>,
     mtls: bool,
     /// Identity of the called pod. Empty if it has no sidecar.
     callee: String,
@@ -34,7 +37,7 @@ struct AccessItem {
 }
 
 impl AccessItem {
-    fn new(cluster: &str, CallCount { call, count }: CallCount) -> Self {
+    fn new(cluster: &str, CallCount { call, count }: CallCount, owners: &Owners) -> Self {
         let text = |text: String| (!text.is_empty()).then_some(text);
         let Call {
             caller,
@@ -49,6 +52,7 @@ impl AccessItem {
         } = call;
         Self {
             cluster: cluster.to_owned(),
+            caller_name: owners.name(&caller, count.last_unix).map(str::to_owned),
             caller,
             mtls,
             callee,
@@ -69,7 +73,12 @@ pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
     let mut items = Vec::new();
     for cluster in clusters(target, &args.clusters).await? {
         let calls = cluster.calls(args.namespace.as_ref()).await?.calls;
-        items.extend(calls.into_iter().map(|row| AccessItem::new(cluster.name(), row)));
+        let owners = cluster.owners(&calls).await;
+        items.extend(
+            calls
+                .into_iter()
+                .map(|row| AccessItem::new(cluster.name(), row, &owners)),
+        );
     }
     if items.is_empty() {
         eprint_line("no call has been counted yet; sidecars in pods report every 10 seconds");
@@ -82,7 +91,7 @@ fn as_table(items: &[AccessItem]) -> String {
         let service = item.service.as_deref().unwrap_or(&item.callee);
         let status = item.status.map(|status| status.to_string()).unwrap_or_default();
         [
-            item.caller.clone(),
+            item.caller_name.as_ref().unwrap_or(&item.caller).clone(),
             format!("{service}:{}", item.port),
             item.cluster.clone(),
             text_or_dash(item.method.as_deref().unwrap_or_default()),
@@ -139,7 +148,8 @@ mod tests {
             took_us: 6_000,
             last_unix: 1,
         };
-        let items = [call, plain].map(|call| AccessItem::new("west", CallCount { call, count }));
+        let items =
+            [call, plain].map(|call| AccessItem::new("west", CallCount { call, count }, &Owners::default()));
         let text = as_table(&items);
         let lines: Vec<Vec<&str>> = text
             .lines()

@@ -23,7 +23,7 @@ struct MeshedPods {
 
 /// A pod and its sidecar.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct MeshedItem {
+pub(crate) struct MeshedItem {
     pub(super) namespace: String,
     /// For refused pods `KIND/NAME` of the object that creates them.
     pub(super) pod: String,

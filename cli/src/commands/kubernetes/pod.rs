@@ -1,14 +1,21 @@
 //! `tombolo explain pod`: why a pod has a sidecar or none, and what its callers need.
 
-use anyhow::Result;
+mod knowledge;
+
+use anyhow::{Context, Result};
 use serde::Serialize;
+use tombolo_clusterset::confirmation::LAG_AFTER;
+use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
+use tombolo_install::meshed::MeshedPod;
 use tombolo_install::meshed::explain::PodExplanation;
 use tombolo_install::meshed::modes::{Mtls, PortMode};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::explain_pod;
 
+use self::knowledge::{Knowledge, SidecarState};
 use super::meshed::MeshedItem;
 use crate::args::{ExplainPod, Target};
+use crate::operator::admin::Admin;
 use crate::output::{Tone, paint, print, warn};
 
 /// The explanation of one pod.
@@ -22,6 +29,8 @@ struct PodItem {
     excluded: ExcludedItem,
     network_policies: Vec<NetworkPolicyItem>,
     warnings: Vec<String>,
+    /// What the sidecar knows. Null if it cannot be asked.
+    knows: Option<Knowledge>,
 }
 
 #[derive(Debug, Serialize)]
@@ -52,11 +61,45 @@ struct NetworkPolicyItem {
 pub(crate) async fn run(target: &Target, args: ExplainPod) -> Result<()> {
     let ExplainPod { pod, kube } = args;
     let cluster = Cluster::connect(&kube.context, kube.kubeconfig.as_deref()).await?;
-    let (explained, gaps) = explain_pod(&cluster, kube.tombolo_namespace, pod.namespace, &pod.name).await?;
+    let (mut explained, gaps) =
+        explain_pod(&cluster, kube.tombolo_namespace, pod.namespace, &pod.name).await?;
     for gap in &gaps {
         warn(gap);
     }
-    print(target.output, "pod", &PodItem::from(explained), text)
+    let knows = ask_sidecar(&cluster, &explained.pod)
+        .await
+        .unwrap_or_else(|error| {
+            warn(&format!("{error:#}"));
+            None
+        });
+    let disconnected = knows.as_ref().and_then(|knows| knows.disconnected_seconds);
+    if disconnected.is_some_and(|seconds| seconds >= LAG_AFTER.as_secs()) {
+        explained.pod.mark_lagging();
+        explained.pod.note =
+            "the sidecar has lost `mesh` and does not learn of new policies and endpoints".to_owned();
+    }
+    print(
+        target.output,
+        "pod",
+        &PodItem {
+            knows,
+            ..PodItem::from(explained)
+        },
+        text,
+    )
+}
+
+/// None if the pod has no ready sidecar that can tell.
+async fn ask_sidecar(cluster: &Cluster, pod: &MeshedPod) -> Result<Option<Knowledge>> {
+    if !pod.should_confirm() {
+        return Ok(None);
+    }
+    let admin = Admin::pod(cluster, &pod.namespace, &pod.pod, SIDECAR_ADMIN_PORT);
+    let state: SidecarState = admin
+        .json("/state")
+        .await
+        .context("cannot ask the sidecar what it knows")?;
+    Ok(state.knowledge(&pod.namespace))
 }
 
 impl From<PodExplanation> for PodItem {
@@ -84,6 +127,7 @@ impl From<PodExplanation> for PodItem {
                 })
                 .collect(),
             warnings: [explained.warnings, explained.risks].concat(),
+            knows: None,
         }
     }
 }
@@ -110,6 +154,24 @@ fn text(item: &PodItem) -> String {
     lines.extend(requested_by);
     lines.extend((!note.is_empty()).then(|| format!("  {note}")));
     section(&mut lines, "Callers", item.ports.iter().map(port_line));
+    if let Some(knows) = &item.knows {
+        section(&mut lines, "Sidecar", [knows.summary()].into_iter());
+        section(
+            &mut lines,
+            "Access policies that it has",
+            knows.access_policies.iter().cloned(),
+        );
+        section(
+            &mut lines,
+            "Routes and other policies that it has",
+            knows.traffic_policies.iter().cloned(),
+        );
+        section(
+            &mut lines,
+            "Services that it knows",
+            knows.services.iter().cloned(),
+        );
+    }
     let ExcludedItem {
         inbound_ports,
         outbound_ports,
@@ -201,6 +263,7 @@ mod tests {
                 egress: true,
             }],
             warnings: vec!["the server cannot be reached".into()],
+            knows: None,
         };
         assert_eq!(
             text(&item),

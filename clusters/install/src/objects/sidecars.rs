@@ -21,7 +21,7 @@ use tombolo_clusterset::mesh::{
     MESH_LABEL, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SETTINGS_VARIABLE, SIDECAR_LABEL,
 };
 use tombolo_injection::Sidecar;
-pub(crate) use tombolo_injection::parts::SIDECAR;
+use tombolo_injection::parts::SIDECAR;
 use tombolo_injection::parts::{Addition, PodValues, RULES, VOLUMES, label_path, parents, parts};
 
 use super::{Object, meta};

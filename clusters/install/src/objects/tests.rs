@@ -399,7 +399,7 @@ fn templates_agree_with_the_code() {
     let all = rendered_with_webhook();
     let pod = &find(&all, "Deployment", NAME)["spec"]["template"]["spec"];
     assert_eq!(pod["serviceAccountName"], AGENT_ACCOUNT);
-    assert_eq!(pod["volumes"][5]["secret"]["secretName"], WEBHOOK_SECRET);
+    assert_eq!(pod["volumes"][10]["secret"]["secretName"], WEBHOOK_SECRET);
     let port = |service: &str, at: usize| &find(&all, "Service", service)["spec"]["ports"][at]["port"];
     assert_eq!(port(GATEWAY_SERVICE, 0), GATEWAY_PORT);
     assert_eq!(port(MESH_SERVICE, 0), MESH_PORT);
@@ -408,6 +408,12 @@ fn templates_agree_with_the_code() {
         let ports = pod["containers"][container]["ports"].as_array().unwrap();
         ports.last().unwrap()["containerPort"].clone()
     };
+    assert_eq!(admin_port(0), crate::shell::admin::AGENT_PORT);
+    assert_eq!(admin_port(2), crate::shell::admin::DNS_ADMIN_PORT);
+    assert_eq!(
+        pod["containers"][2]["ports"][1]["containerPort"],
+        crate::shell::admin::DNS_PORT
+    );
     assert_eq!(admin_port(1), crate::shell::admin::GATEWAY_PORT);
     assert_eq!(admin_port(3), tombolo_clusterset::mesh::MESH_ADMIN_PORT);
 }

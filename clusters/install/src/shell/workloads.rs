@@ -8,7 +8,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Resource;
 use kube::api::{Api, ListParams};
 use kube::core::DynamicObject;
-use tombolo_clusterset::{Namespace, ServiceKey, SlicePort};
+use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, SlicePort};
 use tombolo_kubernetes::cache::policies::{policy_kinds, resource};
 use tombolo_kubernetes::observe;
 use tombolo_traffic::mtls::Workload;
@@ -98,10 +98,29 @@ pub async fn pods(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<Ve
 /// # Errors
 /// If its configuration cannot be read.
 pub async fn has_istio_kinds(cluster: &Cluster, system_namespace: &Namespace) -> Result<bool, Error> {
+    Ok(sets_istio_kinds(configuration(cluster, system_namespace).await?))
+}
+
+/// The id of the cluster, from the configuration in `system_namespace`.
+///
+/// # Errors
+/// If the configuration cannot be read, or has none.
+pub async fn cluster_id(cluster: &Cluster, system_namespace: &Namespace) -> Result<ClusterId, Error> {
+    let config = configuration(cluster, system_namespace).await?;
+    crate::leave_plan::cluster_of(&config).ok_or_else(|| Error::Refused {
+        reason: format!(
+            "the ConfigMap {system_namespace}/{NAME} does not name the cluster; run `tombolo join`"
+        ),
+    })
+}
+
+/// The ConfigMap with `cluster.toml`.
+pub(super) async fn configuration(
+    cluster: &Cluster,
+    system_namespace: &Namespace,
+) -> Result<ConfigMap, Error> {
     let config = api::<ConfigMap>(cluster, Some(system_namespace)).get(NAME).await;
-    let config = config
-        .map_err(|error| Error::api(format!("read the ConfigMap {system_namespace}/{NAME}"), &error))?;
-    Ok(sets_istio_kinds(config))
+    config.map_err(|error| Error::api(format!("read the ConfigMap {system_namespace}/{NAME}"), &error))
 }
 
 /// Whether the ConfigMap of an installation enables Istio's kinds.

@@ -1,4 +1,4 @@
-//! An answer that goes on line by line, and that not every host may read.
+//! Answers that not every host may read: those that go on line by line, and those with bytes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,11 +21,33 @@ use crate::uds::Socket;
 /// Returns the lines for the query of a request, or what is wrong with it.
 pub type OpenLines = Arc<dyn Fn(&str) -> Result<BoxStream<'static, String>, String> + Send + Sync>;
 
+const NOT_LOCAL: (StatusCode, &str) = (StatusCode::FORBIDDEN, "only for clients at a loopback address\n");
+
+/// Answers `path` for clients at a loopback address, with the bytes of `answer`, or else with 503 and the reason.
+pub(crate) fn bytes_router<F>(path: &str, answer: impl Fn() -> F + Send + Sync + Clone + 'static) -> Router
+where
+    F: Future<Output = Result<Vec<u8>, String>> + Send + 'static,
+{
+    let answer = move |Extension(IsLocal(is_local))| {
+        let answer = is_local.then(&answer);
+        async move {
+            match answer {
+                Some(answer) => answer
+                    .await
+                    .map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))
+                    .into_response(),
+                None => NOT_LOCAL.into_response(),
+            }
+        }
+    };
+    Router::new().route(path, get(answer))
+}
+
 /// Answers `path` for clients at a loopback address or a Unix socket. An empty line comes first, at once.
 pub(crate) fn router(path: &str, open: OpenLines) -> Router {
     let answer = async move |Extension(IsLocal(is_local)), RawQuery(query)| {
         if !is_local {
-            return (StatusCode::FORBIDDEN, "only for clients at a loopback address\n").into_response();
+            return NOT_LOCAL.into_response();
         }
         match open(&query.unwrap_or_default()) {
             Ok(lines) => {
@@ -70,14 +92,21 @@ mod tests {
             "good" => Ok(stream::iter(["secret".to_owned()]).boxed()),
             _ => Err("wrong query".to_owned()),
         });
-        for (is_local, query, status) in [(true, "good", 200), (true, "bad", 400), (false, "good", 403)] {
+        let bytes = bytes_router("/view", || async { Ok(b"secret\n".to_vec()) });
+        for (is_local, target, status) in [
+            (true, "/tap?good", 200),
+            (true, "/tap?bad", 400),
+            (false, "/tap?good", 403),
+            (true, "/view", 200),
+            (false, "/view", 403),
+        ] {
             let (mut client, server) = UnixStream::pair().unwrap();
             tokio::spawn(connection(
                 Stream::Unix(server),
-                router("/tap", Arc::clone(&open)),
+                router("/tap", Arc::clone(&open)).merge(bytes.clone()),
                 IsLocal(is_local),
             ));
-            let request = format!("GET /tap?{query} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+            let request = format!("GET {target} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
             client.write_all(request.as_bytes()).await.unwrap();
             let mut answer = String::new();
             client.read_to_string(&mut answer).await.unwrap();

@@ -25,6 +25,7 @@ pub(super) fn definition(kind: Kind) -> (&'static str, CustomResourceDefinition)
     let versions = kind.versions().iter().enumerate().map(|(at, version)| {
         json!({
             "name": version, "served": true, "storage": at == 0, "subresources": { "status": {} },
+            "additionalPrinterColumns": columns(kind),
             "schema": { "openAPIV3Schema": {
                 "type": "object",
                 "properties": { "spec": object(kind.fields()), "status": status },
@@ -44,6 +45,29 @@ pub(super) fn definition(kind: Kind) -> (&'static str, CustomResourceDefinition)
         Ok(definition) => (file, definition),
         Err(error) => unreachable!("the definition of {name} is valid: {error}"),
     }
+}
+
+/// The columns of `kubectl get`. Those with a priority appear with `-o wide`.
+fn columns(kind: Kind) -> Vec<Value> {
+    let column = |name: &str, path: &str| json!({ "name": name, "type": "string", "jsonPath": path });
+    let condition = |name: &str, field: &str| format!(".status.conditions[?(@.type==\"{name}\")].{field}");
+    let mut columns = vec![
+        column("Target", ".spec.targetRefs[0].name"),
+        column("Accepted", &condition("Accepted", "status")),
+    ];
+    let mut last = "Accepted";
+    if kind == Kind::AccessPolicy {
+        last = "Enforced";
+        columns.extend([
+            column("Enforced", &condition(last, "status")),
+            column("mTLS", ".spec.mtls"),
+        ]);
+    }
+    columns.push(json!({ "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp" }));
+    columns.push(
+        json!({ "name": "Message", "type": "string", "jsonPath": condition(last, "message"), "priority": 1 }),
+    );
+    columns
 }
 
 fn object(fields: &[Field]) -> Value {

@@ -71,9 +71,9 @@ fn the_preview_lists_who_is_rejected_and_a_failover_rejects_nobody_else() {
     println!("preview");
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(&file, RULES).expect("written");
-    let outsider = get(one, &["pods", "--namespace=outsiders"])["items"][0]["status"]["podIP"].clone();
+    let outsider = get(one, &["pods", "--namespace=outsiders"])["items"][0].clone();
     let expected = [
-        outsider.to_string(),
+        outsider["status"]["podIP"].to_string(),
         json!("cluster/c2/ns/strangers/sa/default").to_string(),
     ];
     within(TIMEOUT, "the preview lists two callers", || {
@@ -86,8 +86,8 @@ fn the_preview_lists_who_is_rejected_and_a_failover_rejects_nobody_else() {
 
     let checked = tombolo.json(&["check"]);
     let plain = format!(
-        "is called without mTLS by {}",
-        outsider.as_str().expect("an address")
+        "is called without mTLS by outsiders/{}",
+        outsider["metadata"]["name"].as_str().expect("a name")
     );
     let finding = &checked["findings"][0];
     assert_eq!(
