@@ -26,6 +26,8 @@ BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 EARLIER := 38f2513
 # The first commit with sidecars in pods.
 EARLIER_SIDECARS := 564efce
+# The first release with the mesh.
+EARLIER_MESH := 51573a5
 
 # Runs the targets $(1) one after the other, and prints how long each took. After a failure it does $(2): `exit 1` or `failed=1`.
 define timed
@@ -154,7 +156,7 @@ release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars outage access earlier bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars outage production access earlier bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -220,7 +222,7 @@ mesh-conformance: programs release ## Gateway API's own suite for service meshes
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip outage::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip outage:: --skip production::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -229,6 +231,12 @@ applications: programs release ## nginx, PostgreSQL and Redis behind sidecars wi
 .PHONY: outage
 outage: programs release ## Pods with sidecars work for ten minutes without agents and brokers; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture outage::
+
+.PHONY: production
+production: programs release ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root
+	$(call earlier-binary,$(EARLIER_MESH))
+	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_MESH)/release/tombolo) \
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production::
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the live page in two real clusters; needs root

@@ -11,6 +11,7 @@ mod earlier;
 mod ingress;
 mod istio;
 mod outage;
+mod production;
 mod rotation;
 mod startup;
 mod zones;

@@ -1,0 +1,73 @@
+//! Rollouts of Tombolo under the requests of pods with sidecars.
+
+use std::time::Instant;
+
+use tombolo_bed::debian_image;
+
+use super::{await_end_of_old_pods, roll_out, specs};
+use crate::callers::Callers;
+use crate::{apply, label, run, start_joined};
+
+const ROLLOUTS: usize = 10;
+const REQUESTS_PER_SECOND_MIN: f64 = 200.0;
+
+/// No sidecar repeats a POST that may have arrived, so nothing hides a broken connection. Each caller sends up to 83 requests a second.
+const OPTIONS: &str = "--data x --rate 100/s";
+
+#[test]
+#[ignore = "`make production` runs it"]
+fn rollouts_of_tombolo_fail_no_request() {
+    let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);
+    let (testbed, _installation) = start_joined(&specs(), "--mesh");
+    let (one, two) = (testbed.cluster("c1"), testbed.cluster("c2"));
+    one.load_image(&image.expect("the image is built"))
+        .expect("the image is loaded");
+    for cluster in [one, two] {
+        run(cluster, &["create", "namespace", "shop"]);
+    }
+    label(one, "tombolo.io/mesh=enabled");
+    apply(one, include_str!("../rollout.yaml"));
+    run(
+        one,
+        &[
+            "rollout",
+            "status",
+            "deployment/web",
+            "--namespace=shop",
+            "--timeout=180s",
+        ],
+    );
+    let url = "http://web.shop.svc.clusterset.local";
+    let callers = ["first", "second", "third", "fourth"]
+        .map(|namespace| Callers::with_options(two, namespace, "enabled", OPTIONS, url));
+    let count = || callers.iter().map(Callers::count).sum::<usize>();
+    let failures = || {
+        callers
+            .iter()
+            .flat_map(Callers::failures_after_start)
+            .collect::<Vec<_>>()
+    };
+
+    let (before, began) = (count(), Instant::now());
+    for rollout in 1..=ROLLOUTS {
+        roll_out(&[one, two]);
+        println!(
+            "rollout {rollout} of both clusters after {:.0?}, failed: {:?}",
+            began.elapsed(),
+            failures()
+        );
+    }
+    // A gateway resets what is left when its drain ends.
+    [one, two].into_iter().for_each(await_end_of_old_pods);
+    let sent = count() - before;
+    let rate = sent as f64 / began.elapsed().as_secs_f64();
+    callers
+        .iter()
+        .for_each(|callers| callers.await_count(callers.count() + 200));
+    println!("{sent} requests, {rate:.0} a second, failed: {:?}", failures());
+    assert_eq!(failures(), [""; 0]);
+    assert!(
+        rate >= REQUESTS_PER_SECOND_MIN,
+        "only {rate:.0} requests a second"
+    );
+}

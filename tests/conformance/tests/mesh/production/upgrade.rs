@@ -1,0 +1,105 @@
+//! An upgrade from the first release with the mesh, under traffic.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::{env, fs};
+
+use serde_json::{Value, json};
+use tombolo_bed::{Cluster, Installation, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Testbed, tools_image};
+use tombolo_test_support::binary;
+
+use super::{NAME, SYSTEM, Stage, await_end_of_old_pods, keys, roll_out, specs};
+use crate::callers::Callers;
+use crate::get;
+
+#[test]
+#[ignore = "`make production` runs it with the first release that had the mesh"]
+fn an_upgrade_keeps_identity_grants_and_addresses() {
+    let earlier = env::var_os("TOMBOLO_EARLIER_BIN").map(PathBuf::from);
+    let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");
+    let images = [(TOMBOLO_IMAGE, &earlier), (TOMBOLO_NEXT_IMAGE, &binary())];
+    let images = images.map(|(name, binary)| tools_image(&[name], binary).expect("the image is built"));
+    // The broker and the commands use this link.
+    let folder = tempfile::tempdir().expect("a folder");
+    let program = folder.path().join("tombolo");
+    symlink(&earlier, &program).expect("a link");
+    let testbed = Testbed::start(&specs()).expect("the testbed starts");
+    let installation = Installation::without_members(&testbed, &program).expect("the broker starts");
+    let join = |cluster: &Cluster| {
+        images.iter().try_for_each(|image| cluster.load_image(image))?;
+        installation.join(cluster, testbed.kubeconfig().as_os_str(), &["--mesh"])
+    };
+    testbed.in_each(join).expect("the clusters join");
+    let mut stage = Stage {
+        installation,
+        testbed,
+    };
+    stage.start_shop();
+    let grant = ["grant", "set", "shop/checkout", "--exporter=c1", "--importers=c2"];
+    stage.installation.run(&grant).expect("the grant is set");
+    let before = kept(&stage);
+
+    println!("the broker is upgraded");
+    stage.installation.stop_broker().expect("the broker stops");
+    fs::remove_file(&program).expect("the link is removed");
+    symlink(binary(), &program).expect("a link");
+    stage.installation.start_broker().expect("the broker starts");
+
+    let (one, two, url) = (stage.one(), stage.two(), format!("http://{NAME}"));
+    let callers = [
+        (one, "callers", "enabled"),
+        (two, "callers", "enabled"),
+        (two, "outsiders", "disabled"),
+    ];
+    let callers = callers.map(|(cluster, namespace, mesh)| {
+        Callers::with_options(cluster, namespace, mesh, "--rate 10/s", &url)
+    });
+    for cluster in [one, two] {
+        println!("{} is upgraded", cluster.name());
+        let upgraded = stage.tombolo(&[
+            "upgrade",
+            "--context",
+            cluster.name(),
+            "--image",
+            TOMBOLO_NEXT_IMAGE,
+        ]);
+        assert!(upgraded.status.success(), "{upgraded:?}");
+    }
+    [one, two].into_iter().for_each(await_end_of_old_pods);
+    assert_eq!(kept(&stage), before);
+    keys::only_the_agent_has_the_signing_key(one);
+    stage.await_json(
+        "earlier sidecars are no problem",
+        &["check", "--context=c1"],
+        |check| check["healthy"] == true,
+    );
+
+    println!("earlier sidecars follow a rollout of the new release");
+    roll_out(&[one, two]);
+    [one, two].into_iter().for_each(await_end_of_old_pods);
+    for callers in &callers {
+        callers.await_count(callers.count() + 100);
+        let failed = callers.failures_after_start();
+        println!("{} requests, failed: {failed:?}", callers.count());
+        assert!(failed.is_empty(), "{failed:?}");
+    }
+}
+
+/// What an upgrade must not change.
+fn kept(stage: &Stage) -> Value {
+    let of_cluster = |cluster: &Cluster| {
+        let service = |name| get(cluster, &["service", name, SYSTEM]);
+        let kept = [
+            get(cluster, &["secret", "tombolo-identity", SYSTEM])["data"]["cert.pem"].clone(),
+            get(cluster, &["serviceimport", "checkout", "--namespace=shop"])["spec"]["ips"].clone(),
+            service("tombolo-gateway")["status"]["loadBalancer"]["ingress"].clone(),
+            service("tombolo-dns")["spec"]["clusterIP"].clone(),
+            service("tombolo-mesh")["spec"]["clusterIP"].clone(),
+        ];
+        assert!(!kept.contains(&Value::Null), "{kept:?}");
+        kept
+    };
+    let grants = stage.json(&["grant", "list"]).expect("the grants")["items"].clone();
+    assert_eq!(grants[0]["importers"], json!(["c2"]));
+    json!([of_cluster(stage.one()), of_cluster(stage.two()), grants])
+}
