@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
-use tombolo_trust::{Fingerprint, TokenId, TrustDomain};
+use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
 
 /// The commands of one log entry, applied in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -206,6 +206,13 @@ pub enum Command {
     RemoveBroker {
         id: u64,
     },
+    AddOperator {
+        name: OperatorName,
+    },
+    RevokeOperator {
+        name: OperatorName,
+        by: OperatorName,
+    },
     Rotate {
         step: RotationStep,
         force: bool,
@@ -236,6 +243,7 @@ impl Command {
         !matches!(
             self,
             Self::CreateClusterset { .. }
+                | Self::AddOperator { .. }
                 | Self::Evict { .. }
                 | Self::Leave { .. }
                 | Self::Rotate { .. }

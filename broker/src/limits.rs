@@ -26,6 +26,8 @@ pub const TOKEN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 pub const GRANTS_MAX: usize = 20_000;
 /// Reserved namespaces: as many as there can be services.
 pub const RESERVATIONS_MAX: usize = 10_000;
+/// Operators that can be created, revoked ones included: those of a large team over many years.
+pub const OPERATORS_MAX: usize = 5_000;
 /// Gateways one member may advertise.
 pub const GATEWAYS_MAX: usize = tombolo_clusterset::snapshot::GATEWAYS_MAX;
 /// Brokers of one group: five voters, and two more while some are replaced.

@@ -9,6 +9,7 @@ mod drills;
 mod exports;
 mod grants;
 mod members;
+mod operators;
 pub mod refusal;
 mod tokens;
 mod trust;
@@ -18,12 +19,13 @@ use std::sync::Arc;
 
 use tombolo_clusterset::policy::Grants;
 use tombolo_clusterset::{ClusterId, DrillId, Label, Namespace, ServiceKey};
-use tombolo_trust::TokenId;
+use tombolo_trust::{OperatorName, TokenId};
 
 pub use brokers::Brokers;
 pub use drills::{Drills, FinishedDrill, RunningDrill};
 pub use exports::StoredExport;
 pub use members::{Admission, IssuedKey, Member};
+pub use operators::Standing;
 pub use refusal::{Class, Refusal};
 pub use tokens::TokenRecord;
 pub use trust::{DeniedKey, Stage, Trust, truncated_lagging};
@@ -84,6 +86,8 @@ pub struct State {
     pub drills: Drills,
     /// The brokers of the group.
     pub brokers: Brokers,
+    /// The operators that were created or revoked.
+    pub operators: BTreeMap<OperatorName, Standing>,
 }
 
 /// Result of applying one log entry.
@@ -189,6 +193,8 @@ impl Entry<'_> {
             Command::Reserve { namespace, clusters } => self.reserve(namespace, clusters),
             Command::AddBroker { id, addresses } => self.add_broker(id, addresses),
             Command::RemoveBroker { id } => self.remove_broker(id),
+            Command::AddOperator { name } => self.add_operator(name),
+            Command::RevokeOperator { name, by } => self.revoke_operator(name, by),
             Command::Rotate { step, force } => self.rotate(step, force),
             Command::StartDrill { drill, force } => self.start_drill(*drill, force),
             Command::StopDrill { id } => self.stop_drill(id),

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
+use tombolo_trust::OperatorName;
 
 use crate::policies::request::{Caller, parse_header, parse_label};
 
@@ -91,6 +92,9 @@ pub(crate) enum Command {
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(Token),
+    /// Create, list and revoke the identities of operators
+    #[command(subcommand)]
+    Operator(Operator),
     /// Join a cluster to the clusterset. Its private keys are created in the cluster and never leave it
     Join(Box<Join>),
     /// Remove a cluster from the clusterset gracefully
@@ -388,6 +392,31 @@ pub(crate) enum Token {
     Revoke {
         /// Id of the token, as shown by `token list`
         id: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Operator {
+    /// Create an operator, and write its identity into a folder
+    Create {
+        /// Its name; must never have been used before
+        name: OperatorName,
+        /// It can look at the clusterset, but change nothing and take no backup. Its name gets the suffix .read-only
+        #[arg(long)]
+        read_only: bool,
+        /// Folder to write, for --identity
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
+    /// List the operators
+    List,
+    /// Refuse all certificates of an operator from now on
+    Revoke {
+        /// Its name, as shown by `operator list`
+        name: OperatorName,
+        /// Also if it is not listed, because brokers of an earlier release have certified it
+        #[arg(long)]
+        unlisted: bool,
     },
 }
 

@@ -22,9 +22,6 @@ use super::raft::types::StorageError;
 use crate::command::Command;
 use crate::stored::{Corrupt, decode_batch, encode_commands};
 
-/// Name of the first operator.
-pub const FIRST_OPERATOR: &str = "admin";
-
 /// This file exists after the broker has joined a group. An empty log then means that the disk was lost.
 const STARTED_FILE: &str = "started";
 
@@ -241,7 +238,10 @@ pub(super) async fn write_operator(config: &Config, seams: &Seams, root: &Root) 
 
 /// Issues the first operator's certificate, signed by `root`.
 pub(super) fn issue_operator(config: &Config, seams: &Seams, root: &Root) -> Result<IdentityDir, BootError> {
-    let operator = SpiffeId::operator(root.trust_domain().clone(), OperatorName::parse(FIRST_OPERATOR)?);
+    let operator = SpiffeId::operator(
+        root.trust_domain().clone(),
+        OperatorName::parse(OperatorName::FIRST)?,
+    );
     let (key, csr) = new_key_and_csr()?;
     let leaf = root.issue_leaf(&csr, &operator, serial()?, seams.clock.wall(), OPERATOR_LEAF_TTL)?;
     let directory = IdentityDir::new(config.operator_path());

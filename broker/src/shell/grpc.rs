@@ -17,7 +17,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_daemon::crowd::Crowd;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::{Seams, Shutdown};
-use tombolo_trust::{CertificateDer, Role, SpiffeId, Subject, Usage, verify_chain};
+use tombolo_trust::{CertificateDer, OperatorName, Role, SpiffeId, Subject, Usage, verify_chain};
 use tombolo_wire::convert::{self, InvalidField};
 use tombolo_wire::v1;
 use tombolo_wire::version::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, negotiate};
@@ -38,7 +38,7 @@ use crate::command::{Command, Reply};
 use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
 use crate::problems::ReportedProblems;
-use crate::state::{Class, State, Trust};
+use crate::state::{Class, Refusal, Standing, State, Trust};
 use crate::stored::Outcome;
 use tombolo_wire::listen::Caller;
 
@@ -218,14 +218,34 @@ fn member<T>(broker: &Broker, request: &Request<T>) -> Result<(ClusterId, u64), 
     Ok((cluster.clone(), joined))
 }
 
-/// The operator's name. The certificate is checked for each call, because a connection may outlive it or its root.
-fn operator<T>(broker: &Broker, request: &Request<T>) -> Result<String, Status> {
+/// The name of an operator that may read. The certificate is checked for each call, because a connection may outlive it or its root.
+fn operator<T>(broker: &Broker, request: &Request<T>) -> Result<OperatorName, Status> {
     let id = caller(request).ok_or_else(unauthenticated)?;
     let Subject::Operator(name) = id.subject() else {
         return Err(denied(&id, "an operator"));
     };
     check_chain(broker, &chain_of(request))?;
-    Ok(name.to_string())
+    Ok(name.clone())
+}
+
+/// The name of an operator that may also change things. A broker that lags may not know of its revocation, so it catches up first.
+async fn administrator<T: Sync>(broker: &Broker, request: &Request<T>) -> Result<OperatorName, Status> {
+    let name = operator(broker, request)?;
+    if name.is_read_only() {
+        return Err(Status::permission_denied(format!(
+            "the operator {name} can only read; use the identity of another one"
+        )));
+    }
+    broker.catch_up().await?;
+    check_standing(broker, &name).map(|()| name)
+}
+
+fn check_standing(broker: &Broker, name: &OperatorName) -> Result<(), Status> {
+    if broker.read(|state| state.operators.get(name) != Some(&Standing::Revoked)) {
+        return Ok(());
+    }
+    let refusal = Refusal::OperatorRevoked(name.clone());
+    Err(refused(refusal.class(), refusal.to_string()))
 }
 
 /// The caller's certificates, its own first.
@@ -239,11 +259,15 @@ fn check_chain(broker: &Broker, chain: &[CertificateDer<'static>]) -> Result<(),
     let trust = trust_state(&broker.trust()?).map_err(|error| Status::internal(error.to_string()))?;
     let (leaf, extra) = chain.split_first().ok_or_else(unauthenticated)?;
     let accepted = verify_chain(leaf, extra, broker.seams.clock.wall(), &trust, Usage::Client);
-    accepted.map(drop).map_err(|error| {
+    let id = accepted.map_err(|error| {
         Status::unauthenticated(format!(
             "this connection's certificate is no longer accepted: {error}"
         ))
-    })
+    })?;
+    match id.subject() {
+        Subject::Operator(name) => check_standing(broker, name),
+        _ => Ok(()),
+    }
 }
 
 fn unauthenticated() -> Status {

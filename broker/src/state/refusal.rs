@@ -1,7 +1,7 @@
 //! Why a command is refused. Each message says what is wrong, where, and what to do.
 
 use tombolo_clusterset::{ClusterId, DrillId, Namespace, ServiceKey, shortened_list};
-use tombolo_trust::CLOCK_SKEW_MAX;
+use tombolo_trust::{CLOCK_SKEW_MAX, OperatorName};
 
 use crate::limits;
 
@@ -165,6 +165,20 @@ pub enum Refusal {
     #[error("broker {0} is the last one; removing it would destroy the clusterset")]
     LastBroker(u64),
 
+    // Operators.
+    #[error("the operator {0} exists or was revoked; names are never used again: choose another")]
+    OperatorExists(OperatorName),
+    #[error("the operator {0} was revoked; use the identity of another one")]
+    OperatorRevoked(OperatorName),
+    #[error("an operator cannot revoke itself; create another one, and use its identity")]
+    OperatorRevokesItself,
+    #[error("the clusterset has had {most} operators, its maximum", most = limits::OPERATORS_MAX)]
+    TooManyOperators,
+    #[error(
+        "creating and revoking operators needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+    )]
+    OperatorsNeedUpgrade,
+
     // Drills.
     #[error("drill {id} is running; one at a time: wait, or stop it with `tombolo drill stop`", id = running.0)]
     DrillRunning { running: DrillId },
@@ -228,6 +242,7 @@ impl Refusal {
             | Self::EmptyReservation(_)
             | Self::UnknownTrustRevision { .. }
             | Self::BrokerIdZero
+            | Self::OperatorRevokesItself
             | Self::DrillTooLong(_)
             | Self::DrillTooShort
             | Self::DrillRate(_)
@@ -236,6 +251,7 @@ impl Refusal {
             | Self::DrillReportTooLarge { .. } => Class::Invalid,
             Self::Reserved { .. }
             | Self::KeyDenied
+            | Self::OperatorRevoked(_)
             | Self::NotAMember(_)
             | Self::DrillForeignReport { .. } => Class::Denied,
             Self::BrokerUnknown(_) | Self::DrillUnknown(_) => Class::NotFound,
@@ -243,6 +259,7 @@ impl Refusal {
             | Self::TokenExists(_)
             | Self::DuplicateCluster(_)
             | Self::BrokerExists(_)
+            | Self::OperatorExists(_)
             | Self::BrokerAddressTaken { .. } => Class::Exists,
             Self::ClustersetMissing
             | Self::ClockSkew { .. }
@@ -255,6 +272,7 @@ impl Refusal {
             | Self::DrillRunning { .. }
             | Self::DrillNotExported { .. }
             | Self::DrillNeedsUpgrade
+            | Self::OperatorsNeedUpgrade
             | Self::DrillWithoutExport(_)
             | Self::DrillLeavesNoEndpoint { .. } => Class::Precondition,
             Self::TooManyTokens
@@ -264,6 +282,7 @@ impl Refusal {
             | Self::TooManyEndpoints { .. }
             | Self::TooManyBytes { .. }
             | Self::TooManyGrants
+            | Self::TooManyOperators
             | Self::TooManyReservations
             | Self::TooManyBrokers => Class::Exhausted,
         }

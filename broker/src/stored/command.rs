@@ -7,7 +7,7 @@ use tombolo_trust::TokenId;
 
 use super::messages::{self as stored, Body};
 use super::records::{
-    load_broker, load_grant, load_reservation, load_trust_domain, store_broker, store_grant,
+    load_broker, load_grant, load_operator, load_reservation, load_trust_domain, store_broker, store_grant,
     store_reservation,
 };
 use super::{Corrupt, FIRST, FORMAT, array, format, required};
@@ -177,6 +177,11 @@ fn store(command: &Command) -> stored::Command {
         }
         Command::AddBroker { id, addresses } => Body::AddBroker(store_broker(*id, addresses)),
         Command::RemoveBroker { id } => Body::RemoveBroker(*id),
+        Command::AddOperator { name } => Body::AddOperator(name.to_string()),
+        Command::RevokeOperator { name, by } => Body::RevokeOperator(stored::RevokeOperator {
+            name: name.to_string(),
+            by: by.to_string(),
+        }),
         Command::Rotate { step, force } => {
             let (step, root) = match step {
                 RotationStep::Stage(root) => (1, Some(root.into())),
@@ -319,6 +324,13 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 Command::AddBroker { id, addresses }
             }
             Body::RemoveBroker(id) => Command::RemoveBroker { id },
+            Body::AddOperator(name) => Command::AddOperator {
+                name: load_operator(&name)?,
+            },
+            Body::RevokeOperator(revoke) => Command::RevokeOperator {
+                name: load_operator(&revoke.name)?,
+                by: load_operator(&revoke.by)?,
+            },
             Body::Rotate(rotate) => {
                 let step = match rotate.step {
                     1 => RotationStep::Stage(required("root", rotate.root)?.try_into()?),

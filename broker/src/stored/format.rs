@@ -6,6 +6,7 @@
 //! | 2 | gateways within a network: `Description`, `ClusterView` |
 //! | 3 | positions in publish streams: `OpenStream`, `InStream`, `Member::said` |
 //! | 4 | drills of kind `http-fault` |
+//! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -31,8 +32,11 @@ const STREAMS: u32 = 3;
 /// Adds drills that inject faults into HTTP requests.
 const HTTP_FAULTS: u32 = 4;
 
+/// Adds operators that were created or revoked.
+const OPERATORS: u32 = 5;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = HTTP_FAULTS;
+pub const FORMAT: u32 = OPERATORS;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -65,6 +69,7 @@ fn of_command(command: &Command) -> u32 {
         Command::OpenPublish { description, .. } => of_gateways(&description.network_gateways),
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
+        Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
         _ => FIRST,
     }
 }
@@ -94,7 +99,8 @@ pub fn format_of_state(state: &State) -> u32 {
     let finished = state.drills.finished.iter().map(|finished| &finished.drill);
     let drills = running.chain(finished).map(of_drill);
     let members = state.members.values().map(of_member);
-    members.chain(drills).max().unwrap_or(FIRST)
+    let operators = (!state.operators.is_empty()).then_some(OPERATORS);
+    members.chain(drills).chain(operators).max().unwrap_or(FIRST)
 }
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
@@ -114,7 +120,12 @@ pub fn limit(command: &mut Command, format: u32) {
 /// The outcomes of `commands` if readers of `format` cannot read them, not even after [`limit`]. None if they can.
 #[must_use]
 pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
-    let refused = |_: &Command| Outcome::from(Err(Refusal::DrillNeedsUpgrade));
+    let refused = |command: &Command| {
+        Outcome::from(Err(match of_command(command) {
+            OPERATORS => Refusal::OperatorsNeedUpgrade,
+            _ => Refusal::DrillNeedsUpgrade,
+        }))
+    };
     (of_commands(commands) > format).then(|| commands.iter().map(refused).collect())
 }
 

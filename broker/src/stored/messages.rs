@@ -18,7 +18,7 @@ pub(super) struct Batch {
 pub(super) struct Command {
     #[prost(
         oneof = "Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub body: Option<Body>,
 }
@@ -75,6 +75,26 @@ pub(super) enum Body {
     InStream(Box<InStream>),
     #[prost(message, tag = "25")]
     OpenStream(OpenStream),
+    #[prost(string, tag = "26")]
+    AddOperator(String),
+    #[prost(message, tag = "27")]
+    RevokeOperator(RevokeOperator),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RevokeOperator {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub by: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Operator {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(bool, tag = "2")]
+    pub revoked: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -335,6 +355,8 @@ pub(super) struct State {
     pub brokers: Vec<Broker>,
     #[prost(uint64, repeated, tag = "16")]
     pub retired: Vec<u64>,
+    #[prost(message, repeated, tag = "17")]
+    pub operators: Vec<Operator>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Label, Locality, Namespace, ServiceKey};
-use tombolo_trust::{Fingerprint, TrustDomain};
+use tombolo_trust::{Fingerprint, OperatorName, TrustDomain};
 
 use super::messages as stored;
 use super::{Corrupt, array, required};
@@ -88,6 +88,10 @@ pub(super) fn load_reservation(
 
 pub(super) fn load_trust_domain(text: &str) -> Result<TrustDomain, Corrupt> {
     TrustDomain::parse(text).map_err(|error| Corrupt::new("a trust domain", error))
+}
+
+pub(super) fn load_operator(text: &str) -> Result<OperatorName, Corrupt> {
+    OperatorName::parse(text).map_err(|error| Corrupt::new("an operator", error))
 }
 
 pub(super) fn load_fingerprint(field: &'static str, bytes: &[u8]) -> Result<Fingerprint, Corrupt> {

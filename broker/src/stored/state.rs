@@ -9,14 +9,14 @@ use tombolo_trust::TokenId;
 
 use super::messages as stored;
 use super::records::{
-    load_broker, load_fingerprint, load_grant, load_reservation, load_trust_domain, store_broker,
-    store_grant, store_reservation,
+    load_broker, load_fingerprint, load_grant, load_operator, load_reservation, load_trust_domain,
+    store_broker, store_grant, store_reservation,
 };
 use super::{Corrupt, FORMAT, array, format, required};
 use crate::command::StreamPosition;
 use crate::state::{
-    Brokers, DeniedKey, Drills, FinishedDrill, IssuedKey, Member, RunningDrill, Stage, State, TokenRecord,
-    Trust,
+    Brokers, DeniedKey, Drills, FinishedDrill, IssuedKey, Member, RunningDrill, Stage, Standing, State,
+    TokenRecord, Trust,
 };
 
 /// Encodes a state.
@@ -37,6 +37,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         trust,
         drills,
         brokers,
+        operators,
     } = state;
     let finished = |drill: &FinishedDrill| stored::FinishedDrill {
         drill: Some((&drill.drill).into()),
@@ -78,6 +79,13 @@ pub fn encode_state(state: &State) -> Vec<u8> {
             .map(|(id, addresses)| store_broker(*id, addresses))
             .collect(),
         retired: brokers.retired.iter().copied().collect(),
+        operators: operators
+            .iter()
+            .map(|(name, standing)| stored::Operator {
+                name: name.to_string(),
+                revoked: *standing == Standing::Revoked,
+            })
+            .collect(),
     }
     .encode_to_vec()
 }
@@ -139,6 +147,14 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
             .grants
             .reserved
             .insert(namespace, clusters.unwrap_or_default());
+    }
+    for operator in stored_state.operators {
+        let standing = if operator.revoked {
+            Standing::Revoked
+        } else {
+            Standing::Active
+        };
+        state.operators.insert(load_operator(&operator.name)?, standing);
     }
     state.drills = load_drills(stored_state.running, stored_state.finished)?;
     let active = stored_state

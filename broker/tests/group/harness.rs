@@ -137,6 +137,21 @@ impl Operator {
         operator
     }
 
+    /// Another operator of the same clusterset.
+    pub(crate) fn with_identity(
+        &self,
+        certificate: CertificateDer<'static>,
+        key: &tombolo_trust::PrivateKeyDer<'static>,
+    ) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = IdentityDir::new(folder.path());
+        directory.save(&[certificate], key).unwrap();
+        Self {
+            trust: Arc::clone(&self.trust),
+            certs: CertStore::new(directory.load().unwrap()),
+        }
+    }
+
     pub(crate) fn at(&self, api: SocketAddr) -> OperatorClient<Channel> {
         OperatorClient::new(self.channel(api))
     }

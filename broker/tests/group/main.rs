@@ -5,5 +5,6 @@ mod backup;
 mod harness;
 mod hostile;
 mod membership;
+mod operators;
 mod several;
 mod sync;

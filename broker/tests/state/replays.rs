@@ -65,6 +65,13 @@ fn any_command() -> impl Strategy<Value = Command> {
             addresses: addresses(id)
         }),
         (1..5_u64).prop_map(|id| Command::RemoveBroker { id }),
+        (name.clone(), any::<bool>()).prop_map(|(name, revokes)| match (name.parse().unwrap(), revokes) {
+            (name, false) => Command::AddOperator { name },
+            (name, true) => Command::RevokeOperator {
+                name,
+                by: "east".parse().unwrap()
+            },
+        }),
         (2..4_u8).prop_map(|byte| Command::Rotate {
             step: RotationStep::Stage(root(byte)),
             force: true
@@ -281,4 +288,17 @@ proptest! {
         let _ = decode_batch(bytes.clone().into());
         let _ = decode_state(bytes.into());
     }
+}
+
+#[test]
+fn operators_are_not_recorded_while_a_broker_would_ignore_them() {
+    let add = [Command::AddOperator {
+        name: "kim".parse().unwrap(),
+    }];
+    let refused = refuse(&add, 4).unwrap();
+    assert!(
+        matches!(&refused[..], [Outcome::Refused { class: Class::Precondition, message }] if message.contains("operators needs brokers")),
+        "{refused:?}"
+    );
+    assert_eq!(refuse(&add, FORMAT), None);
 }

@@ -16,6 +16,7 @@ mod grant;
 pub(crate) mod join;
 mod kubernetes;
 mod leave;
+mod operators;
 pub(crate) mod overview;
 mod resolve;
 mod status;
@@ -83,6 +84,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Mesh(role) => roles::mesh(&role.config).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
         Command::Token(command) => token::run(&target, command).await?,
+        Command::Operator(command) => operators::run(&target, command).await?,
         Command::Join(args) => return join::run(&target, *args).await,
         Command::Leave(args) => leave::run(&target, args).await?,
         Command::Install(args) => kubernetes::install::run(&target, *args).await?,

@@ -121,6 +121,24 @@ impl ServiceAccount {
 pub struct OperatorName(Arc<str>);
 
 impl OperatorName {
+    /// The name of the operator that is created with the clusterset.
+    pub const FIRST: &str = "admin";
+
+    /// The end of the name of an operator that can only read. It is in the certificate, so a restored back-up cannot lose it.
+    pub const READ_ONLY_SUFFIX: &str = ".read-only";
+
+    /// Whether this is [`Self::FIRST`].
+    #[must_use]
+    pub fn is_first(&self) -> bool {
+        *self.0 == *Self::FIRST
+    }
+
+    /// Whether this operator can only read.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.0.ends_with(Self::READ_ONLY_SUFFIX)
+    }
+
     /// Parses an operator name: 1 to 64 characters of `[A-Za-z0-9._-]`, beginning with a letter or digit.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! The Operator service, for operators and their tools.
 
+mod operators;
 mod root;
 
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use tombolo_wire::v1::operator_server::Operator;
 use tonic::{Request, Response, Status};
 
 use super::watch::full_state;
-use super::{Broker, authority_status, cluster_id, invalid, operator};
+use super::{Broker, administrator, authority_status, cluster_id, invalid, operator};
 use crate::command::{BrokerAddresses, Command, Reply};
 use crate::limits::CHUNK_BYTES;
 use crate::shell::authority::random;
@@ -61,7 +62,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenReply>, Status> {
-        let name = operator(&self.broker, &request)?;
+        let name = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let cluster = cluster_id("cluster", &request.cluster)?;
         let trust = self.broker.trust()?;
@@ -76,7 +77,7 @@ impl Operator for OperatorService {
             ttl_ms: request.ttl_ms,
         };
         self.broker.decide(command).await?;
-        tracing::info!(operator = name, %cluster, token = %id, "join token created");
+        tracing::info!(operator = %name, %cluster, token = %id, "join token created");
         let expires_unix_ms = self
             .broker
             .read(|state| state.tokens.get(&id).map_or(0, |token| token.expires_ms));
@@ -109,7 +110,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         let id = TokenId::parse(&request.get_ref().token_id).ok_or_else(|| {
             Status::invalid_argument("field token_id: not 16 hexadecimal digits; see `tombolo token list`")
         })?;
@@ -120,7 +121,7 @@ impl Operator for OperatorService {
     }
 
     async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {
-        let name = operator(&self.broker, &request)?;
+        let name = administrator(&self.broker, &request).await?;
         let cluster = cluster_id("cluster", &request.get_ref().cluster)?;
         let (reply, log_index) = self
             .broker
@@ -132,7 +133,7 @@ impl Operator for OperatorService {
             Reply::Removed { exports } => exports,
             _ => 0,
         };
-        tracing::warn!(operator = name, %cluster, exports_removed, "cluster evicted");
+        tracing::warn!(operator = %name, %cluster, exports_removed, "cluster evicted");
         Ok(Response::new(v1::EvictReply {
             log_index,
             exports_removed,
@@ -143,7 +144,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::SetGrantRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let key = service_key("key", request.key.as_ref()).map_err(invalid)?;
         let exporter = cluster_id("exporter", &request.exporter)?;
@@ -163,7 +164,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::SetReservationRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let namespace = Namespace::parse(&request.namespace)
             .map_err(|error| Status::invalid_argument(format!("field namespace: {error}")))?;
@@ -226,7 +227,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::AddBrokerRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let parse = |field: &str, text: &str| {
             text.parse()
@@ -249,7 +250,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RemoveBrokerRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         self.broker
             .commit(Command::RemoveBroker {
                 id: request.get_ref().id,
@@ -259,8 +260,7 @@ impl Operator for OperatorService {
     }
 
     async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<Chunks>, Status> {
-        let name = operator(&self.broker, &request)?;
-        self.catch_up().await?;
+        let name = administrator(&self.broker, &request).await?;
         let state = self.broker.read(Clone::clone);
         let taken_unix_ms = self.broker.unix_ms();
         let disk = &self.broker.seams.disk;
@@ -270,7 +270,7 @@ impl Operator for OperatorService {
                 .await
                 .map_err(|error| Status::internal(error.to_string()))?,
         );
-        tracing::info!(operator = name, bytes = sealed.len(), "back-up taken");
+        tracing::info!(operator = %name, bytes = sealed.len(), "back-up taken");
         let (sender, receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
         tokio::spawn(async move {
             for at in (0..sealed.len()).step_by(CHUNK_BYTES) {
@@ -288,7 +288,10 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RotateRootRequest>,
     ) -> Result<Response<v1::RotateRootReply>, Status> {
-        let name = operator(&self.broker, &request)?;
+        let name = match request.get_ref().step == i32::from(v1::rotate_root_request::Step::Status) {
+            true => operator(&self.broker, &request)?,
+            false => administrator(&self.broker, &request).await?,
+        };
         self.rotate(&name, request.into_inner()).await.map(Response::new)
     }
 
@@ -297,14 +300,46 @@ impl Operator for OperatorService {
         request: Request<v1::IssueCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateReply>, Status> {
         let name = operator(&self.broker, &request)?;
-        self.issue(&name, &request.into_inner()).await.map(Response::new)
+        if request.get_ref().subject == format!("operator/{name}") {
+            self.catch_up().await?;
+            operator(&self.broker, &request)?;
+        } else {
+            administrator(&self.broker, &request).await?;
+            self.record_if_operator(&request.get_ref().subject).await?;
+        }
+        self.issue(&name, &request.into_inner()).map(Response::new)
+    }
+
+    async fn create_operator(
+        &self,
+        request: Request<v1::CreateOperatorRequest>,
+    ) -> Result<Response<v1::IssueCertificateReply>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.create(&by, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_operators(
+        &self,
+        request: Request<v1::ListOperatorsRequest>,
+    ) -> Result<Response<v1::ListOperatorsReply>, Status> {
+        let name = operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        self.list(name).map(Response::new)
+    }
+
+    async fn revoke_operator(
+        &self,
+        request: Request<v1::RevokeOperatorRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.revoke(by, &request.get_ref().name).await.map(Response::new)
     }
 
     async fn start_drill(
         &self,
         request: Request<v1::StartDrillRequest>,
     ) -> Result<Response<v1::StartDrillReply>, Status> {
-        let name = operator(&self.broker, &request)?;
+        let name = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let drill = request
             .drill
@@ -322,7 +357,7 @@ impl Operator for OperatorService {
             )));
         };
         drill.id = id;
-        tracing::warn!(operator = name, drill = id.0, kind = drill.kind.as_str(), target = %drill.target, "drill started");
+        tracing::warn!(operator = %name, drill = id.0, kind = drill.kind.as_str(), target = %drill.target, "drill started");
         Ok(Response::new(v1::StartDrillReply {
             drill: Some((&drill).into()),
         }))
@@ -332,7 +367,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::StopDrillRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        operator(&self.broker, &request)?;
+        administrator(&self.broker, &request).await?;
         self.broker
             .commit(Command::StopDrill {
                 id: DrillId(request.get_ref().drill),

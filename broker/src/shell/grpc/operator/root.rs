@@ -18,7 +18,7 @@ impl OperatorService {
     /// Takes the next step of the root rotation, or returns its status.
     pub(super) async fn rotate(
         &self,
-        name: &str,
+        name: &OperatorName,
         request: v1::RotateRootRequest,
     ) -> Result<v1::RotateRootReply, Status> {
         let step = Step::try_from(request.step)
@@ -45,7 +45,7 @@ impl OperatorService {
             .await?;
         let reply = self.rotation()?;
         tracing::warn!(
-            operator = name,
+            operator = %name,
             stage = reply.stage,
             force = request.force,
             "root rotation advanced"
@@ -54,12 +54,11 @@ impl OperatorService {
     }
 
     /// Issues a certificate for a broker or an operator.
-    pub(super) async fn issue(
+    pub(super) fn issue(
         &self,
-        name: &str,
+        name: &OperatorName,
         request: &v1::IssueCertificateRequest,
     ) -> Result<v1::IssueCertificateReply, Status> {
-        self.catch_up().await?;
         let (id, ttl) = self.subject(&request.subject)?;
         let trust = self.broker.trust()?;
         let certificate = self
@@ -67,7 +66,7 @@ impl OperatorService {
             .authority
             .sign_leaf(&trust, &id, &request.csr, ttl)
             .map_err(authority_status)?;
-        tracing::info!(operator = name, subject = %id, "certificate issued");
+        tracing::info!(operator = %name, subject = %id, "certificate issued");
         let certificate = Bytes::copy_from_slice(&certificate);
         Ok(v1::IssueCertificateReply {
             certificate,

@@ -1,0 +1,71 @@
+//! Operator calls about operators: create, list and revoke them.
+
+use tombolo_trust::OperatorName;
+use tombolo_wire::v1;
+use tonic::{Code, Status};
+
+use super::OperatorService;
+use crate::command::Command;
+use crate::state::Standing;
+
+impl OperatorService {
+    /// Records a new operator and issues its certificate.
+    pub(super) async fn create(
+        &self,
+        by: &OperatorName,
+        request: v1::CreateOperatorRequest,
+    ) -> Result<v1::IssueCertificateReply, Status> {
+        let name = parse(&request.name)?;
+        let request = v1::IssueCertificateRequest {
+            subject: format!("operator/{name}"),
+            csr: request.csr,
+        };
+        // The certificate comes first, so that an invalid request does not use up the name.
+        let issued = self.issue(by, &request)?;
+        self.broker.decide(Command::AddOperator { name }).await?;
+        Ok(issued)
+    }
+
+    /// Records the operator that `IssueCertificate` is about to certify. A group with an older broker cannot record it. It still gets its
+    /// certificate, unless its access should be limited.
+    pub(super) async fn record_if_operator(&self, subject: &str) -> Result<(), Status> {
+        let Some(name) = subject.strip_prefix("operator/").map(parse).transpose()? else {
+            return Ok(());
+        };
+        let has_full_access = !name.is_read_only();
+        match self.broker.decide(Command::AddOperator { name }).await {
+            Err(status) if status.code() == Code::FailedPrecondition && has_full_access => Ok(()),
+            recorded => recorded.map(drop),
+        }
+    }
+
+    /// The recorded operators, the first one and the caller.
+    pub(super) fn list(&self, caller: OperatorName) -> Result<v1::ListOperatorsReply, Status> {
+        let mut all = self.broker.read(|state| state.operators.clone());
+        for name in [parse(OperatorName::FIRST)?, caller] {
+            all.entry(name).or_insert(Standing::Active);
+        }
+        let operators = all.into_iter().map(|(name, standing)| v1::OperatorInfo {
+            name: name.to_string(),
+            read_only: name.is_read_only(),
+            revoked: standing == Standing::Revoked,
+        });
+        Ok(v1::ListOperatorsReply {
+            operators: operators.collect(),
+        })
+    }
+
+    pub(super) async fn revoke(&self, by: OperatorName, name: &str) -> Result<v1::Committed, Status> {
+        let command = Command::RevokeOperator {
+            name: parse(name)?,
+            by: by.clone(),
+        };
+        let committed = self.broker.commit(command).await?;
+        tracing::warn!(operator = %by, revoked = name, "operator revoked");
+        Ok(committed)
+    }
+}
+
+fn parse(name: &str) -> Result<OperatorName, Status> {
+    OperatorName::parse(name).map_err(|error| Status::invalid_argument(error.to_string()))
+}

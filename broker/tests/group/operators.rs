@@ -1,0 +1,136 @@
+//! Operators with their own identities: those that can only read, and revoked ones.
+
+use std::net::SocketAddr;
+
+use tokio::time::timeout;
+use tombolo_trust::{CertificateDer, new_key_and_csr};
+use tombolo_wire::v1;
+use tombolo_wire::v1::rotate_root_request::Step;
+use tombolo_wire::v1::sync_client::SyncClient;
+use tonic::{Code, Status};
+
+use crate::harness::{Operator, TIMEOUT, single};
+
+async fn create(by: &Operator, api: SocketAddr, name: &str) -> Result<Operator, Status> {
+    let (key, csr) = new_key_and_csr().unwrap();
+    let request = v1::CreateOperatorRequest {
+        name: name.to_owned(),
+        csr: csr.to_vec().into(),
+    };
+    let issued = by.at(api).create_operator(request).await?.into_inner();
+    Ok(by.with_identity(CertificateDer::from(issued.certificate.to_vec()), &key))
+}
+
+/// The code with which a certificate for `subject` is refused.
+async fn issue(by: &Operator, api: SocketAddr, subject: &str) -> Option<Code> {
+    let request = v1::IssueCertificateRequest {
+        subject: subject.to_owned(),
+        csr: new_key_and_csr().unwrap().1.to_vec().into(),
+    };
+    code(by.at(api).issue_certificate(request).await)
+}
+
+fn code<T>(answer: Result<T, Status>) -> Option<Code> {
+    answer.err().map(|status| status.code())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_operator_changes_nothing() {
+    let broker = single(71).await;
+    let api = broker.node.config.api;
+    let reader = create(&broker.operator, api, "kim.read-only").await.unwrap();
+    let mut client = reader.at(api);
+    let allowed = [
+        code(client.group_status(v1::GroupStatusRequest {}).await),
+        code(client.list_tokens(v1::ListTokensRequest {}).await),
+        code(client.list_operators(v1::ListOperatorsRequest {}).await),
+        code(client.view(v1::ViewRequest::default()).await),
+        code(client.rotate_root(v1::RotateRootRequest::default()).await),
+        issue(&reader, api, "operator/kim.read-only").await,
+    ];
+    assert_eq!(allowed, [None; 6]);
+    let stage = v1::RotateRootRequest {
+        step: Step::Stage.into(),
+        force: false,
+    };
+    let refused = [
+        code(client.create_token(v1::CreateTokenRequest::default()).await),
+        code(client.revoke_token(v1::RevokeTokenRequest::default()).await),
+        code(client.evict(v1::EvictRequest::default()).await),
+        code(client.set_grant(v1::SetGrantRequest::default()).await),
+        code(client.set_reservation(v1::SetReservationRequest::default()).await),
+        code(client.add_broker(v1::AddBrokerRequest::default()).await),
+        code(client.remove_broker(v1::RemoveBrokerRequest::default()).await),
+        code(client.backup(v1::BackupRequest::default()).await),
+        code(client.rotate_root(stage).await),
+        code(client.start_drill(v1::StartDrillRequest::default()).await),
+        code(client.stop_drill(v1::StopDrillRequest::default()).await),
+        code(client.revoke_operator(v1::RevokeOperatorRequest::default()).await),
+        code(create(&reader, api, "kim").await),
+        issue(&reader, api, "operator/kim").await,
+        issue(&reader, api, "broker/2").await,
+    ];
+    assert_eq!(refused, [Some(Code::PermissionDenied); 15]);
+    broker.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_operator_is_refused_and_cannot_hide_behind_another_name() {
+    let broker = single(72).await;
+    let (admin, api) = (&broker.operator, broker.node.config.api);
+    let kim = create(admin, api, "kim").await.unwrap();
+    assert_eq!(
+        issue(&kim, api, "operator/admin").await,
+        Some(Code::AlreadyExists)
+    );
+    assert_eq!(issue(admin, api, "operator/kim").await, Some(Code::AlreadyExists));
+    assert_eq!(issue(admin, api, "operator/second").await, None);
+    let mut connected = admin.at(api);
+    let request = v1::WatchRequest {
+        protocol_version: 1,
+        ..Default::default()
+    };
+    let mut watch = SyncClient::new(admin.channel(api))
+        .watch(request)
+        .await
+        .unwrap()
+        .into_inner();
+
+    let revoke = || v1::RevokeOperatorRequest {
+        name: "admin".to_owned(),
+    };
+    assert_eq!(
+        code(connected.revoke_operator(revoke()).await),
+        Some(Code::InvalidArgument)
+    );
+    kim.at(api).revoke_operator(revoke()).await.unwrap();
+    let refused = [
+        code(connected.group_status(v1::GroupStatusRequest {}).await),
+        issue(admin, api, "operator/admin").await,
+    ];
+    assert_eq!(refused, [Some(Code::PermissionDenied); 2]);
+    let until_it_ends = async {
+        loop {
+            if let Err(ended) = watch.message().await {
+                return ended.code();
+            }
+        }
+    };
+    assert_eq!(
+        timeout(TIMEOUT, until_it_ends).await.unwrap(),
+        Code::PermissionDenied
+    );
+    let listed = kim
+        .at(api)
+        .list_operators(v1::ListOperatorsRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    let listed: Vec<_> = listed
+        .operators
+        .iter()
+        .map(|one| (one.name.as_str(), one.revoked))
+        .collect();
+    assert_eq!(listed, [("admin", true), ("kim", false), ("second", false)]);
+    broker.node.stop().await;
+}
