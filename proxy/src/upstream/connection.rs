@@ -5,6 +5,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use h2::Reason;
@@ -34,6 +35,8 @@ pub(crate) struct Http1 {
     pub(crate) remaining: Remaining,
     /// Whether another request may follow.
     pub(crate) keeps_alive: bool,
+    /// From then on, the pool gives it no further request.
+    pub(crate) retires_at: Option<Instant>,
     /// Marks the connection as one of this process while it lives.
     _own: Option<OwnConnection>,
     _open: Option<ConnectionPermit>,
@@ -52,6 +55,8 @@ pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Counts the handles, and lets the connection's task see a GOAWAY.
     shared: Arc<Mutex<SendRequest<Bytes>>>,
+    /// From then on, the pool gives it no further request.
+    pub(crate) retires_at: Option<Instant>,
 }
 
 impl Http2 {
@@ -173,6 +178,7 @@ impl Connection {
                 writer,
                 remaining: Remaining::Nothing,
                 keeps_alive: true,
+                retires_at: None,
                 _own: own,
                 _open: open,
             })));
@@ -186,7 +192,19 @@ impl Connection {
             let _while_open = (own, open);
             drive(gathered.drive(connection), watched, going_away).await;
         });
-        Ok(Self::Http2(Http2 { sender, shared }))
+        Ok(Self::Http2(Http2 {
+            sender,
+            shared,
+            retires_at: None,
+        }))
+    }
+
+    /// Lets the pool replace the connection from `at` on. Running requests and a pinned client keep it.
+    pub(crate) fn retire_at(&mut self, at: Instant) {
+        match self {
+            Self::Http1(connection) => connection.retires_at = Some(at),
+            Self::Http2(connection) => connection.retires_at = Some(at),
+        }
     }
 
     /// Cancels the request. An HTTP/2 stream is reset when it is dropped.

@@ -16,6 +16,10 @@ use super::connection::{Connection, Http1, Http2};
 /// How long a connection may wait for its next request, without a policy. Most servers close it later.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
 
+/// How long a connection through gateways takes new requests. A gateway that stops accepts no new flows, and resets the others after 25 s.
+/// It does not read HTTP, so it cannot end them between two requests. This limit leaves the last request 15 s.
+pub(crate) const TUNNELLED_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// A request that must not be sent twice only gets a connection that was used so recently. Servers that close waiting connections do it
 /// after two seconds or more.
 const FRESH: Duration = Duration::from_secs(1);
@@ -92,6 +96,10 @@ impl<C> Entry<C> {
     }
 }
 
+fn is_retired(retires_at: Option<Instant>, now: Instant) -> bool {
+    retires_at.is_some_and(|at| at <= now)
+}
+
 impl Pool {
     /// A connection that was used before.
     pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
@@ -120,7 +128,7 @@ impl Pool {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
-            if entry.connection.is_quiet() {
+            if !is_retired(entry.connection.retires_at, now) && entry.connection.is_quiet() {
                 return Some(entry.connection);
             }
         }
@@ -129,10 +137,12 @@ impl Pool {
     fn take_http2(&self, owner: &Owner, now: Instant) -> Option<Http2> {
         let mut all = self.http2.lock();
         all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
+        // A retired connection stays while it is busy, because it may be the only one that a limit of connections allows.
+        all.retain(|entry| entry.connection.is_busy() || !is_retired(entry.connection.retires_at, now));
         let own = || {
             all.iter()
                 .enumerate()
-                .filter(|(_, entry)| entry.belongs_to(owner))
+                .filter(|(_, entry)| entry.belongs_to(owner) && !is_retired(entry.connection.retires_at, now))
         };
         let free = own().find(|(_, entry)| entry.connection.has_room());
         // A server with few streams gets more connections, but not any number.
@@ -199,5 +209,47 @@ impl Pool {
         let closed: Vec<_> = closed.collect();
         drop(waiting);
         drop(closed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixStream;
+    use tombolo_daemon::Seams;
+    use tombolo_daemon::seam::net::Stream;
+
+    use super::*;
+    use crate::codec::Version;
+    use crate::upstream::connect::Backend;
+
+    #[tokio::test]
+    async fn a_retired_connection_gets_no_further_request() {
+        let start = Seams::host().clock.now().into_std();
+        for version in [Version::Http1, Version::Http2] {
+            let (near, _far) = UnixStream::pair().unwrap();
+            let backend = Backend::Connection(Stream::Unix(near), None);
+            let mut connection = Connection::new(backend, version, None, None).await.unwrap();
+            connection.retire_at(start + TUNNELLED_AGE_MAX);
+            let (pool, owner) = (Pool::default(), Owner::default());
+            let demand = Demand {
+                owner: &owner,
+                http2: version == Version::Http2,
+                is_idempotent: true,
+                is_first: false,
+                idle: IDLE_MAX,
+            };
+            let put_back = |connection| match connection {
+                Connection::Http1(connection) => pool.put(connection, &owner, false, start),
+                Connection::Http2(_) => {}
+            };
+            pool.share(&connection, &owner, start);
+            put_back(connection);
+            put_back(pool.take(demand, start + TUNNELLED_AGE_MAX / 2).unwrap());
+            assert!(
+                pool.take(demand, start + TUNNELLED_AGE_MAX).is_none(),
+                "{version:?}"
+            );
+            assert!(pool.take_shared(demand).is_none(), "it is closed");
+        }
     }
 }

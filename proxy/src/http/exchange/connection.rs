@@ -14,12 +14,12 @@ use crate::codec::message::RequestHead;
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
-use crate::upstream::Route;
 use crate::upstream::connection::Connection;
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
-use crate::upstream::pool::{Demand, IDLE_MAX};
+use crate::upstream::pool::{Demand, IDLE_MAX, TUNNELLED_AGE_MAX};
 use crate::upstream::port::Port;
+use crate::upstream::{Backend, Route};
 
 /// A connection for one try.
 #[derive(Debug)]
@@ -221,8 +221,12 @@ async fn dial(
         .into_iter()
         .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
+    let is_tunnelled = matches!(connected.backend, Backend::Flow(_));
     let connection = Connection::new(connected.backend, target.version, Some(open), None).await;
-    let connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
+    let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
+    if is_tunnelled {
+        connection.retire_at(process.now() + TUNNELLED_AGE_MAX);
+    }
     endpoint.pool.share(&connection, demand.owner, process.now());
     if demand.http2 {
         port.counts.freed.notify_one();
