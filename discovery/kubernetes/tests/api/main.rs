@@ -24,6 +24,7 @@ mod replicas;
 mod rights;
 mod scale;
 mod sidecars;
+mod stored_state;
 mod storms;
 
 use clusterset::Clusterset;

@@ -158,7 +158,7 @@ pub(crate) fn kill_pod_without_agents(
     let paused = replicas(cluster);
     assert_eq!(paused.len(), 2, "{paused:?}");
     let derived = get_by_label(cluster, "shop", "services", "tombolo.io/import=echo");
-    // Names of the clusterset do not resolve without agents.
+    // The client uses the address, so that only the slices decide about its requests.
     let ip = derived[0]["spec"]["clusterIP"]
         .as_str()
         .expect("the Service has an address");
