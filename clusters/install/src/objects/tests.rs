@@ -67,6 +67,7 @@ fn objects_follow_their_dependencies() {
         "ConfigMap",
         "Service",
         "Service",
+        "Service",
         "NetworkPolicy",
         "PodDisruptionBudget",
         "Deployment",
