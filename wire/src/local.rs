@@ -39,6 +39,7 @@ pub use snapshot_file::SnapshotFile;
 pub use snapshots::{SNAPSHOT_MESSAGE_MAX, SnapshotFeed, snapshot_changes, snapshot_events, snapshot_stream};
 pub use stored::{decode_snapshot, encode_snapshot};
 pub use tombolo_clusterset::snapshot::Interest;
+pub use tombolo_trust::Role;
 pub use uds::{connect_uds, incoming_uds};
 
 /// File name of the agent's socket in the cluster's data directory.

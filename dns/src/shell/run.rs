@@ -127,7 +127,7 @@ pub struct Feeds {
 /// [`Error`] names the address or the task that failed.
 pub async fn run(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), Error> {
     let (site, layout) = (&config.site, &config.layout);
-    let agent_socket = layout.agent_socket(site, tombolo_trust::Role::Dns);
+    let agent_socket = layout.agent_socket(site, tombolo_wire::local::Role::Dns);
     let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
     let file = layout.snapshot_file(site, &seams);
     let snapshots = SnapshotFeed::start_with_file(

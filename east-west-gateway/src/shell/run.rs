@@ -215,7 +215,7 @@ async fn serve(config: Config, seams: Seams, requested: Shutdown) -> Result<(), 
     let mut supervisor = startup.supervise(listener, phases, &seams, state::late(Arc::clone(&state)));
     let links_socket = seams.network.listen_local(layout.gateway_socket(&site)).await?;
 
-    let agent_socket = layout.agent_socket(&site, tombolo_trust::Role::Gateway);
+    let agent_socket = layout.agent_socket(&site, tombolo_wire::local::Role::Gateway);
     let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
     // The gateway checks the access rules of endpoints without a sidecar.
     let interest = Interest {
