@@ -73,7 +73,7 @@ fn value(source: &str, expression: &str) -> Option<u64> {
             return value(source, inner.strip_suffix(')')?).map(|number| number * milliseconds);
         }
     }
-    let expression = expression.replace(" as usize", "");
+    let expression = expression.replace(" as usize", "").replace(" as u32", "");
     let mut words = expression.split_whitespace();
     let mut operand = || {
         let word = words.next()?;
