@@ -98,11 +98,11 @@ struct Cookie {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ConnectionPool {
-    tcp: TcpPool,
-    http: HttpPool,
+    tcp: Option<TcpPool>,
+    http: Option<HttpPool>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct TcpPool {
     max_connections: Option<u32>,
@@ -110,7 +110,7 @@ struct TcpPool {
     idle_timeout: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct HttpPool {
     http1_max_pending_requests: Option<u32>,
@@ -256,6 +256,9 @@ impl Policy {
             policy.balancing = balancer.parse(path, findings);
         }
         if let Some(pool) = &self.connection_pool {
+            if pool.tcp.is_none() && pool.http.is_none() {
+                findings.warning(&format!("{path}.connectionPool"), "is empty, so it sets no limit");
+            }
             (policy.timeouts, policy.limits) = pool.parse();
         }
         if let Some(detection) = &self.outlier_detection {
@@ -288,7 +291,8 @@ impl Policy {
 impl ConnectionPool {
     /// In Istio, the limit 0 is none.
     fn parse(&self) -> (Timeouts, Limits) {
-        let Self { tcp, http } = self;
+        let tcp = self.tcp.clone().unwrap_or_default();
+        let http = self.http.clone().unwrap_or_default();
         let time = |text: &Option<String>| text.as_deref().and_then(|text| duration(text).ok());
         let limit = |count: Option<u32>| count.filter(|count| *count > 0);
         let timeouts = Timeouts {

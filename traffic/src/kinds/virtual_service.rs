@@ -183,6 +183,10 @@ impl HttpRoute {
         if self.fault.is_some() && !is_forwarded {
             findings.warning(&format!("{path}.fault"), "has no effect without `route`");
         }
+        let timeout = self.timeout.as_deref().and_then(|text| duration(text).ok());
+        if timeout.is_some_and(|timeout| timeout.is_zero()) {
+            findings.warning(&format!("{path}.timeout"), "is 0, which means no limit");
+        }
         let mut changes = self.headers.parse(path, findings);
         let action = match &self.direct_response {
             Some(direct) => Action::Respond(direct.parse(path, findings)),
@@ -205,7 +209,7 @@ impl HttpRoute {
             mirrors: self.mirrors(source, path, findings),
             fault: self.fault.as_ref().map(|fault| fault.parse(path, findings)),
             timeouts: Timeouts {
-                request: self.timeout.as_deref().and_then(|text| duration(text).ok()),
+                request: timeout,
                 each_try: self.retries.as_ref().and_then(retry::Spec::each_try),
                 ..Timeouts::default()
             },

@@ -255,3 +255,20 @@ fn two_modes_for_the_same_pods_are_named() {
         assert_eq!(found, Vec::from_iter(contradicts.then_some(expected)));
     }
 }
+
+#[test]
+fn empty_values_that_istio_refuses_apply_with_a_warning() {
+    let condition = |condition: Value| json!({ "match": [condition] });
+    let table = [
+        (json!({ "rewrite": {} }), "rewrite"),
+        (json!({ "timeout": "0s" }), "timeout"),
+        (condition(json!({ "headers": { "a": { "prefix": "" } } })), "match[0].headers.a.prefix"),
+        (condition(json!({ "queryParams": { "a": { "prefix": "" } } })), "match[0].queryParams.a.prefix"),
+    ];
+    for (rule, path) in table {
+        check(VirtualService, &service(&rule), &[(Warning, &format!("spec.http[0].{path}"))]);
+    }
+    check(VirtualService, &service(&condition(json!({ "uri": { "prefix": "" } }))), &[]);
+    let rule = json!({ "host": "web", "trafficPolicy": { "connectionPool": {} } });
+    check(DestinationRule, &rule, &[(Warning, "spec.trafficPolicy.connectionPool")]);
+}

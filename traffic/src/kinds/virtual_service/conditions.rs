@@ -73,7 +73,12 @@ impl Condition {
 
     fn request(&self, path: &str, findings: &mut Findings) -> RequestMatch {
         let mut text = |name: &str, value: Option<&StringMatch>| {
-            let parsed = value?.parse(name == "uri" && self.ignore_uri_case);
+            let value = value?;
+            // Istio accepts it only for the path.
+            if name != "uri" && value.prefix.as_deref() == Some("") {
+                findings.warning(&format!("{path}.{name}.prefix"), "is empty, so every value matches");
+            }
+            let parsed = value.parse(name == "uri" && self.ignore_uri_case);
             parsed
                 .map_err(|error| findings.problem(&format!("{path}.{name}"), error))
                 .ok()

@@ -175,6 +175,9 @@ impl RewriteSpec {
                 None
             }
         };
+        if self.uri.is_empty() && self.uri_regex_rewrite.is_none() && self.authority.is_none() {
+            findings.warning(&path, "names neither a new path nor a new authority");
+        }
         Rewrite {
             path: change,
             authority: self.authority.as_deref().map(Into::into),
