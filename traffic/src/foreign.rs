@@ -66,10 +66,6 @@ pub fn loss(api_version: &str, kind: &str, spec: &Value) -> Option<Loss> {
             "its settings are for Envoy",
             "configure sidecars with the annotations of Tombolo",
         ),
-        ("telemetry.istio.io", "Telemetry") => behaviour(
-            "its logs and traces are lost",
-            "use a TelemetryPolicy, or let `tombolo convert` translate its access logs",
-        ),
         ("gateway.networking.k8s.io", "BackendTLSPolicy") => behaviour(
             "sidecars do not begin TLS to its backend",
             "keep the ingress that reads it",

@@ -11,6 +11,7 @@ pub(crate) mod http_route;
 pub(crate) mod peer_authentication;
 mod selection;
 pub(crate) mod service_entry;
+pub(crate) mod telemetry;
 pub(crate) mod telemetry_policy;
 pub(crate) mod tokens;
 pub(crate) mod traffic_policy;
@@ -140,6 +141,7 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
         | Kind::ServiceEntry
         | Kind::AccessPolicy
         | Kind::TelemetryPolicy
+        | Kind::Telemetry
         | Kind::AuthorizationPolicy
         | Kind::RequestAuthentication
         | Kind::PeerAuthentication => None,
@@ -168,6 +170,7 @@ pub(crate) fn check(object: &Object, findings: &mut Findings) {
         }
         Kind::TrafficPolicy => drop(traffic_policy::settings(object, findings)),
         Kind::TelemetryPolicy => drop(telemetry_policy::parts(object, findings)),
+        Kind::Telemetry => drop(telemetry::parts(object, findings)),
         Kind::DestinationRule => drop(destination_rule::settings(object, findings)),
         Kind::ServiceEntry => drop(service_entry::entry(object, findings)),
         Kind::AccessPolicy => {

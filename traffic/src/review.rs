@@ -43,6 +43,10 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
         missing_subsets(&policies, &mut findings);
         let overruled = policies.overruled_telemetry().into_iter();
         findings.extend(overruled.map(|(object, text)| (object, warning(text))));
+        findings.extend(policies.without_collector().map(|object| {
+            let text = "traces no request, because no TelemetryPolicy names a collector";
+            (object.clone(), warning(text.to_owned()))
+        }));
         let undescribed = policies.undescribed();
         let own = undescribed.filter(|(object, _)| object.namespace == *namespace);
         findings.extend(own.map(|(object, host)| {

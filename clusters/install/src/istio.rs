@@ -23,13 +23,14 @@ pub const PROXY: &str = "istio-proxy";
 pub const ROOT_NAMESPACE: &str = "istio-system";
 
 /// The kinds, each with its short names for kubectl.
-const KINDS: [(Kind, &[&str]); 6] = [
+const KINDS: [(Kind, &[&str]); 7] = [
     (Kind::VirtualService, &["vs"]),
     (Kind::DestinationRule, &["dr"]),
     (Kind::ServiceEntry, &["se"]),
     (Kind::PeerAuthentication, &["pa"]),
     (Kind::AuthorizationPolicy, &["ap"]),
     (Kind::RequestAuthentication, &["ra"]),
+    (Kind::Telemetry, &["telemetry"]),
 ];
 
 const PART_OF: &str = "app.kubernetes.io/part-of";

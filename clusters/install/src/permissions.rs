@@ -147,6 +147,14 @@ pub const AGENT: &[Permission] = &[
     },
     Permission {
         scope: Scope::Cluster,
+        group: "telemetry.istio.io",
+        resources: &["telemetries"],
+        names: &[],
+        verbs: &["list", "watch"],
+        why: "reads Istio's settings for logs and traces, if `istio_kinds` is set",
+    },
+    Permission {
+        scope: Scope::Cluster,
         group: "authentication.k8s.io",
         resources: &["tokenreviews"],
         names: &[],

@@ -1,5 +1,7 @@
 //! `mesh.tombolo.io` TelemetryPolicy: access logs and traces of a namespace, or of the whole mesh.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 
 use super::spec;
@@ -52,11 +54,15 @@ struct TracingSpec {
 }
 
 /// The parts of one object. A part that is not set is left to other objects.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Parts {
+    /// Labels that a pod must have.
+    pub(crate) labels: BTreeMap<String, String>,
     /// `Some(None)` switches the log off.
     pub(crate) access_log: Option<Option<AccessLog>>,
     pub(crate) tracing: Option<Tracing>,
+    /// Replaces the share of any `tracing`. Only Istio's Telemetry sets it, which cannot name a collector.
+    pub(crate) share: Option<Share>,
 }
 
 pub(crate) fn parts(object: &Object, findings: &mut Findings) -> Option<Parts> {
@@ -83,7 +89,7 @@ pub(crate) fn parts(object: &Object, findings: &mut Findings) -> Option<Parts> {
             share: share.ok()?,
         })
     });
-    Some(Parts { access_log, tracing })
+    Some(Parts { access_log, tracing, ..Parts::default() })
 }
 
 #[cfg(test)]

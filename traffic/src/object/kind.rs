@@ -62,11 +62,13 @@ pub enum Kind {
     AuthorizationPolicy,
     /// `security.istio.io` RequestAuthentication.
     RequestAuthentication,
+    /// `telemetry.istio.io` Telemetry.
+    Telemetry,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::HttpRoute,
         Self::GrpcRoute,
         Self::TrafficPolicy,
@@ -78,6 +80,7 @@ impl Kind {
         Self::PeerAuthentication,
         Self::AuthorizationPolicy,
         Self::RequestAuthentication,
+        Self::Telemetry,
     ];
 
     /// The name in `kind`.
@@ -95,6 +98,7 @@ impl Kind {
             Self::PeerAuthentication => "PeerAuthentication",
             Self::AuthorizationPolicy => "AuthorizationPolicy",
             Self::RequestAuthentication => "RequestAuthentication",
+            Self::Telemetry => "Telemetry",
         }
     }
 
@@ -108,6 +112,7 @@ impl Kind {
             Self::PeerAuthentication | Self::AuthorizationPolicy | Self::RequestAuthentication => {
                 "security.istio.io"
             }
+            Self::Telemetry => "telemetry.istio.io",
         }
     }
 
@@ -124,6 +129,7 @@ impl Kind {
             Self::VirtualService | Self::DestinationRule | Self::ServiceEntry => {
                 &["v1", "v1beta1", "v1alpha3"]
             }
+            Self::Telemetry => &["v1", "v1alpha1"],
         }
     }
 
@@ -142,6 +148,7 @@ impl Kind {
             Self::PeerAuthentication => kinds::peer_authentication::FIELDS,
             Self::AuthorizationPolicy => kinds::authorization_policy::FIELDS,
             Self::RequestAuthentication => kinds::tokens::FIELDS,
+            Self::Telemetry => kinds::telemetry::FIELDS,
         }
     }
 

@@ -1,21 +1,24 @@
-//! Which TelemetryPolicy counts: for each part, the oldest one of the namespace, or else of the whole mesh.
+//! Which TelemetryPolicy or Telemetry counts: for each part, the oldest one that selects the pod, or else of its namespace, or else of
+//! the whole mesh.
 
-use super::{Origin, Policies};
+use super::{Origin, Policies, ROOT_NAMESPACE as ISTIO_NAMESPACE};
 use crate::finding::Findings;
 use crate::kinds::access_policy::ROOT_NAMESPACE;
+use crate::kinds::telemetry;
 use crate::kinds::telemetry_policy::{self, Parts};
 use crate::object::{Kind, Object, ObjectName};
-use crate::telemetry::Telemetry;
+use crate::telemetry::{Telemetry, Tracing};
 
 /// The objects without problems, the oldest first.
 pub(super) fn parts(objects: &[&Object]) -> Vec<(Origin, Parts)> {
-    let objects = objects
-        .iter()
-        .filter(|object| object.name.kind == Kind::TelemetryPolicy);
-    let found = objects.filter_map(|object| {
+    let found = objects.iter().filter_map(|object| {
         let mut findings = Findings::default();
-        let parts = telemetry_policy::parts(object, &mut findings).filter(|_| !findings.has_problems())?;
-        Some((Origin::of(object), parts))
+        let parts = match object.name.kind {
+            Kind::TelemetryPolicy => telemetry_policy::parts(object, &mut findings),
+            Kind::Telemetry => telemetry::parts(object, &mut findings),
+            _ => None,
+        };
+        Some((Origin::of(object), parts.filter(|_| !findings.has_problems())?))
     });
     let mut found: Vec<_> = found.collect();
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -26,14 +29,36 @@ impl Policies {
     /// What the sidecars of the callers' namespace log and trace.
     #[must_use]
     pub fn telemetry(&self) -> Telemetry {
-        let all = || {
-            self.telemetry_of(self.caller.as_str())
-                .chain(self.telemetry_of(ROOT_NAMESPACE))
-        };
+        let own = self.telemetry.iter().filter(|(origin, parts)| {
+            let has = |(name, value)| self.labels.get(name) == Some(value);
+            origin.name.namespace == self.caller && !parts.labels.is_empty() && parts.labels.iter().all(has)
+        });
+        let of_istio = self.telemetry_of(ISTIO_NAMESPACE);
+        let all = own
+            .chain(self.telemetry_of(self.caller.as_str()))
+            .chain(self.telemetry_of(ROOT_NAMESPACE))
+            .chain(of_istio.filter(|(origin, _)| origin.name.kind == Kind::Telemetry));
+        let all: Vec<&Parts> = all.map(|(_, parts)| parts).collect();
+        let share = all.iter().find_map(|parts| parts.share);
+        let tracing = all.iter().find_map(|parts| parts.tracing.clone());
         Telemetry {
-            access_log: all().find_map(|(_, parts)| parts.access_log).flatten(),
-            tracing: all().find_map(|(_, parts)| parts.tracing.clone()),
+            access_log: all.iter().find_map(|parts| parts.access_log).flatten(),
+            tracing: tracing.map(|tracing| Tracing {
+                share: share.unwrap_or(tracing.share),
+                ..tracing
+            }),
         }
+    }
+
+    /// The objects of the callers' namespace that set a share of traces, although no pod has a collector.
+    pub(crate) fn without_collector(&self) -> impl Iterator<Item = &ObjectName> {
+        let is_for_all = self.caller.as_str() == ISTIO_NAMESPACE;
+        let has_collector = self.telemetry().tracing.is_some()
+            || is_for_all && self.telemetry.iter().any(|(_, parts)| parts.tracing.is_some());
+        let own = self.telemetry.iter().filter(move |(origin, parts)| {
+            !has_collector && origin.name.namespace == self.caller && parts.share.is_some()
+        });
+        own.map(|(origin, _)| &origin.name)
     }
 
     /// The objects of the callers' namespace with a part that an older one sets too, each with a sentence about it.
@@ -57,8 +82,9 @@ impl Policies {
         [logs, of("a `tracing`", |parts| parts.tracing.is_some())].concat()
     }
 
+    /// The objects for all pods of a namespace.
     fn telemetry_of<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a (Origin, Parts)> {
         let all = self.telemetry.iter();
-        all.filter(move |(origin, _)| origin.name.namespace.as_str() == namespace)
+        all.filter(move |(origin, parts)| origin.name.namespace.as_str() == namespace && parts.labels.is_empty())
     }
 }

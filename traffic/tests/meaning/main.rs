@@ -4,5 +4,6 @@
 mod findings;
 mod gateway_api;
 mod settings;
+mod telemetry;
 mod virtual_service;
 mod world;

@@ -49,7 +49,8 @@ pub fn policy_kinds(istio_kinds: bool) -> impl Iterator<Item = Kind> {
         | Kind::ServiceEntry
         | Kind::PeerAuthentication
         | Kind::AuthorizationPolicy
-        | Kind::RequestAuthentication => istio_kinds,
+        | Kind::RequestAuthentication
+        | Kind::Telemetry => istio_kinds,
     };
     Kind::ALL.into_iter().filter(is_wanted)
 }
@@ -69,6 +70,7 @@ pub fn plural(kind: Kind) -> &'static str {
         Kind::PeerAuthentication => "peerauthentications",
         Kind::AuthorizationPolicy => "authorizationpolicies",
         Kind::RequestAuthentication => "requestauthentications",
+        Kind::Telemetry => "telemetries",
     }
 }
 

@@ -594,7 +594,8 @@ fn policies_of_istio_are_an_option() {
             "serviceentries",
             "peerauthentications",
             "authorizationpolicies",
-            "requestauthentications"
+            "requestauthentications",
+            "telemetries"
         ]
     );
 }
