@@ -205,7 +205,7 @@ pub enum Refusal {
     )]
     DrillNotExported { target: ClusterId, service: ServiceKey },
     #[error(
-        "without cluster {target} there is no healthy endpoint of {}; export from a cluster besides it and {from}, which sends the requests, or force the drill",
+        "without cluster {target} there is no healthy endpoint of {}; the drill sends its requests from {from} and does not count the endpoints there; export from a third cluster, or force the drill",
         shortened_list(.services, SERVICES_NAMED)
     )]
     DrillLeavesNoEndpoint {

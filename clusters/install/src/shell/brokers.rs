@@ -148,6 +148,11 @@ pub async fn start_broker(
 ) -> Result<(), Error> {
     apply_broker(cluster, options, (id, addresses), origin, progress).await?;
     progress.waiting(&format!("broker {id} is not ready yet"));
+    if pod::waits_for_disk(cluster, options, id).await? {
+        progress.waiting(&format!(
+            "broker {id} has no disk yet; it needs a default StorageClass, or one in --storage-class"
+        ));
+    }
     pod::wait_until_ready(cluster, options, id).await?;
     let own_namespace = options.namespace.as_str();
     let seed = Object::named("v1", "Secret", Some(own_namespace), &brokers::seed_name(id));

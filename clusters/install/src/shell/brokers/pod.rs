@@ -16,6 +16,8 @@ use crate::shell::error::{Error, watch_failed};
 
 /// Timeout for a pod to become ready, including its disk, the image pull and a leader election.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time in which the scheduler looks at a new pod.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Label of a pod with the revision of its StatefulSet.
 const REVISION_LABEL: &str = "controller-revision-hash";
 
@@ -33,6 +35,19 @@ pub(super) async fn find(cluster: &Cluster, options: &BrokerOptions, id: u64) ->
 
 pub(super) fn has_revision(pod: &Pod, revision: &str) -> bool {
     pod.labels().get(REVISION_LABEL).map(String::as_str) == Some(revision)
+}
+
+/// Whether the scheduler says that the claim of the pod has no volume.
+pub(super) async fn waits_for_disk(cluster: &Cluster, options: &BrokerOptions, id: u64) -> Result<bool, Error> {
+    let api: Api<Pod> = Api::namespaced(cluster.watching(), options.namespace.as_str());
+    let has_conditions = |pod: Option<&Pod>| pod.and_then(|pod| pod.status.as_ref()?.conditions.as_ref()).is_some();
+    let name = name(id);
+    let Ok(found) = timeout(SCHEDULING_TIMEOUT, await_condition(api, &name, has_conditions)).await else {
+        return Ok(false);
+    };
+    let found = found.map_err(|error| watch_failed(&format!("pod {name}"), &error))?;
+    let state = found.as_ref().map(pod_state);
+    Ok(matches!(state, Some(PodState::Waiting(why)) if why.contains("PersistentVolumeClaim")))
 }
 
 /// Waits until the pod of the current revision is ready.
