@@ -140,6 +140,13 @@ rules:
   - list
   - watch
 - apiGroups:
+  - telemetry.istio.io
+  resources:
+  - telemetries
+  verbs:
+  - list
+  - watch
+- apiGroups:
   - authentication.k8s.io
   resources:
   - tokenreviews

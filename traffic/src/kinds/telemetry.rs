@@ -23,7 +23,10 @@ const ONLY_GATEWAYS: &str = "an object with targets is for gateways and waypoint
 
 const MATCH: Field = applied(
     "match",
-    Shape::One(&[applied("mode", Shape::Word(&["CLIENT_AND_SERVER", "CLIENT", "SERVER"]))]),
+    Shape::One(&[applied(
+        "mode",
+        Shape::Word(&["CLIENT_AND_SERVER", "CLIENT", "SERVER"]),
+    )]),
 );
 
 /// The fields of `spec`.
@@ -46,7 +49,10 @@ pub(crate) const FIELDS: &[Field] = &[
             MATCH,
             ignored("providers", "a TelemetryPolicy names the collector"),
             applied("randomSamplingPercentage", Shape::Number),
-            ignored("disableSpanReporting", "a traced request has spans in all sidecars"),
+            ignored(
+                "disableSpanReporting",
+                "a traced request has spans in all sidecars",
+            ),
             ignored("disableContextPropagation", "sidecars always pass the context on"),
             ignored("customTags", "spans have fixed attributes"),
             ignored("enableIstioTags", "spans have fixed attributes"),
@@ -145,7 +151,10 @@ impl Log {
     /// `Some(None)` switches the log off. None: the entry has no effect.
     fn parse(&self, path: &str, findings: &mut Findings) -> Option<Option<AccessLog>> {
         if self.disabled && self.side.is_one() {
-            findings.warning(path, "has no effect, because the log cannot be switched off for one side");
+            findings.warning(
+                path,
+                "has no effect, because the log cannot be switched off for one side",
+            );
             return None;
         }
         if self.disabled {

@@ -89,7 +89,11 @@ pub(crate) fn parts(object: &Object, findings: &mut Findings) -> Option<Parts> {
             share: share.ok()?,
         })
     });
-    Some(Parts { access_log, tracing, ..Parts::default() })
+    Some(Parts {
+        access_log,
+        tracing,
+        ..Parts::default()
+    })
 }
 
 #[cfg(test)]

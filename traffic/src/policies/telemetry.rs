@@ -85,6 +85,8 @@ impl Policies {
     /// The objects for all pods of a namespace.
     fn telemetry_of<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a (Origin, Parts)> {
         let all = self.telemetry.iter();
-        all.filter(move |(origin, parts)| origin.name.namespace.as_str() == namespace && parts.labels.is_empty())
+        all.filter(move |(origin, parts)| {
+            origin.name.namespace.as_str() == namespace && parts.labels.is_empty()
+        })
     }
 }

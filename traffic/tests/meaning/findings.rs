@@ -262,13 +262,31 @@ fn empty_values_that_istio_refuses_apply_with_a_warning() {
     let table = [
         (json!({ "rewrite": {} }), "rewrite"),
         (json!({ "timeout": "0s" }), "timeout"),
-        (condition(json!({ "headers": { "a": { "prefix": "" } } })), "match[0].headers.a.prefix"),
-        (condition(json!({ "queryParams": { "a": { "prefix": "" } } })), "match[0].queryParams.a.prefix"),
+        (
+            condition(json!({ "headers": { "a": { "prefix": "" } } })),
+            "match[0].headers.a.prefix",
+        ),
+        (
+            condition(json!({ "queryParams": { "a": { "prefix": "" } } })),
+            "match[0].queryParams.a.prefix",
+        ),
     ];
     for (rule, path) in table {
-        check(VirtualService, &service(&rule), &[(Warning, &format!("spec.http[0].{path}"))]);
+        check(
+            VirtualService,
+            &service(&rule),
+            &[(Warning, &format!("spec.http[0].{path}"))],
+        );
     }
-    check(VirtualService, &service(&condition(json!({ "uri": { "prefix": "" } }))), &[]);
+    check(
+        VirtualService,
+        &service(&condition(json!({ "uri": { "prefix": "" } }))),
+        &[],
+    );
     let rule = json!({ "host": "web", "trafficPolicy": { "connectionPool": {} } });
-    check(DestinationRule, &rule, &[(Warning, "spec.trafficPolicy.connectionPool")]);
+    check(
+        DestinationRule,
+        &rule,
+        &[(Warning, "spec.trafficPolicy.connectionPool")],
+    );
 }

@@ -28,10 +28,26 @@ fn an_entry_logs_all_calls_errors_or_none() {
         (json!([errors]), "errors", None),
         (json!([{ "disabled": true }]), "none", None),
         (json!([errors, {}, { "disabled": true }]), "all", None),
-        (json!([{ "providers": [{ "name": "otel" }] }]), "all", Some("[0].providers")),
-        (json!([{ "filter": { "expression": "true" } }]), "all", Some("[0].filter.expression")),
-        (json!([{ "match": { "mode": "SERVER" } }]), "all", Some("[0].match.mode")),
-        (json!([errors, { "match": { "mode": "CLIENT" }, "disabled": true }]), "errors", Some("[1]")),
+        (
+            json!([{ "providers": [{ "name": "otel" }] }]),
+            "all",
+            Some("[0].providers"),
+        ),
+        (
+            json!([{ "filter": { "expression": "true" } }]),
+            "all",
+            Some("[0].filter.expression"),
+        ),
+        (
+            json!([{ "match": { "mode": "SERVER" } }]),
+            "all",
+            Some("[0].match.mode"),
+        ),
+        (
+            json!([errors, { "match": { "mode": "CLIENT" }, "disabled": true }]),
+            "errors",
+            Some("[1]"),
+        ),
     ];
     for (entries, expected, warning) in table {
         let (object, findings) = read(Telemetry, "a", &json!({ "accessLogging": entries }));
@@ -44,7 +60,8 @@ fn an_entry_logs_all_calls_errors_or_none() {
 
 #[test]
 fn a_selector_comes_before_the_namespace_and_the_mesh() {
-    let selected = json!({ "selector": { "matchLabels": { "app": "web" } }, "accessLogging": [{ "disabled": true }] });
+    let selected =
+        json!({ "selector": { "matchLabels": { "app": "web" } }, "accessLogging": [{ "disabled": true }] });
     let errors = log(&json!({ "filter": { "expression": "response.code>=400" } }));
     let of_gateway = json!({ "targetRefs": [{ "kind": "Gateway", "name": "a" }], "accessLogging": [{ "disabled": true }] });
     let objects = [
@@ -62,11 +79,20 @@ fn a_selector_comes_before_the_namespace_and_the_mesh() {
 fn traces_need_the_collector_of_a_telemetry_policy() {
     let sampled = json!({ "tracing": [{ "randomSamplingPercentage": 50 }] });
     let mut objects = vec![object(Telemetry, "shop/a", &sampled)];
-    let share = |objects: &[Object], caller| Some(policies(objects, caller).telemetry().tracing?.share.part());
+    let share =
+        |objects: &[Object], caller| Some(policies(objects, caller).telemetry().tracing?.share.part());
     assert_eq!(share(&objects, "shop"), None);
-    assert!(review(&objects)[0].1.text.contains("no TelemetryPolicy names a collector"));
+    assert!(
+        review(&objects)[0]
+            .1
+            .text
+            .contains("no TelemetryPolicy names a collector")
+    );
     let collector = json!({ "tracing": { "collector": "otel.traces:4317" } });
     objects.push(object(TelemetryPolicy, "tombolo-system/a", &collector));
-    assert_eq!([share(&objects, "shop"), share(&objects, "pay")], [Some(0.5), Some(0.01)]);
+    assert_eq!(
+        [share(&objects, "shop"), share(&objects, "pay")],
+        [Some(0.5), Some(0.01)]
+    );
     assert_eq!(review(&objects), []);
 }

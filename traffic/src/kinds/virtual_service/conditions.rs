@@ -76,7 +76,10 @@ impl Condition {
             let value = value?;
             // Istio accepts it only for the path.
             if name != "uri" && value.prefix.as_deref() == Some("") {
-                findings.warning(&format!("{path}.{name}.prefix"), "is empty, so every value matches");
+                findings.warning(
+                    &format!("{path}.{name}.prefix"),
+                    "is empty, so every value matches",
+                );
             }
             let parsed = value.parse(name == "uri" && self.ignore_uri_case);
             parsed

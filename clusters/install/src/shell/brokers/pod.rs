@@ -38,9 +38,16 @@ pub(super) fn has_revision(pod: &Pod, revision: &str) -> bool {
 }
 
 /// Whether the scheduler says that the claim of the pod has no volume.
-pub(super) async fn waits_for_disk(cluster: &Cluster, options: &BrokerOptions, id: u64) -> Result<bool, Error> {
+pub(super) async fn waits_for_disk(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    id: u64,
+) -> Result<bool, Error> {
     let api: Api<Pod> = Api::namespaced(cluster.watching(), options.namespace.as_str());
-    let has_conditions = |pod: Option<&Pod>| pod.and_then(|pod| pod.status.as_ref()?.conditions.as_ref()).is_some();
+    let has_conditions = |pod: Option<&Pod>| {
+        pod.and_then(|pod| pod.status.as_ref()?.conditions.as_ref())
+            .is_some()
+    };
     let name = name(id);
     let Ok(found) = timeout(SCHEDULING_TIMEOUT, await_condition(api, &name, has_conditions)).await else {
         return Ok(false);
