@@ -157,7 +157,7 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
     };
     // An object with a problem may mean other workloads, and must not weaken their protection.
     if object.annotations.contains_key(PROBLEMS_ANNOTATION) {
-        modes.retain(|rule| rule.mode == MtlsMode::Strict);
+        modes.retain(|rule| rule.mode == Some(MtlsMode::Strict));
     }
     modes
 }

@@ -78,7 +78,8 @@ impl Workload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ModeRule {
     pub(crate) covers: Covers,
-    pub(crate) mode: MtlsMode,
+    /// None: a less exact rule decides.
+    pub(crate) mode: Option<MtlsMode>,
 }
 
 /// The workloads of a rule.

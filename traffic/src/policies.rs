@@ -5,6 +5,7 @@
 
 mod audience;
 mod index;
+mod modes;
 mod routes;
 mod settings;
 mod telemetry;
@@ -168,18 +169,9 @@ impl Policies {
     /// Whether an object disables mTLS somewhere.
     #[must_use]
     pub fn disables_mtls(&self) -> bool {
-        self.modes.iter().any(|(_, rule)| rule.mode == MtlsMode::Disabled)
-    }
-
-    /// Which connections `workload` accepts, and the object that decides. None: the default.
-    #[must_use]
-    pub fn mtls(&self, workload: &Workload) -> (MtlsMode, Option<&ObjectName>) {
-        let covering = self.modes.iter().filter_map(|(origin, rule)| {
-            let exactness = rule.covers.exactness(workload)?;
-            Some(((exactness, origin), rule.mode))
-        });
-        let found = covering.min_by_key(|(rank, _)| *rank);
-        found.map_or_else(Default::default, |((_, origin), mode)| (mode, Some(&origin.name)))
+        self.modes
+            .iter()
+            .any(|(_, rule)| rule.mode == Some(MtlsMode::Disabled))
     }
 
     /// Who may call `workload`.
@@ -235,8 +227,10 @@ impl Policies {
             .filter(|(origin, _)| origin.name.namespace == self.caller);
         own.filter_map(|(loser, rule)| {
             let mut older = self.modes.iter().take_while(|(origin, _)| origin < loser);
-            let (winner, counting) = older.find(|(_, other)| other.covers.competes_with(&rule.covers))?;
-            (counting.mode != rule.mode).then_some((&loser.name, &winner.name))
+            let competes =
+                |other: &ModeRule| other.mode.is_some() && other.covers.competes_with(&rule.covers);
+            let (winner, counting) = older.find(|(_, other)| competes(other))?;
+            (counting.mode? != rule.mode?).then_some((&loser.name, &winner.name))
         })
     }
 

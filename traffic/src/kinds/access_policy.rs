@@ -109,7 +109,12 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
         None => return Vec::new(),
     };
     let covered = covered(&spec, &object.name.namespace, findings).into_iter();
-    covered.map(|covers| ModeRule { covers, mode }).collect()
+    covered
+        .map(|covers| ModeRule {
+            covers,
+            mode: Some(mode),
+        })
+        .collect()
 }
 
 /// The access rules of the object.

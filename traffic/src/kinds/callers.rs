@@ -19,6 +19,12 @@ impl Callers {
     /// Reads `exportTo` of an object in the namespace `own`.
     pub(crate) fn exported_to(export_to: &[String], own: &Namespace, findings: &mut Findings) -> Self {
         if export_to.is_empty() || export_to.iter().any(|to| to == "*") {
+            if export_to.len() > 1 {
+                findings.warning(
+                    "spec.exportTo",
+                    "contains `*`, so its other entries have no effect",
+                );
+            }
             return Self::default();
         }
         let namespaces = export_to.iter().enumerate().filter_map(|(at, to)| {

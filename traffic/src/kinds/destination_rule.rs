@@ -155,6 +155,21 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
     let scope = Scope::of(&host, &spec.host);
     let namespace = &object.name.namespace;
     let exported = Callers::exported_to(&spec.export_to, namespace, findings);
+    let is_elsewhere = |to: &String| to != "." && to != namespace.as_str();
+    if spec.workload_selector.is_some()
+        && (spec.export_to.len() > 1 || spec.export_to.iter().any(is_elsewhere))
+    {
+        findings.warning(
+            "spec.exportTo",
+            "has no effect, because `workloadSelector` selects pods of the own namespace",
+        );
+    }
+    if object.spec["trafficPolicy"]
+        .as_object()
+        .is_some_and(|policy| policy.is_empty())
+    {
+        findings.warning("spec.trafficPolicy", "is empty");
+    }
     let callers = match spec.workload_selector {
         // A selector never reaches into other namespaces.
         Some(selector) => Callers {

@@ -62,13 +62,16 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
         true => everything(namespace),
         false => Covers::Pods(Some(namespace.clone()), labels.clone(), None),
     };
-    let whole = spec.mtls.parse().map(|mode| ModeRule { covers, mode });
+    let whole = ModeRule {
+        covers,
+        mode: spec.mtls.parse(),
+    };
     if !spec.port_level_mtls.is_empty() && labels.is_empty() {
         findings.warning(
             "spec.portLevelMtls",
             "has no effect without `selector`, as in Istio; select the pods whose ports you mean",
         );
-        return whole.into_iter().collect();
+        return vec![whole];
     }
     let ports = spec.port_level_mtls.iter().filter_map(|(port, mode)| {
         let Ok(port) = port.parse::<u16>() else {
@@ -77,8 +80,8 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
             return None;
         };
         let covers = Covers::Pods(Some(namespace.clone()), labels.clone(), Some(port));
-        let mode = mode.parse()?;
+        let mode = Some(mode.parse()?);
         Some(ModeRule { covers, mode })
     });
-    ports.chain(whole).collect()
+    ports.chain([whole]).collect()
 }

@@ -99,6 +99,7 @@ impl Policies {
         }
         let (mut istio, mut standard): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|one| one.is(Kind::VirtualService));
+        self.keep_routing(&mut istio);
         // The routes of the caller's namespace replace those of the service's namespace.
         let is_own = standard.iter().any(|one| one.is_in(&self.caller));
         standard.retain(|one| !is_own || one.is_in(&self.caller));
@@ -136,6 +137,20 @@ impl Policies {
         }
     }
 
+    /// Keeps the VirtualServices with rules for the call. As in Istio, a wildcard host only counts if no other host is more exact, or as
+    /// exact and older, even without such rules. Other namespaces do not compete with that of the caller.
+    fn keep_routing(&self, all: &mut Vec<Candidate<'_>>) {
+        let first = |only_own: bool| {
+            let competing = all.iter().filter(|one| !only_own || one.is_in(&self.caller));
+            competing.map(|one| (one.exactness, one.origin)).min()
+        };
+        let firsts = [first(true), first(false)];
+        all.retain(|one| {
+            !one.entries.is_empty()
+                && (one.exactness == 0 || firsts.contains(&Some((one.exactness, one.origin))))
+        });
+    }
+
     /// None if the object does not exist for this port and caller.
     fn candidate<'a>(
         &self,
@@ -159,7 +174,7 @@ impl Policies {
             entries: entries.collect(),
         };
         let exists = match origin.name.kind {
-            Kind::VirtualService => routes.callers.are_in(&self.caller) && !found.entries.is_empty(),
+            Kind::VirtualService => routes.callers.are_in(&self.caller),
             _ => found.is_in(&self.caller) || found.is_in(&called.service.namespace),
         };
         exists.then_some(found)

@@ -257,11 +257,23 @@ fn two_modes_for_the_same_pods_are_named() {
 }
 
 #[test]
-fn empty_values_that_istio_refuses_apply_with_a_warning() {
+fn values_that_istio_refuses_apply_with_a_warning() {
     let condition = |condition: Value| json!({ "match": [condition] });
     let table = [
         (json!({ "rewrite": {} }), "rewrite"),
         (json!({ "timeout": "0s" }), "timeout"),
+        (
+            json!({ "headers": { "response": { "set": { "host": "a" } } } }),
+            "headers",
+        ),
+        (
+            json!({ "headers": { "request": { "set": { "host": "a" }, "add": { "host": "b" } } } }),
+            "headers",
+        ),
+        (
+            condition(json!({ "queryParams": { "a": { "regex": "*" } } })),
+            "match[0].queryParams.a.regex",
+        ),
         (
             condition(json!({ "headers": { "a": { "prefix": "" } } })),
             "match[0].headers.a.prefix",
@@ -283,10 +295,24 @@ fn empty_values_that_istio_refuses_apply_with_a_warning() {
         &service(&condition(json!({ "uri": { "prefix": "" } }))),
         &[],
     );
-    let rule = json!({ "host": "web", "trafficPolicy": { "connectionPool": {} } });
-    check(
-        DestinationRule,
-        &rule,
-        &[(Warning, "spec.trafficPolicy.connectionPool")],
-    );
+    let selector = json!({ "matchLabels": { "app": "a" } });
+    let table = [
+        (
+            json!({ "trafficPolicy": { "connectionPool": {} } }),
+            "spec.trafficPolicy.connectionPool",
+        ),
+        (json!({ "trafficPolicy": {} }), "spec.trafficPolicy"),
+        (json!({ "exportTo": [".", "*"] }), "spec.exportTo"),
+        (
+            json!({ "exportTo": ["pay"], "workloadSelector": selector }),
+            "spec.exportTo",
+        ),
+    ];
+    for (rule, path) in table {
+        check(
+            DestinationRule,
+            &with(json!({ "host": "web" }), &rule),
+            &[(Warning, path)],
+        );
+    }
 }

@@ -81,6 +81,9 @@ impl Condition {
                     "is empty, so every value matches",
                 );
             }
+            if !name.to_ascii_lowercase().contains("headers.") && value.regex.as_deref() == Some("*") {
+                findings.warning(&format!("{path}.{name}.regex"), "is `*`, which counts as `.*`");
+            }
             let parsed = value.parse(name == "uri" && self.ignore_uri_case);
             parsed
                 .map_err(|error| findings.problem(&format!("{path}.{name}"), error))

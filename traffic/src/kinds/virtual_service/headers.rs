@@ -45,6 +45,22 @@ impl HeaderOperations {
                 format!("does not set the response header {name}, because only requests can have variables"),
             );
         }
+        if self
+            .response
+            .set
+            .keys()
+            .chain(self.response.add.keys())
+            .any(|name| is_authority(name))
+        {
+            findings.warning(&path, "does not set the header Host in responses");
+        }
+        let hosts = self.request.set.keys().chain(self.request.add.keys());
+        if hosts.filter(|name| is_authority(name)).count() > 1 {
+            findings.warning(
+                &path,
+                "sets the header Host several times; the first value counts",
+            );
+        }
         let mut written = self.request.set.iter().chain(&self.request.add);
         let authority = written.find(|(name, value)| is_authority(name) && !value.is_empty());
         let authority = authority.filter(|(_, value)| {
