@@ -262,6 +262,7 @@ fn values_that_istio_refuses_apply_with_a_warning() {
     let table = [
         (json!({ "rewrite": {} }), "rewrite"),
         (json!({ "timeout": "0s" }), "timeout"),
+        (json!({ "corsPolicy": { "maxAge": "0.5s" } }), "corsPolicy.maxAge"),
         (
             json!({ "headers": { "response": { "set": { "host": "a" } } } }),
             "headers",

@@ -286,6 +286,9 @@ impl CorsSpec {
             }
         }
         let max_age = self.max_age.as_deref().and_then(|text| duration(text).ok());
+        if max_age.is_some_and(|age| age.subsec_nanos() > 0) {
+            findings.warning(&format!("{path}.corsPolicy.maxAge"), "is rounded down to whole seconds");
+        }
         Cors {
             origins,
             credentials: self.allow_credentials,
