@@ -8,6 +8,7 @@ mod addresses;
 mod applications;
 mod callers;
 mod earlier;
+mod flagger;
 mod ingress;
 mod istio;
 mod outage;
