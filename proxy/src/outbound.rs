@@ -5,6 +5,7 @@
 //!                  └─▶ other: route ─▶ connect ─▶ copy
 //! ```
 
+mod connections;
 mod mirror;
 pub(crate) mod own;
 mod requests;
@@ -116,7 +117,7 @@ impl Outbound {
         let (upstream, process, address) = (&self.upstream, &self.upstream.process, record.info.client);
         let Client::Connection(mut stream) = client else {
             let _permit = Permit::new(process, &self.datagrams, address.ip())?;
-            let route = self.route(destination, record)?;
+            let route = self.route(destination, None, record)?;
             let never = |_| std::future::pending();
             return Box::pin(flow::forward(
                 upstream,
@@ -160,11 +161,20 @@ impl Outbound {
     /// Connects a flow without HTTP. It continues if a client that was silent at first sends a request after all.
     async fn connect(
         &self,
-        (stream, protocol): (Stream, Protocol),
+        (mut stream, protocol): (Stream, Protocol),
         destination: &Destination,
         record: &FlowRecord<'_>,
     ) -> Result<ControlFlow<(Stream, Connected), (Stream, Version)>, FlowError> {
-        let connected = async { self.upstream.connect(&*self.route(destination, record)?).await }.await;
+        let mut server_name = None;
+        if self.needs_server_name(destination) {
+            (stream, server_name) = detect::server_name(stream).await?;
+        }
+        let connected = async {
+            self.upstream
+                .connect(&*self.route(destination, server_name, record)?)
+                .await
+        }
+        .await;
         if protocol != Protocol::Silent {
             return Ok(Break((stream, connected?)));
         }
@@ -206,8 +216,13 @@ impl Outbound {
         }
     }
 
-    /// The route of a flow without HTTP.
-    fn route(&self, destination: &Destination, record: &FlowRecord<'_>) -> Result<Box<Route>, NoRoute> {
+    /// The route of a flow without HTTP. `server_name` is the one in its TLS handshake.
+    fn route(
+        &self,
+        destination: &Destination,
+        server_name: Option<Box<str>>,
+        record: &FlowRecord<'_>,
+    ) -> Result<Box<Route>, NoRoute> {
         let (process, flow) = (&self.upstream.process, &record.info);
         let snapshot = &process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
         let policies = process.compiler.of(snapshot);
@@ -219,6 +234,11 @@ impl Outbound {
                     policies: Some(&policies),
                 };
                 let id = PortId::of_target(*scope, target, flow.callee.protocol());
+                if target.endpoint.is_none()
+                    && let Some(route) = self.routed(view, &id, server_name.as_deref(), flow.client)?
+                {
+                    return Ok(route);
+                }
                 (self.upstream).attempts(view, (&id, target.endpoint.as_ref()), self.affinity(flow.client))?
             }
             Destination::Address(address, sidecar) => {

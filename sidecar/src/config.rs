@@ -1,5 +1,6 @@
 //! The configuration of a sidecar: the `[sidecar]` section of `cluster.toml`, and values from other sections.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
@@ -16,6 +17,9 @@ pub struct Section {
     pub namespace: Namespace,
     /// Service account of the workload. Namespace and service account are its identity.
     pub service_account: Account,
+    /// Labels of the workload, by which policies select callers. Default: none.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
     /// Address range of the outbound listeners. An import with the n-th address of the agent's `vip_range` is served at
     /// the n-th address of this range. It must be as large as `vip_range` and must not overlap it, because the gateway
     /// binds the VIPs.

@@ -117,7 +117,7 @@ pub fn shares(backends: &[Backend], availability: impl Fn(&Backend) -> Availabil
     backends.iter().zip(&states).map(share).collect()
 }
 
-fn drawn<'r>(
+pub(crate) fn drawn<'r>(
     backends: &'r [Backend],
     availability: impl Fn(&Backend) -> Availability,
     rng: &mut impl rand::Rng,

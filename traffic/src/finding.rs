@@ -89,6 +89,29 @@ impl Findings {
         }
     }
 
+    /// Reads the part at `path`, whose problems do not refuse the object: they get `severity` instead. None if it has any.
+    pub(crate) fn tolerate<T>(
+        &mut self,
+        severity: Severity,
+        path: &str,
+        read: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        let mut own = Self::default();
+        let part = read(&mut own);
+        let is_valid = !own.has_problems();
+        for finding in own.0 {
+            self.add(finding.severity.max(severity), &finding.path, finding.text);
+        }
+        if !is_valid {
+            self.add(
+                severity,
+                path,
+                "has no effect, because it has a mistake".to_owned(),
+            );
+        }
+        is_valid.then_some(part)
+    }
+
     /// All findings, in the order of the fields.
     #[must_use]
     pub fn all(&self) -> &[Finding] {

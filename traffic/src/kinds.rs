@@ -24,6 +24,7 @@ use serde_json::Value;
 use tombolo_clusterset::snapshot::Scope;
 
 use self::callers::Callers;
+use crate::connection;
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
@@ -71,6 +72,8 @@ pub(crate) struct Routes {
     pub(crate) callers: Callers,
     /// In the order of the object.
     pub(crate) entries: Vec<Entry>,
+    /// Those for connections without HTTP.
+    pub(crate) connections: Vec<connection::Entry>,
 }
 
 /// Requests that a route concerns.

@@ -16,6 +16,7 @@
 
 pub mod access;
 pub mod budget;
+pub mod connection;
 pub mod convert;
 pub mod decide;
 pub mod duration;
@@ -24,6 +25,7 @@ pub mod finding;
 pub mod foreign;
 mod hosts;
 mod kinds;
+pub mod locality;
 pub mod model;
 pub mod mtls;
 pub mod object;

@@ -11,7 +11,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::snapshot::Scope;
 
 pub use self::settings::{
-    Balancing, Budget, Ejection, HashOn, Limits, RateKey, RateLimit, ServicePolicy, Subset, Tls,
+    Balancing, Budget, Ejection, HashOn, Limits, RateKey, RateLimit, ServicePolicy, Subset, Tls, Warmup,
 };
 use crate::object::ObjectName;
 use crate::path::PathChange;

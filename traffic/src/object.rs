@@ -64,7 +64,7 @@ pub struct Object {
 pub struct InvalidObject(pub String);
 
 impl Object {
-    /// Reads an object of `kind`. `created_ms` counts if the document has no `creationTimestamp`.
+    /// Reads an object of `kind`. Without `creationTimestamp`, it counts as the oldest.
     ///
     /// The findings tell which fields are wrong. An object with problems must not be used.
     ///
@@ -100,13 +100,13 @@ impl Object {
                 findings.problem(name, text);
             }
         }
-        let object = Self {
+        let mut object = Self {
             name: ObjectName {
                 kind,
                 namespace,
                 name: name.into(),
             },
-            created_ms: 0,
+            created_ms: text("creationTimestamp").map_or(0, |time| created_ms(time, &mut findings)),
             annotations: annotations.collect(),
             spec,
         };
@@ -114,12 +114,13 @@ impl Object {
         Ok((object, findings))
     }
 
-    fn check(&self, findings: &mut Findings) {
+    fn check(&mut self, findings: &mut Findings) {
         let kind = self.name.kind;
         if let Some((path, text)) = kinds::only_for_others(kind, &self.spec) {
             return findings.warning(path, text);
         }
         schema::check(&self.spec, kind.fields(), "spec", findings);
+        schema::remove_mistaken(&mut self.spec, kind.fields());
         if !findings.has_problems() {
             return kinds::check(self, findings);
         }
@@ -227,6 +228,19 @@ impl Object {
     }
 }
 
+/// Reads a `creationTimestamp`.
+fn created_ms(text: &str, findings: &mut Findings) -> u64 {
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    ms.unwrap_or_else(|| {
+        findings.warning(
+            "metadata.creationTimestamp",
+            "has no effect; write a time such as 2026-01-31T12:00:00Z",
+        );
+        0
+    })
+}
+
 /// Removes empty fields. Kubernetes treats a field without a value as one that is not set.
 fn remove_empty(value: &mut Value) {
     match value {
@@ -266,6 +280,16 @@ mod tests {
         );
         let (object, _) = Object::read(Kind::TrafficPolicy, document).unwrap();
         assert_eq!(object.subset_labels().collect::<Vec<_>>(), ["track", "version"]);
+    }
+
+    #[test]
+    fn a_file_can_give_the_age_of_an_object() {
+        for (time, created_ms, warnings) in [("1970-01-01T00:00:02Z", 2000, 0), ("yesterday", 0, 1)] {
+            let document =
+                json!({ "metadata": { "name": "a", "creationTimestamp": time }, "spec": { "host": "a" } });
+            let (object, findings) = Object::read(Kind::DestinationRule, document).unwrap();
+            assert_eq!((object.created_ms, findings.all().len()), (created_ms, warnings));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! both.
 
 mod audience;
+mod connections;
 mod index;
 mod modes;
 mod routes;
@@ -254,6 +255,7 @@ impl Policies {
         };
         let leads_on = |routes: &Routes| routes.parents.iter().any(concerns);
         let routes = self.routes.of(called).filter(|(_, routes)| leads_on(routes));
+        let of_connections = routes.clone().flat_map(|(_, routes)| &routes.connections);
         let rules = routes
             .flat_map(|(_, routes)| &routes.entries)
             .map(|entry| &entry.rule);
@@ -266,6 +268,7 @@ impl Policies {
                 let mirrored = rule.mirrors.iter().map(|mirror| &mirror.backend);
                 forwarded.iter().chain(mirrored)
             })
+            .chain(of_connections.flat_map(|entry| entry.backends.iter()))
             .filter(|backend| backend.kind != BackendKind::Unknown)
             .map(|backend| backend.service.clone())
             .collect()

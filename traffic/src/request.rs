@@ -27,6 +27,11 @@ pub trait Request: Debug + Sync {
     fn merged_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         self.header(name).map(Cow::Borrowed)
     }
+    /// Whether `holds` is true of a line of a header. `name` is in lower case. A request whose headers can have several lines must
+    /// implement it.
+    fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
+        self.header(name).is_some_and(holds)
+    }
 }
 
 /// Conditions on a request. All must hold.
@@ -66,6 +71,8 @@ pub struct HeaderMatch {
     pub value: TextMatch,
     /// Whether the condition must not hold.
     pub inverted: bool,
+    /// Whether the lines of the header are compared one by one, as in Istio. Otherwise they are joined.
+    pub is_each_line: bool,
 }
 
 /// A condition on the path.
@@ -157,12 +164,16 @@ impl RequestMatch {
 
 impl HeaderMatch {
     fn holds(&self, request: &impl Request) -> bool {
+        // A value that is not UTF-8 matches no text.
+        let matches = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|value| self.value.holds(value));
         let found = match (header_or_pseudo(request, &self.name), &self.value) {
             (value, TextMatch::Present) => value.is_some(),
             // Istio compares a missing header like an empty one, but only in a condition that must not hold.
             (None, wanted) => self.inverted && wanted.holds(""),
-            // A value that is not UTF-8 matches no text.
-            (Some(value), wanted) => std::str::from_utf8(&value).is_ok_and(|value| wanted.holds(value)),
+            (Some(_), _) if self.is_each_line && !self.name.starts_with(':') => {
+                request.has_line(&self.name, &matches)
+            }
+            (Some(value), _) => matches(&value),
         };
         found != self.inverted
     }

@@ -89,7 +89,7 @@ fn wants(on: &RetryOn, outcome: Outcome) -> bool {
     match outcome {
         Outcome::NotProcessed => true,
         Outcome::LostReused | Outcome::Lost => on.reset,
-        Outcome::TimedOut => on.timeout || on.codes.iter().any(|codes| codes.contains(&504)),
+        Outcome::TimedOut => on.timeout,
         Outcome::Answered { status, grpc } => {
             on.codes.iter().any(|codes| codes.contains(&status))
                 || grpc.is_some_and(|code| on.grpc.contains(&code))

@@ -7,8 +7,8 @@ mod forms;
 
 use serde_json::Value;
 
-pub(crate) use self::forms::{needs_release_3, rename_aliases, valid_part};
-use crate::finding::{Finding, Findings};
+pub(crate) use self::forms::{needs_release_3, remove_mistaken, rename_aliases, valid_part};
+use crate::finding::{Finding, Findings, Severity};
 
 /// One field of an object.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub struct Field {
     pub alias: Option<&'static str>,
     /// Whether a sidecar of a release before 0.3 would ignore the field, and so misread its object.
     needs_release_3: bool,
+    /// How much a mistake in its content matters. Unless that is a problem, the object applies without the field.
+    mistakes: Severity,
 }
 
 /// The content of a field.
@@ -73,8 +75,6 @@ pub enum Effect {
     Applied,
     /// It is accepted, and nothing follows from it. The reason is a sentence without a full stop.
     None(&'static str),
-    /// It asks for a restriction that Tombolo cannot apply. That is a problem, but the rest of the object applies.
-    Unmet(&'static str),
     /// The object is refused, because ignoring the field would change what the object means.
     Refused(&'static str),
 }
@@ -88,6 +88,7 @@ pub(crate) const fn applied(name: &'static str, shape: Shape) -> Field {
         wrong: &[],
         alias: None,
         needs_release_3: false,
+        mistakes: Severity::Problem,
     }
 }
 
@@ -95,14 +96,6 @@ pub(crate) const fn applied(name: &'static str, shape: Shape) -> Field {
 pub(crate) const fn ignored(name: &'static str, reason: &'static str) -> Field {
     Field {
         effect: Effect::None(reason),
-        ..applied(name, Shape::Any)
-    }
-}
-
-/// A restriction that Tombolo cannot apply.
-pub(crate) const fn unmet(name: &'static str, reason: &'static str) -> Field {
-    Field {
-        effect: Effect::Unmet(reason),
         ..applied(name, Shape::Any)
     }
 }
@@ -125,6 +118,12 @@ impl Field {
     /// Adds another valid name.
     pub(crate) const fn or(mut self, alias: &'static str) -> Self {
         self.alias = Some(alias);
+        self
+    }
+
+    /// For a field that an earlier release accepted with any content. An object that applied then must still apply.
+    pub(crate) const fn mistakes_are(mut self, severity: Severity) -> Self {
+        self.mistakes = severity;
         self
     }
 
@@ -165,9 +164,15 @@ pub(crate) fn check(value: &Value, fields: &[Field], path: &str, findings: &mut 
             continue;
         };
         match field.effect {
-            Effect::Applied => content(value, field.shape, &path, findings),
+            Effect::Applied if field.mistakes == Severity::Problem => {
+                content(value, field.shape, &path, findings)
+            }
+            Effect::Applied => {
+                findings.tolerate(field.mistakes, &path, |own| {
+                    content(value, field.shape, &path, own)
+                });
+            }
             Effect::None(reason) => findings.warning(&path, format!("has no effect: {reason}")),
-            Effect::Unmet(reason) => findings.unmet(&path, format!("is not supported: {reason}")),
             Effect::Refused(reason) => findings.problem(&path, format!("is not supported: {reason}")),
         }
     }

@@ -17,7 +17,6 @@ All fields of all supported kinds. [Traffic policies](traffic.md) explains how t
 
 - `as KIND.PATH`: the same fields as there.
 - `no effect`: the field is accepted, and `tombolo check` warns.
-- `unmet`: the field restricts something, and Tombolo cannot apply it. `tombolo check` reports a problem, and the rest of the object applies.
 - `refused`: the whole object does not apply, because it would mean something else without the field.
 ";
 
@@ -43,7 +42,6 @@ impl Writer {
             match group[0].effect {
                 Effect::Applied => self.add_field(&group[0], &format!("{path}{names}"), &mut lines),
                 Effect::None(reason) => lines.push(format!("{names}:  # no effect: {reason}")),
-                Effect::Unmet(reason) => lines.push(format!("{names}:  # unmet: {reason}")),
                 Effect::Refused(reason) => lines.push(format!("{names}:  # refused: {reason}")),
             }
         }

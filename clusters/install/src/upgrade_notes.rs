@@ -67,6 +67,13 @@ const NOTES: &[Note] = &[
         change: "restarted sidecars repeat resets and timeouts if an HTTPRoute has `retry`, also for POST",
         remedy: "to keep sending such requests once, give them a rule without `retry`",
     },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars apply `tcp` and `tls` routes of VirtualServices, and `localityLbSetting`, `warmup`, `h2UpgradePolicy` and \
+                 `maxRequestsPerConnection` of DestinationRules",
+        remedy: "to keep the old behaviour, remove these fields",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -329,6 +329,13 @@ impl Request for RequestHead {
         }
     }
 
+    fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
+        match name {
+            "host" => self.header(name).is_some_and(holds),
+            name => self.headers.values(name).any(holds),
+        }
+    }
+
     fn merged_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         match name {
             "host" => self.header(name).map(Cow::Borrowed),

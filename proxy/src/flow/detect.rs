@@ -30,6 +30,9 @@ pub(crate) const SILENCE: Duration = Duration::from_millis(10);
 /// How long to wait for the first bytes of a busy client if the server is unlikely to speak first, or has refused the connection.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
+/// How long the client of a TLS port may take to begin its handshake.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Size of the read for the first words of a server.
 const GREETING_MAX: usize = 4096;
 
@@ -47,6 +50,15 @@ pub(crate) async fn protocol(
         rewound(first.head, stream),
         protocol.map_err(|_| FlowError::abandoned())?,
     ))
+}
+
+/// Reads the name that a client of a TLS port asks for. None if it speaks something else, or names no server.
+pub(crate) async fn server_name(mut stream: Stream) -> Result<(Stream, Option<Box<str>>), FlowError> {
+    let mut first = FirstBytes::new(Expectation::default());
+    let read = first.read(&mut stream, tokio::time::sleep(HELLO_TIMEOUT)).await;
+    read.map_err(|_| FlowError::abandoned())?;
+    let name = guess::server_name(&first.head);
+    Ok((rewound(first.head, stream), name))
 }
 
 /// Waits until client or backend speaks. Returns what the client speaks; [`Protocol::Other`] if the backend was first.
@@ -88,12 +100,20 @@ pub(crate) enum AppProtocol {
 }
 
 /// Reads `appProtocol`, or else the beginning of the port's name, as Istio and Gateway API do.
-pub(crate) fn app_protocol(port: &ServicePort) -> AppProtocol {
+fn declared(port: &ServicePort) -> String {
     let word = match port.app_protocol.as_str() {
         "" => port.name.split('-').next().unwrap_or_default(),
         declared => declared,
     };
-    match word.to_ascii_lowercase().as_str() {
+    word.to_ascii_lowercase()
+}
+
+pub(crate) fn is_http2(port: &ServicePort) -> bool {
+    matches!(declared(port).as_str(), "http2" | "grpc" | "kubernetes.io/h2c")
+}
+
+pub(crate) fn app_protocol(port: &ServicePort) -> AppProtocol {
+    match declared(port).as_str() {
         "http" | "http2" | "grpc" | "kubernetes.io/h2c" | "kubernetes.io/ws" => AppProtocol::Http,
         "tcp" | "tls" | "https" | "kubernetes.io/wss" | "linkerd.io/opaque" | "linkerd.io/tcp" | "mongo"
         | "mysql" | "redis" | "postgres" | "postgresql" => AppProtocol::Other,

@@ -29,6 +29,7 @@ impl LocalResponse {
 
 /// gRPC's status codes for answers of a proxy (gRPC's mapping of HTTP status codes, reversed).
 mod grpc {
+    pub(super) const UNKNOWN: u16 = 2;
     pub(super) const UNIMPLEMENTED: u16 = 12;
     pub(super) const UNAVAILABLE: u16 = 14;
     pub(super) const DEADLINE_EXCEEDED: u16 = 4;
@@ -126,6 +127,11 @@ pub(crate) fn direct(response: &DirectResponse) -> LocalResponse {
 pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalResponse {
     const REASON: &str = "a rule injects this error";
     let answer = match abort {
+        // A gRPC client derives these statuses from an HTTP status by itself.
+        Abort::Http(429 | 502..=504) if request.is_grpc() => grpc_status(grpc::UNAVAILABLE, REASON),
+        Abort::Http(status) if request.is_grpc() && !matches!(status, 400 | 401 | 403 | 404) => {
+            grpc_status(grpc::UNKNOWN, REASON)
+        }
         Abort::Http(status) => error_of(request, status, REASON),
         Abort::Grpc(code) => grpc_status(code, REASON),
     };

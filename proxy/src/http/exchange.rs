@@ -70,14 +70,19 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
     ) -> io::Result<After> {
-        let Some(permit) =
-            RequestPermit::begin(&target.port.counts.requests, target.policy().limits.requests)
-        else {
-            let answer = answer::error(
+        let Some(permit) = RequestPermit::begin(
+            &target.port.counts.requests,
+            target
+                .policy()
+                .limits
+                .requests_at_once(target.version == Version::Http2),
+        ) else {
+            let mut answer = answer::error(
                 &self.head,
                 503,
                 "the limit of requests for the service is reached",
             );
+            target.prepare(&self.head, &mut answer.head);
             return self.answer(answer.because(Cause::Overloaded), record).await;
         };
         let read = Read::default();
@@ -125,6 +130,7 @@ impl Exchange<'_> {
         record.faulted.has_failed = true;
         let mut answer = answer::error(&self.head, failure.status, &failure.reason);
         answer.cause = failure.cause;
+        target.prepare(&self.head, &mut answer.head);
         let is_direct = target.dedicated.is_some() && !record.is_from_sidecar();
         match (failure.event, &mut self.reply) {
             (Some(Event::Reset(code)), Reply::Http2(respond)) => respond.send_reset(code),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::Rng;
+use tombolo_clusterset::edges::Security;
 use tombolo_traffic::Request;
 use tombolo_traffic::model::{Backend, Balancing, HashOn, Retry, Rule, ServicePolicy, Timeouts};
 use tombolo_traffic::request::parameter;
@@ -71,9 +72,16 @@ impl Target<'_> {
         backend: Option<Backend>,
     ) -> Self {
         let policy = port.policy(backend.as_ref().and_then(|backend| backend.subset.as_deref()));
+        // A sidecar would pass HTTP/2 on to its application, and sidecars share their connections in any case.
+        let has_sidecars = || port.all.iter().any(|one| one.labels.security == Security::Mtls);
+        let wanted = match policy.wants_http2 {
+            Some(true) if !has_sidecars() => Version::Http2,
+            Some(false) if !port.is_http2 => Version::Http1,
+            _ => session.version,
+        };
         Self {
             new_cookie: new_cookie(session, head, &policy.balancing),
-            version: translate::possible(head, session.version, session.version),
+            version: translate::possible(head, session.version, wanted),
             rule,
             port,
             backend,
@@ -100,9 +108,8 @@ impl Target<'_> {
         of_rule.or(self.policy().retry.as_ref())
     }
 
-    /// Changes the head of the response to `request` before the client gets it.
-    pub(super) fn prepare(&self, request: &RequestHead, response: &mut ResponseHead) {
-        let headers = &mut response.headers;
+    /// Changes the headers of a response as backend, rule and authorizers want.
+    pub(crate) fn change(&self, headers: &mut Headers) {
         if let Some(backend) = &self.backend {
             headers.apply(&backend.response);
         }
@@ -110,6 +117,12 @@ impl Target<'_> {
             headers.apply(&rule.response);
         }
         self.changes.iter().for_each(|change| change.apply(headers));
+    }
+
+    /// Changes the head of the response to `request` before the client gets it.
+    pub(crate) fn prepare(&self, request: &RequestHead, response: &mut ResponseHead) {
+        let headers = &mut response.headers;
+        self.change(headers);
         if let Some(cors) = self.rule.as_ref().and_then(|rule| rule.cors.as_ref())
             && let Some(origin) = answer::allowed_origin(cors, request)
         {

@@ -108,7 +108,8 @@ impl Requests {
                     error = exchange.gone() => return Err(error),
                 }
             }
-            if let Some(answer) = abort {
+            if let Some(mut answer) = abort {
+                target.change(&mut answer.head.headers);
                 return exchange.answer(*answer, record).await;
             }
         }

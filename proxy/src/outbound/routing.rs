@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_traffic::decide::Availability;
-use tombolo_traffic::model::{Backend, Rewrite, Rule};
+use tombolo_traffic::model::{Action, Backend, Rewrite, Rule};
 use tombolo_traffic::path::normalized;
 use tombolo_traffic::{Request, Verdict, decide};
 
@@ -121,15 +121,19 @@ impl<'r> Router<'r> {
         let decision = decide(&called.routes, &*head, state, rng);
         let rule = decision.rule.cloned();
         record.labels.rule = (rule.as_ref()).map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
-        if let Some(answer) = rule.as_ref().and_then(|rule| preflight(rule, head, rng)) {
-            return Err(answer.into());
-        }
+        // As in Istio, the rule and its backend also change the responses of this process.
         let of_rule = |mut answer: LocalResponse| {
             if let Some(rule) = &rule {
+                if let Some(backend) = meant_backend(rule, &decision.verdict, state) {
+                    answer.head.headers.apply(&backend.response);
+                }
                 answer.head.headers.apply(&rule.response);
             }
             Box::new(answer)
         };
+        if let Some(answer) = rule.as_ref().and_then(|rule| preflight(rule, head, rng)) {
+            return Err(of_rule(answer));
+        }
         let backend = match decision.verdict {
             Verdict::Passed => return Ok(Target::new(session, head, rule, called, None)),
             Verdict::Forward(backend) => backend.clone(),
@@ -140,8 +144,20 @@ impl<'r> Router<'r> {
                 return Err(answer::error(head, 404, &text).into());
             }
             Verdict::NoBackend => {
-                let text = "the rule for this request has no backend that exists";
-                return Err(answer::error(head, 500, text).into());
+                if let Some(answer) = rule.as_ref().and_then(|rule| aborted(rule, head, rng)) {
+                    return Err(of_rule(answer));
+                }
+                let mut answer = of_rule(answer::error(
+                    head,
+                    500,
+                    "the rule for this request has no backend that exists",
+                ));
+                if let Some(cors) = rule.as_ref().and_then(|rule| rule.cors.as_ref())
+                    && let Some(origin) = answer::allowed_origin(cors, head)
+                {
+                    answer::expose(cors, &origin, &mut answer.head.headers);
+                }
+                return Err(answer);
             }
         };
         let port = find(&backend).map_err(|error| unavailable(head, &error))?;
@@ -187,9 +203,28 @@ fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {
 /// The answer to a preflight request that the rule covers. As in Istio, an injected error comes first.
 fn preflight(rule: &Rule, head: &RequestHead, rng: &mut impl rand::Rng) -> Option<LocalResponse> {
     let answer = answer::preflight(rule.cors.as_ref()?, head)?;
-    let abort = rule.fault.as_ref().and_then(|fault| fault.abort);
-    let abort = abort.filter(|(_, share)| share.draw(rng));
-    Some(abort.map_or(answer, |(abort, _)| answer::aborted(abort, head)))
+    Some(aborted(rule, head, rng).unwrap_or(answer))
+}
+
+/// The error that the rule injects into this request.
+fn aborted(rule: &Rule, head: &RequestHead, rng: &mut impl rand::Rng) -> Option<LocalResponse> {
+    let (abort, share) = rule.fault.as_ref()?.abort?;
+    share.draw(rng).then(|| answer::aborted(abort, head))
+}
+
+/// The backend that a request was meant for, even if it does not exist.
+fn meant_backend<'r>(
+    rule: &'r Rule,
+    verdict: &Verdict<'r>,
+    state: impl Fn(&Backend) -> Availability,
+) -> Option<&'r Backend> {
+    match (verdict, &rule.action) {
+        (Verdict::Forward(backend), _) => Some(backend),
+        (_, Action::Forward(backends)) => backends
+            .iter()
+            .find(|backend| backend.weight > 0 && state(backend) == Availability::Missing),
+        _ => None,
+    }
 }
 
 /// Changes a request of `client` as the rule and its backend want.

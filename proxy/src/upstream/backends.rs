@@ -1,5 +1,7 @@
 //! Sorts the endpoints of a service port into the backends that the balancer chooses from. Pure.
 
+mod localities;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +13,7 @@ use tombolo_clusterset::select::{self, Candidate, Plan, Rank, SHARE_ALL, Signals
 use tombolo_clusterset::snapshot::{LocalExport, Scope};
 use tombolo_clusterset::{ClusterId, Endpoint, Import, Locality, ServiceKey, ServicePort, Snapshot};
 
+pub use self::localities::Map;
 use super::health::Members;
 use super::route::{Attempt, Peer};
 use crate::callee::PortId;
@@ -44,6 +47,8 @@ pub struct Backends {
     pub peer: Peer,
     /// The last way to a Service of this cluster while the view is stale: its ClusterIP, which the platform keeps up to date.
     pub platform: Option<Attempt>,
+    /// Where caller and endpoints are. None if no policy can ask for it.
+    pub map: Option<Map>,
 }
 
 impl Backends {
@@ -113,6 +118,7 @@ pub(crate) fn unlisted(
         plain: BTreeSet::new(),
         sticky: false,
         peer,
+        map: None,
         platform: None,
     }
 }
@@ -138,6 +144,7 @@ pub fn of_import(
         plain: BTreeSet::new(),
         sticky: import.spec.session_affinity == SessionAffinity::ClientIp,
         peer: Peer::Workload(import.key.namespace.clone()),
+        map: None,
         platform: platform(snapshot, scope, import, port),
     }
 }
@@ -182,6 +189,7 @@ pub fn of_export(
         plain: BTreeSet::new(),
         sticky: affinity == SessionAffinity::ClientIp,
         peer: Peer::Workload(export.key.namespace.clone()),
+        map: None,
         platform: None,
     }
 }

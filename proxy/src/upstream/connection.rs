@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -37,6 +38,7 @@ pub(crate) struct Http1 {
     pub(crate) keeps_alive: bool,
     /// From then on, the pool gives it no further request.
     pub(crate) retires_at: Option<Instant>,
+    allowance: Allowance,
     /// Marks the connection as one of this process while it lives.
     _own: Option<OwnConnection>,
     _open: Option<ConnectionPermit>,
@@ -57,6 +59,25 @@ pub(crate) struct Http2 {
     shared: Arc<Mutex<SendRequest<Bytes>>>,
     /// From then on, the pool gives it no further request.
     pub(crate) retires_at: Option<Instant>,
+    allowance: Allowance,
+}
+
+/// How many further requests a connection may carry. None: any number.
+#[derive(Debug, Clone, Default)]
+struct Allowance(Option<Arc<AtomicI64>>);
+
+impl Allowance {
+    fn spend(&self) {
+        if let Some(left) = &self.0 {
+            left.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn remains(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_none_or(|left| left.load(Ordering::Relaxed) > 0)
+    }
 }
 
 impl Http2 {
@@ -77,7 +98,7 @@ impl Http2 {
 
     /// In the pool: whether the connection takes further requests.
     pub(crate) fn is_open(&mut self) -> bool {
-        takes_requests(&mut self.sender)
+        self.allowance.remains() && takes_requests(&mut self.sender)
     }
 }
 
@@ -179,6 +200,7 @@ impl Connection {
                 remaining: Remaining::Nothing,
                 keeps_alive: true,
                 retires_at: None,
+                allowance: Allowance::default(),
                 _own: own,
                 _open: open,
             })));
@@ -196,6 +218,7 @@ impl Connection {
             sender,
             shared,
             retires_at: None,
+            allowance: Allowance::default(),
         }))
     }
 
@@ -204,6 +227,19 @@ impl Connection {
         match self {
             Self::Http1(connection) => connection.retires_at = Some(at),
             Self::Http2(connection) => connection.retires_at = Some(at),
+        }
+    }
+
+    /// The connection, which ends after `most` requests.
+    pub(crate) fn limited(mut self, most: Option<u32>) -> Self {
+        *self.allowance() = Allowance(most.map(|most| Arc::new(i64::from(most).into())));
+        self
+    }
+
+    fn allowance(&mut self) -> &mut Allowance {
+        match self {
+            Self::Http1(connection) => &mut connection.allowance,
+            Self::Http2(connection) => &mut connection.allowance,
         }
     }
 
@@ -216,6 +252,7 @@ impl Connection {
 
     /// Sends the head of a request. Returns where its body goes and where the response comes from.
     pub(crate) async fn send(&mut self, head: &RequestHead) -> Result<(Sink<'_>, Response<'_>), SendError> {
+        self.allowance().spend();
         match self {
             Self::Http1(connection) => {
                 let Http1 {
@@ -266,7 +303,10 @@ impl Connection {
 impl Http1 {
     /// Whether the connection is free for another request.
     pub(crate) fn can_serve_another(&self) -> bool {
-        self.keeps_alive && self.remaining == Remaining::Nothing && !self.reader.has_begun()
+        self.allowance.remains()
+            && self.keeps_alive
+            && self.remaining == Remaining::Nothing
+            && !self.reader.has_begun()
     }
 
     /// Whether the server has neither ended the waiting connection nor sent anything.

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use rand::Rng;
+use rand::seq::IteratorRandom;
 use tombolo_clusterset::dispatch::PENDING_MAX;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
 use tombolo_clusterset::{ClusterId, affinity};
 use tombolo_observability::workload::version;
-use tombolo_traffic::model::{Balancing, Subset};
+use tombolo_traffic::model::{Balancing, Subset, Warmup};
 
 use super::backends::Backends;
 use super::health::Member;
@@ -37,6 +38,8 @@ pub(crate) struct Endpoint {
     pub(crate) labels: EndpointLabels,
     pub(crate) load: Load,
     pub(crate) pool: Pool,
+    /// When it joined a service that was in use.
+    pub(super) joined: OnceLock<Instant>,
 }
 
 /// Endpoints by the way to them.
@@ -52,6 +55,9 @@ pub struct Endpoints {
     platform: Option<Arc<Endpoint>>,
     /// For round robin.
     turn: AtomicUsize,
+    pub(super) warmup: Option<Warmup>,
+    /// Whether a policy has selected the endpoints. The gateway of another cluster must not choose others then.
+    pub(super) is_selection: bool,
 }
 
 /// How one flow or request is balanced.
@@ -110,6 +116,8 @@ impl Endpoints {
             tiers,
             platform,
             turn: AtomicUsize::new(0),
+            warmup: None,
+            is_selection: subset.is_some(),
         }
     }
 
@@ -128,13 +136,18 @@ impl Endpoints {
             return Vec::new();
         };
         let attempt = |endpoint: &Arc<Endpoint>| match endpoint.attempt.clone() {
-            Attempt::Cluster { cluster, .. } => Attempt::Cluster {
+            Attempt::Cluster { cluster, .. } if !self.is_selection => Attempt::Cluster {
                 cluster,
                 endpoint: None,
             },
             attempt => attempt,
         };
-        self.order(&first, choice.key, 1, rng)
+        let remote_max = if self.is_selection {
+            ATTEMPTS_PER_CLUSTER
+        } else {
+            1
+        };
+        self.order(&first, choice.key, remote_max, rng)
             .into_iter()
             .map(attempt)
             .collect()
@@ -202,7 +215,37 @@ impl Endpoints {
         all
     }
 
+    /// An endpoint that warms up passes a part of its turns to older ones.
     fn in_tier<'e>(
+        &self,
+        endpoints: &'e [Arc<Endpoint>],
+        choice: Choice<'_>,
+        rng: &mut impl Rng,
+    ) -> Option<&'e Arc<Endpoint>> {
+        let chosen = self.by_algorithm(endpoints, choice, rng)?;
+        let Some(warmup) = self.warmup.filter(|_| choice.key.is_none()) else {
+            return Some(chosen);
+        };
+        let weight = |endpoint: &Endpoint| {
+            let age = endpoint
+                .joined
+                .get()
+                .map(|joined| choice.now.saturating_duration_since(*joined));
+            age.map_or(1.0, |age| warmup.weight(age))
+        };
+        let own = weight(chosen);
+        if own >= 1.0 {
+            return Some(chosen);
+        }
+        let older = endpoints.iter().filter(|other| weight(other) > own).choose(rng);
+        Some(
+            older
+                .filter(|older| rng.random::<f64>() * weight(older) >= own)
+                .unwrap_or(chosen),
+        )
+    }
+
+    fn by_algorithm<'e>(
         &self,
         endpoints: &'e [Arc<Endpoint>],
         choice: Choice<'_>,
@@ -243,6 +286,7 @@ impl Endpoint {
             labels,
             load: Load::default(),
             pool: Pool::default(),
+            joined: OnceLock::new(),
         }
     }
 

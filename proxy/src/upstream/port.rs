@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_traffic::Policies;
+use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
-use tombolo_traffic::model::{Backend, ServicePolicy};
+use tombolo_traffic::model::{Backend, ServicePolicy, Subset};
 use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 
 use super::backends::Backends;
@@ -21,6 +22,8 @@ use crate::callee::PortId;
 pub(crate) struct Port {
     pub(crate) id: PortId,
     pub(crate) routes: RouteTable,
+    /// The routes of connections without HTTP.
+    pub(crate) connections: ConnectionRoutes,
     pub(crate) settings: ServiceSettings,
     pub(crate) all: Endpoints,
     subsets: BTreeMap<Arc<str>, Endpoints>,
@@ -28,6 +31,8 @@ pub(crate) struct Port {
     pub(crate) counts: Arc<Counts>,
     /// Whether the service has `sessionAffinity: ClientIP`.
     pub(crate) is_sticky: bool,
+    /// Whether the Service declares the port as HTTP/2 or gRPC.
+    pub(crate) is_http2: bool,
     /// None if all endpoints are known.
     pub(crate) lookup: Option<Box<Lookup>>,
 }
@@ -60,21 +65,44 @@ impl Port {
         };
         let (routes, settings) = policies.map(of_policies).unwrap_or_default();
         let mut known = old.map(|old| old.known.clone()).unwrap_or_default();
-        let all = Endpoints::new(backends, None, &mut known);
-        let subsets = settings.subsets.iter().map(|(name, subset)| {
-            let endpoints = Endpoints::new(backends, Some(&subset.subset), &mut known);
-            (Arc::clone(name), endpoints)
-        });
+        let mut endpoints = |subset: Option<&Subset>, policy: &ServicePolicy| {
+            let arranged = policy
+                .localities
+                .as_ref()
+                .and_then(|rules| backends.arranged(rules));
+            let mut endpoints = Endpoints::new(arranged.as_ref().unwrap_or(backends), subset, &mut known);
+            endpoints.warmup = policy.warmup;
+            endpoints.is_selection |= arranged.is_some();
+            endpoints
+        };
+        let all = endpoints(None, &settings.policy);
+        let subsets = settings.subsets.iter();
+        let subsets =
+            subsets.map(|(name, one)| (Arc::clone(name), endpoints(Some(&one.subset), &one.policy)));
+        let subsets: BTreeMap<_, _> = subsets.collect();
+        // Endpoints that are gone lose their connections.
+        let known = all.iter().chain(subsets.values().flat_map(Endpoints::iter));
+        let known: EndpointTable = known.map(|one| (one.attempt.clone(), Arc::clone(one))).collect();
+        for (attempt, endpoint) in &known {
+            if old.is_some_and(|old| {
+                old.known
+                    .get(attempt)
+                    .is_none_or(|before| !Arc::ptr_eq(before, endpoint))
+            }) {
+                endpoint.joined.get_or_init(|| now);
+            }
+        }
         Self {
             id: id.clone(),
-            subsets: subsets.collect(),
-            // Endpoints that are gone lose their connections.
-            known: (all.iter().map(|one| (one.attempt.clone(), Arc::clone(one)))).collect(),
+            subsets,
+            known,
             all,
+            connections: ConnectionRoutes::default(),
             routes,
             settings,
             counts: old.map_or_else(|| Arc::new(Counts::new(now)), |old| Arc::clone(&old.counts)),
             is_sticky: backends.sticky,
+            is_http2: false,
             lookup: None,
         }
     }

@@ -16,13 +16,14 @@ use tombolo_clusterset::snapshot::LocalExport;
 use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 use tombolo_traffic::model::{Balancing, HashOn};
 
-use super::backends::{self, Backends, Side};
+use super::backends::{self, Backends, Map, Side};
 use super::endpoints::Choice;
 use super::health::Members;
 use super::port::Port;
 use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
+use crate::flow::detect::is_http2;
 use crate::policies::Compiled;
 
 /// The service ports in use.
@@ -211,10 +212,16 @@ impl Upstream {
         };
         let backends = Backends {
             plain: pods.filter(is_plain).collect(),
+            map: view.policies.map(|_| Map::new(snapshot, &backends.plan, from)),
             ..backends
         };
         let policies = (view.policies).map(|compiled| (&compiled.policies, Some(port.name.as_str())));
-        Ok(Port::new(id, &backends, policies, old, now))
+        let mut new = Port::new(id, &backends, policies, old, now);
+        new.is_http2 = is_http2(port);
+        if let Some(compiled) = view.policies {
+            new.connections = compiled.policies.connection_routes(&id.service, port);
+        }
+        Ok(new)
     }
 }
 

@@ -129,6 +129,8 @@ pub(crate) enum NoRoute {
     NoServerName(String),
     #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
     NoEndpoint(String),
+    #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]
+    NoBackend(String),
 }
 
 impl From<NoRoute> for FlowError {

@@ -100,7 +100,7 @@ pub(super) async fn serve(
         subject: config.subject(),
         namespace: config.section.namespace.clone(),
         workload: Workload::of_account(config.section.service_account.0.as_str()),
-        labels: Default::default(),
+        labels: config.section.labels.clone(),
         admin: config.section.admin,
         way: Way::Local,
         profile: config.profile,

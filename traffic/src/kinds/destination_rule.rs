@@ -1,5 +1,6 @@
 //! `networking.istio.io` DestinationRule.
 
+mod balancer;
 mod schema;
 mod tls;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use tombolo_clusterset::ClusterId;
 
+use self::balancer::{LocalitySpec, WarmupSpec};
 pub(crate) use self::schema::FIELDS;
 use self::tls::{Scope, Tls};
 use super::callers::Callers;
@@ -16,7 +18,9 @@ use super::spec;
 use crate::duration::protobuf as duration;
 use crate::finding::Findings;
 use crate::hosts::Host;
-use crate::model::{Balancing, Budget, Ejection, HashOn, Limits, ServicePolicy, Share, Subset, Timeouts};
+use crate::model::{
+    Balancing, Budget, Ejection, HashOn, Limits, ServicePolicy, Share, Subset, Timeouts, Warmup,
+};
 use crate::object::Object;
 use crate::policies::{Overrides, Settings, SubsetRule};
 
@@ -69,13 +73,9 @@ struct PortSelector {
 struct LoadBalancer {
     simple: Option<String>,
     consistent_hash: Option<ConsistentHash>,
-    locality_lb_setting: Locality,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Locality {
-    enabled: Option<bool>,
+    locality_lb_setting: LocalitySpec,
+    warmup: Option<WarmupSpec>,
+    warmup_duration_secs: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -115,6 +115,8 @@ struct TcpPool {
 struct HttpPool {
     http1_max_pending_requests: Option<u32>,
     http2_max_requests: Option<u32>,
+    max_requests_per_connection: Option<u64>,
+    h2_upgrade_policy: Option<String>,
     idle_timeout: Option<String>,
 }
 
@@ -269,11 +271,21 @@ impl Policy {
         };
         if let Some(balancer) = &self.load_balancer {
             policy.balancing = balancer.parse(path, findings);
+            policy.warmup = balancer.warmup(&policy.balancing, path, findings);
+            let path = format!("{path}.loadBalancer.localityLbSetting");
+            policy.localities = balancer.locality_lb_setting.parse(&path, findings);
         }
         if let Some(pool) = &self.connection_pool {
             if pool.tcp.is_none() && pool.http.is_none() {
                 findings.warning(&format!("{path}.connectionPool"), "is empty, so it sets no limit");
             }
+            let upgrade = pool
+                .http
+                .as_ref()
+                .and_then(|http| http.h2_upgrade_policy.as_deref());
+            policy.wants_http2 = upgrade
+                .filter(|word| *word != "DEFAULT")
+                .map(|word| word == "UPGRADE");
             (policy.timeouts, policy.limits) = pool.parse();
         }
         if let Some(detection) = &self.outlier_detection {
@@ -319,6 +331,11 @@ impl ConnectionPool {
             connections: limit(tcp.max_connections),
             pending: limit(http.http1_max_pending_requests),
             requests: limit(http.http2_max_requests),
+            spares_waiting: limit(http.http2_max_requests).is_some(),
+            requests_per_connection: limit(
+                http.max_requests_per_connection
+                    .and_then(|count| count.try_into().ok()),
+            ),
         };
         (timeouts, limits)
     }
@@ -341,11 +358,23 @@ impl RetryBudget {
 }
 
 impl LoadBalancer {
-    fn parse(&self, path: &str, findings: &mut Findings) -> Balancing {
-        if self.locality_lb_setting.enabled == Some(false) {
-            let text = "is false, but near endpoints of an import come first in any case";
-            findings.warning(&format!("{path}.loadBalancer.localityLbSetting.enabled"), text);
+    fn warmup(&self, balancing: &Balancing, path: &str, findings: &mut Findings) -> Option<Warmup> {
+        let older = self.warmup_duration_secs.as_deref().map(WarmupSpec::lasting);
+        let spec = self.warmup.as_ref().or(older.as_ref())?;
+        let field = if self.warmup.is_some() {
+            "warmup"
+        } else {
+            "warmupDurationSecs"
+        };
+        let path = format!("{path}.loadBalancer.{field}");
+        if matches!(balancing, Balancing::Random | Balancing::Hash(_)) {
+            findings.warning(&path, "has no effect with RANDOM or `consistentHash`");
+            return None;
         }
+        spec.parse(&path, findings)
+    }
+
+    fn parse(&self, path: &str, findings: &mut Findings) -> Balancing {
         let Some(hash) = &self.consistent_hash else {
             return match self.simple.as_deref() {
                 Some("ROUND_ROBIN") => Balancing::RoundRobin,

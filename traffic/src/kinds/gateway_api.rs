@@ -453,6 +453,7 @@ pub(crate) fn header_matches(
                 name: name.into(),
                 value,
                 inverted: false,
+                is_each_line: false,
             }),
         }
     }

@@ -282,9 +282,13 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
             connections: spec.limits.connections,
             pending: spec.limits.pending_requests,
             requests: spec.limits.requests,
+            ..Limits::default()
         },
         ejection: spec.ejection.parse(findings),
         rate_limits: rate_limits(spec.rate_limits, findings),
+        warmup: None,
+        localities: None,
+        wants_http2: None,
         tls: None,
         refusal: None,
     };
@@ -387,6 +391,8 @@ fn balancing(spec: BalancingSpec, findings: &mut Findings) -> Balancing {
 impl RetrySpec {
     fn parse(self, findings: &mut Findings) -> (Option<Retry>, Budget) {
         let mut on = RetryOn {
+            // A sidecar answers a timeout with this status.
+            timeout: self.codes.contains(&504),
             codes: self.codes.into_iter().map(|code| code..=code).collect(),
             ..RetryOn::default()
         };

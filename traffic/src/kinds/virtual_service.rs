@@ -1,6 +1,7 @@
 //! `networking.istio.io` VirtualService.
 
 mod conditions;
+mod connections;
 mod filters;
 mod headers;
 mod retry;
@@ -31,6 +32,8 @@ pub(super) const MESH: &str = "mesh";
 struct Spec {
     hosts: Vec<String>,
     http: Vec<HttpRoute>,
+    tcp: Vec<connections::Route>,
+    tls: Vec<connections::Route>,
     export_to: Vec<String>,
 }
 
@@ -102,7 +105,10 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
         ));
     }
     let callers = Callers::exported_to(&spec.export_to, &object.name.namespace, findings);
+    let source = Source { object, externals };
+    let connections = connections::entries((&spec.tcp, &spec.tls), source, &parents, findings);
     Some(Routes {
+        connections,
         parents,
         callers,
         entries,
@@ -188,6 +194,12 @@ impl HttpRoute {
             findings.warning(&format!("{path}.timeout"), "is 0, which means no limit");
         }
         let mut changes = self.headers.parse(path, findings);
+        if changes.authority.is_some() && self.rewrite.as_ref().is_some_and(RewriteSpec::has_authority) {
+            findings.warning(
+                &format!("{path}.headers"),
+                "does not change the header Host, because `rewrite.authority` counts instead",
+            );
+        }
         let action = match &self.direct_response {
             Some(direct) => Action::Respond(direct.parse(path, findings)),
             None => Action::Forward(self.backends(source, &mut changes, path, findings)),
@@ -235,6 +247,13 @@ impl HttpRoute {
         let backends = self.route.iter().enumerate().filter_map(|(at, route)| {
             let path = format!("{path}.route[{at}]");
             let mut own = route.headers.parse(&path, findings);
+            let is_rewritten = self.rewrite.as_ref().is_some_and(RewriteSpec::has_authority);
+            if own.authority.is_some() && (is_rewritten || of_rule.authority.is_some()) {
+                findings.warning(
+                    &format!("{path}.headers"),
+                    "does not change the header Host, because that of the rule counts instead",
+                );
+            }
             own.follow(of_rule);
             if is_single {
                 own.merge_into(of_rule);

@@ -8,6 +8,7 @@ use tombolo_clusterset::health::OutlierPolicy;
 use tombolo_clusterset::{ClusterId, Endpoint};
 
 use super::{Retry, Share, Timeouts};
+use crate::locality::Localities;
 use crate::object::ObjectName;
 
 /// The settings of a service, for all requests to it.
@@ -17,6 +18,10 @@ pub struct ServicePolicy {
     pub objects: Vec<ObjectName>,
     /// How endpoints are chosen.
     pub balancing: Balancing,
+    /// How new endpoints get their share. None: at once.
+    pub warmup: Option<Warmup>,
+    /// Which regions and zones get requests. None: the service decides.
+    pub localities: Option<Localities>,
     /// Time limits.
     pub timeouts: Timeouts,
     /// Retries. None: only requests that provably were not processed are sent again.
@@ -25,6 +30,8 @@ pub struct ServicePolicy {
     pub budget: Budget,
     /// Limits of this sidecar for the service.
     pub limits: Limits,
+    /// Whether requests go on as HTTP/2 or as HTTP/1. None: they keep the protocol of the client.
+    pub wants_http2: Option<bool>,
     /// When an endpoint is left alone for a while. None: never.
     pub ejection: Ejection,
     /// Limits for the number of requests.
@@ -127,6 +134,45 @@ pub struct Limits {
     pub pending: Option<u32>,
     /// Requests at the same time.
     pub requests: Option<u32>,
+    /// Whether `requests` leaves out those that wait for a connection, as in Istio.
+    pub spares_waiting: bool,
+    /// Requests after which a connection is closed.
+    pub requests_per_connection: Option<u32>,
+}
+
+impl Limits {
+    /// The limit for running and waiting requests together. `is_multiplexed`: a connection carries many requests at once.
+    #[must_use]
+    pub fn requests_at_once(&self, is_multiplexed: bool) -> Option<u32> {
+        // With one request for each connection, the lower limit of connections makes all further requests wait.
+        let makes_wait = |limit: &u32| !is_multiplexed && self.connections.is_some_and(|most| most <= *limit);
+        self.requests
+            .filter(|limit| !(self.spares_waiting && makes_wait(limit)))
+    }
+}
+
+/// A new endpoint begins with few requests.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Warmup {
+    /// After this time, it gets as many as the others.
+    pub duration: Duration,
+    /// Its least weight.
+    pub minimum: Share,
+    /// 1: the weight grows evenly. With more, it grows faster at first.
+    pub aggression: f64,
+}
+
+impl Warmup {
+    /// The weight of an endpoint of this age, from 0 to 1. This is Envoy's formula.
+    #[must_use]
+    pub fn weight(&self, age: Duration) -> f64 {
+        if age >= self.duration {
+            return 1.0;
+        }
+        age.div_duration_f64(self.duration)
+            .powf(self.aggression.recip())
+            .max(self.minimum.part())
+    }
 }
 
 /// A limit for the number of requests in a time.

@@ -222,8 +222,10 @@ impl SubsetRule {
         let mut policy = inherited.clone();
         if overrides.balancing {
             policy.balancing = own.balancing.clone();
+            (policy.warmup, policy.localities) = (own.warmup, own.localities.clone());
         }
         if overrides.pool {
+            policy.wants_http2 = own.wants_http2;
             (policy.limits, policy.timeouts.idle, policy.timeouts.connect) =
                 (own.limits, own.timeouts.idle, own.timeouts.connect);
         }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{Effect, Field, Shape, content};
-use crate::finding::Findings;
+use crate::finding::{Findings, Severity};
 
 /// Gives fields that have an alias their usual name. If an object has both names, the alias remains as a mistake.
 pub(crate) fn rename_aliases(value: &mut Value, fields: &[Field]) {
@@ -45,6 +45,26 @@ fn remove_invalid(value: &mut Value, fields: &[Field]) {
         }
         let mut findings = Findings::default();
         content(value, field.shape, "", &mut findings);
+        !findings.has_problems()
+    });
+}
+
+/// Removes the fields with a mistake that does not refuse the object.
+pub(crate) fn remove_mistaken(value: &mut Value, fields: &[Field]) {
+    let Value::Object(object) = value else { return };
+    object.retain(|name, value| {
+        let Some(field) = fields.iter().find(|field| field.name == name) else {
+            return true;
+        };
+        if let Some((objects, fields)) = objects(value, field.shape) {
+            objects
+                .into_iter()
+                .for_each(|object| remove_mistaken(object, fields));
+        }
+        let mut findings = Findings::default();
+        if field.mistakes != Severity::Problem {
+            content(value, field.shape, "", &mut findings);
+        }
         !findings.has_problems()
     });
 }

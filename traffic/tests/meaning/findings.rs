@@ -54,14 +54,14 @@ fn valid_fields_of_istio_never_refuse_a_destination_rule() {
             "loadBalancer.zoneAwareLbSetting",
         ),
         (
-            json!({ "loadBalancer": { "localityLbSetting": { "enabled": false } } }),
+            json!({ "loadBalancer": { "localityLbSetting": { "failoverPriority": [] } } }),
             Warning,
-            "loadBalancer.localityLbSetting.enabled",
+            "loadBalancer.localityLbSetting.failoverPriority",
         ),
         (
-            json!({ "loadBalancer": { "localityLbSetting": { "distribute": [{}] } } }),
-            Unmet,
-            "loadBalancer.localityLbSetting.distribute",
+            json!({ "connectionPool": { "http": { "maxRetries": 3 } } }),
+            Warning,
+            "connectionPool.http.maxRetries",
         ),
         (
             json!({ "tls": { "mode": "SIMPLE", "caCertificates": "/ca.pem" } }),
@@ -128,7 +128,10 @@ fn what_istio_refuses_still_applies_with_a_warning() {
     let table = [
         (json!({ "hosts": ["*"] }), "spec.hosts[0]"),
         (json!({ "exportTo": ["~"] }), "spec.exportTo[0]"),
-        (json!({ "tcp": [] }), "spec.tcp"),
+        (
+            json!({ "hosts": ["web", "a.b.example"], "tcp": [{ "route": [{ "destination": { "host": "a" } }] }] }),
+            "spec.tcp",
+        ),
     ];
     for (more, path) in table {
         check(
@@ -262,6 +265,14 @@ fn values_that_istio_refuses_apply_with_a_warning() {
     let table = [
         (json!({ "rewrite": {} }), "rewrite"),
         (json!({ "timeout": "0s" }), "timeout"),
+        (
+            json!({ "retries": { "attempts": 1, "retryOn": "5xx, reset" } }),
+            "retries.retryOn",
+        ),
+        (
+            json!({ "rewrite": { "authority": "a" }, "headers": { "request": { "set": { "host": "b" } } } }),
+            "headers",
+        ),
         (json!({ "corsPolicy": { "maxAge": "0.5s" } }), "corsPolicy.maxAge"),
         (
             json!({ "headers": { "response": { "set": { "host": "a" } } } }),

@@ -1,6 +1,8 @@
 //! What objects of Istio and Gateway API mean, as tables of objects, requests and results.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod balancing;
+mod connections;
 mod findings;
 mod gateway_api;
 mod settings;

@@ -134,12 +134,12 @@ fn conditions_match_as_in_envoy() {
         (
             header("headers", "x-a", json!({ "exact": "1" })),
             "/ x-a=1 x-a=2",
-            false,
+            true,
         ),
         (
             header("headers", "x-a", json!({ "exact": "1,2" })),
             "/ x-a=1 x-a=2",
-            true,
+            false,
         ),
         (header("headers", "x-a", json!({ "regex": ".*" })), "/", false),
         (

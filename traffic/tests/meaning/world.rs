@@ -130,6 +130,9 @@ impl Request for Get<'_> {
     fn header(&self, name: &str) -> Option<&[u8]> {
         self.values(name).first().map(|value| value.as_bytes())
     }
+    fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
+        self.values(name).iter().any(|value| holds(value.as_bytes()))
+    }
     fn merged_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         self.header(name)
             .map(|_| self.values(name).join(",").into_bytes().into())

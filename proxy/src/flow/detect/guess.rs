@@ -90,6 +90,20 @@ fn client_hello(head: &[u8]) -> Option<Guess> {
     }
 }
 
+/// The name in a whole ClientHello.
+pub(super) fn server_name(mut head: &[u8]) -> Option<Box<str>> {
+    let mut acceptor = Acceptor::default();
+    while !head.is_empty() {
+        acceptor.read_tls(&mut head as &mut dyn Read).ok()?;
+    }
+    acceptor
+        .accept()
+        .ok()??
+        .client_hello()
+        .server_name()
+        .map(Into::into)
+}
+
 /// A first line such as `GET /path HTTP/1.1`. Commands of other protocols look similar, so the whole line counts.
 fn request_line(all: &[u8], expects_http: bool) -> Option<Guess> {
     let is_too_long = all.len() > LINE_MAX;

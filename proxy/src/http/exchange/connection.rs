@@ -227,6 +227,7 @@ async fn dial(
     if is_tunnelled {
         connection.retire_at(process.now() + TUNNELLED_AGE_MAX);
     }
+    let connection = connection.limited(target.policy().limits.requests_per_connection);
     endpoint.pool.share(&connection, demand.owner, process.now());
     if demand.http2 {
         port.counts.freed.notify_one();

@@ -54,6 +54,7 @@ fn backends() -> Backends {
         plain: Default::default(),
         sticky: false,
         peer: Peer::Anyone,
+        map: None,
         platform: None,
     }
 }

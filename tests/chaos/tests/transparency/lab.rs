@@ -69,7 +69,7 @@ impl Lab {
         }
     }
 
-    /// Adds a service with `count` endpoints, and a port with the name `port_name`.
+    /// Adds a service with `count` endpoints, each in its own zone, and a port with the name `port_name`.
     pub(super) fn service(&mut self, way: Way, port_name: &str, count: u8) -> Service {
         let port = 9000 + u16::try_from(self.services.len()).expect("there are few services");
         let at = |cluster, group| {
@@ -91,7 +91,8 @@ impl Lab {
         let endpoints: Vec<Value> = service
             .endpoints
             .iter()
-            .map(|one| json!({ "addresses": [one.ip()] }))
+            .enumerate()
+            .map(|(at, one)| json!({ "addresses": [one.ip()], "zone": format!("zone-{at}") }))
             .collect();
         let export = match way {
             Way::Direct | Way::One => json!({}),
@@ -153,6 +154,7 @@ impl Lab {
     fn configuration(&self, name: &str, net: u8) -> String {
         let mut text = format!(
             r#"cluster = "{name}"
+            region = "{name}"
             agent = {{ manifests = "manifests", vip_range = "127.{net}.64.0/20", admin = "127.{net}.0.1:7412" }}
             gateway = {{ listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422" }}
             dns = {{ listen = "127.{net}.0.10:5353", admin = "127.{net}.0.10:7432" }}
@@ -216,10 +218,15 @@ impl Running {
 
     /// Adds a policy to both clusters.
     pub(super) fn apply(&self, policy: &Value) {
-        let name = policy["metadata"]["name"].as_str().expect("a name");
         for (cluster, _) in CLUSTERS {
-            write(&self.clusterset, cluster, name, policy);
+            self.apply_to(cluster, policy);
         }
+    }
+
+    /// Adds an object to one cluster.
+    pub(super) fn apply_to(&self, cluster: &str, object: &Value) {
+        let name = object["metadata"]["name"].as_str().expect("a name");
+        write(&self.clusterset, cluster, name, object);
     }
 }
 

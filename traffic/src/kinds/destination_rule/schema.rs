@@ -1,8 +1,7 @@
 //! The fields of a DestinationRule.
 
-use crate::schema::{Field, Shape, applied, ignored, refused, unmet};
-
-const FAILOVER: &str = "the nearest cluster comes next";
+use crate::finding::Severity::{Unmet, Warning};
+use crate::schema::{Field, Shape, applied, ignored, refused};
 
 const LOAD_BALANCER: Field = applied(
     "loadBalancer",
@@ -42,12 +41,17 @@ const LOAD_BALANCER: Field = applied(
             "localityLbSetting",
             Shape::One(&[
                 applied("enabled", Shape::Flag),
-                unmet(
+                applied(
                     "distribute",
-                    "requests can go to every region; to keep them in some clusters, route to a subset of these",
-                ),
-                ignored("failover", FAILOVER),
-                ignored("failoverPriority", FAILOVER),
+                    Shape::Many(&[applied("from", Shape::Name), applied("to", Shape::Numbers)]),
+                )
+                .mistakes_are(Unmet),
+                applied(
+                    "failover",
+                    Shape::Many(&[applied("from", Shape::Name), applied("to", Shape::Name)]),
+                )
+                .mistakes_are(Warning),
+                ignored("failoverPriority", "sidecars compare only regions and zones"),
             ]),
         ),
         ignored(
@@ -58,11 +62,16 @@ const LOAD_BALANCER: Field = applied(
             "backendUtilization",
             "endpoints get requests by their measured latency",
         ),
-        ignored("warmup", "endpoints get requests by their measured latency"),
-        ignored(
-            "warmupDurationSecs",
-            "endpoints get requests by their measured latency",
-        ),
+        applied(
+            "warmup",
+            Shape::One(&[
+                applied("duration", Shape::Seconds),
+                applied("minimumPercent", Shape::Number),
+                applied("aggression", Shape::Number),
+            ]),
+        )
+        .mistakes_are(Warning),
+        applied("warmupDurationSecs", Shape::Seconds).mistakes_are(Warning),
     ]),
 );
 
@@ -85,12 +94,13 @@ const CONNECTION_POOL: Field = applied(
                 applied("http1MaxPendingRequests", Shape::Count),
                 applied("http2MaxRequests", Shape::Count),
                 applied("idleTimeout", Shape::Seconds),
-                ignored(
-                    "maxRequestsPerConnection",
-                    "connections have no limit of requests",
-                ),
+                applied("maxRequestsPerConnection", Shape::Count).mistakes_are(Warning),
                 ignored("maxRetries", "the retry budget limits retries"),
-                ignored("h2UpgradePolicy", "requests keep the protocol of the client"),
+                applied(
+                    "h2UpgradePolicy",
+                    Shape::Word(&["DEFAULT", "DO_NOT_UPGRADE", "UPGRADE"]),
+                )
+                .mistakes_are(Warning),
                 ignored(
                     "useClientProtocol",
                     "requests keep the protocol of the client in any case",

@@ -81,8 +81,11 @@ impl Condition {
                     "is empty, so every value matches",
                 );
             }
-            if !name.to_ascii_lowercase().contains("headers.") && value.regex.as_deref() == Some("*") {
-                findings.warning(&format!("{path}.{name}.regex"), "is `*`, which counts as `.*`");
+            if !name.starts_with("withoutHeaders") && value.regex.as_deref() == Some("*") {
+                findings.warning(
+                    &format!("{path}.{name}.regex"),
+                    "is `*`, which matches every value",
+                );
             }
             let parsed = value.parse(name == "uri" && self.ignore_uri_case);
             parsed
@@ -106,6 +109,7 @@ impl Condition {
                     name: name.to_ascii_lowercase().into(),
                     value,
                     inverted,
+                    is_each_line: true,
                 })
             }));
         }

@@ -163,6 +163,10 @@ impl DirectSpec {
 }
 
 impl RewriteSpec {
+    pub(super) fn has_authority(&self) -> bool {
+        self.authority.is_some()
+    }
+
     /// The rewrite for requests of a condition that matches `prefix`.
     pub(super) fn parse(&self, prefix: Option<&str>, path: &str, findings: &mut Findings) -> Rewrite {
         let path = format!("{path}.rewrite");
@@ -287,7 +291,10 @@ impl CorsSpec {
         }
         let max_age = self.max_age.as_deref().and_then(|text| duration(text).ok());
         if max_age.is_some_and(|age| age.subsec_nanos() > 0) {
-            findings.warning(&format!("{path}.corsPolicy.maxAge"), "is rounded down to whole seconds");
+            findings.warning(
+                &format!("{path}.corsPolicy.maxAge"),
+                "is rounded down to whole seconds",
+            );
         }
         Cors {
             origins,

@@ -72,6 +72,9 @@ impl Spec {
         let path = format!("{path}.retries.retryOn");
         let mut on = RetryOn::default();
         let words = self.retry_on.as_deref().filter(|words| !words.is_empty());
+        if words.is_some_and(|words| words.contains(' ')) {
+            findings.warning(&path, "contains spaces, which are ignored");
+        }
         for word in words.unwrap_or(DEFAULT).split(',').map(str::trim) {
             match word {
                 // These also cover requests without a response.

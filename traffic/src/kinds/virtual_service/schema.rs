@@ -1,5 +1,6 @@
 //! The fields of a VirtualService.
 
+use crate::finding::Severity::Warning;
 use crate::schema::{Field, Shape, applied, ignored, refused};
 
 const STRING_MATCH: &[Field] = &[
@@ -162,18 +163,52 @@ const HTTP: &[Field] = &[
     ignored("websocketUpgrade", "upgrades pass in any case"),
 ];
 
+const CONNECTION_ROUTE: Field = applied(
+    "route",
+    Shape::Many(&[
+        applied("destination", Shape::One(DESTINATION)),
+        applied("weight", Shape::Count),
+    ]),
+);
+
+const SUBNETS: Field = ignored("destinationSubnets", "a condition with it matches no connection");
+
+const TCP: &[Field] = &[
+    applied(
+        "match",
+        Shape::Many(&[
+            applied("port", Shape::Count),
+            applied("gateways", Shape::Texts),
+            applied("sourceNamespace", Shape::Name),
+            applied("sourceLabels", Shape::Map),
+            SUBNETS,
+            ignored("sourceSubnet", "Istio ignores it too"),
+        ]),
+    ),
+    CONNECTION_ROUTE,
+];
+
+const TLS: &[Field] = &[
+    applied(
+        "match",
+        Shape::Many(&[
+            applied("sniHosts", Shape::Texts),
+            applied("port", Shape::Count),
+            applied("gateways", Shape::Texts),
+            applied("sourceNamespace", Shape::Name),
+            applied("sourceLabels", Shape::Map),
+            SUBNETS,
+        ]),
+    ),
+    CONNECTION_ROUTE,
+];
+
 /// The fields of `spec`.
 pub(crate) const FIELDS: &[Field] = &[
     applied("hosts", Shape::Texts).not(&["host"]),
     applied("gateways", Shape::Texts),
     applied("http", Shape::Many(HTTP)),
-    ignored(
-        "tls",
-        "connections without HTTP go to the service that was called",
-    ),
-    ignored(
-        "tcp",
-        "connections without HTTP go to the service that was called",
-    ),
+    applied("tls", Shape::Many(TLS)).mistakes_are(Warning),
+    applied("tcp", Shape::Many(TCP)).mistakes_are(Warning),
     applied("exportTo", Shape::Texts),
 ];
