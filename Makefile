@@ -22,6 +22,10 @@ RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
 IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
+ORACLE_ENV := $(CACHE)/istio-oracle
+ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
+ORACLE = ISTIO_GENERATOR=$(CACHE)/istio-generator ENVOY=$(ORACLE_ENV)/bin/envoy PYTHONPATH=tests/istio $(ORACLE_PYTHON) -B -m oracle
+ISTIO_SEEDS ?= $(addprefix $(shell date +%F)-,0 1 2 3 4 5 6 7 8 9)
 # The release that new clusters must work with.
 EARLIER := 38f2513
 # The first commit with sidecars in pods.
@@ -64,7 +68,7 @@ local+control-planes api-servers+programs:
 
 .PHONY: local
 local: ## The tests that need no Kubernetes
-	$(call timed,unit sim e2e chaos,exit 1)
+	$(call timed,unit sim e2e istio-replay chaos,exit 1)
 
 .PHONY: tools
 tools: ## Install what the tests need, from Debian
@@ -82,6 +86,8 @@ tools: ## Install what the tests need, from Debian
 	command -v conntrack >/dev/null || missing+=(conntrack); \
 	command -v ip >/dev/null || missing+=(iproute2); \
 	command -v unshare >/dev/null || missing+=(util-linux); \
+	python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv); \
+	command -v openssl >/dev/null || missing+=(openssl); \
 	compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime); \
 	if (( $${#missing[@]} )); then \
 	    echo "installing $${missing[*]}: the tests ask DNS servers, call services, make networks, shift clocks and run Kubernetes nodes with them"; \
@@ -123,6 +129,16 @@ sim: ## The simulation over SEEDS seeds; SIM_PROFILE=checked for many
 e2e: build ## A whole clusterset of real processes on loopback
 	cargo test --workspace --locked --test chaos -- --test-threads=1
 
+.PHONY: istio-replay
+istio-replay: build $(ORACLE_PYTHON) ## Sidecars give the stored answers of Istio; needs root
+	$(ORACLE) replay
+
+$(ORACLE_PYTHON): tests/istio/requirements.txt
+	rm -rf $(ORACLE_ENV)
+	python3 -m venv --copies $(ORACLE_ENV)
+	$(ORACLE_ENV)/bin/pip install --quiet --requirement $< || { rm -rf $(ORACLE_ENV); exit 1; }
+	touch $@
+
 # The programs that the tests against API servers need.
 .PHONY: control-planes
 control-planes: build
@@ -156,7 +172,7 @@ release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars outage production access earlier bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars outage production access flagger istio earlier bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -222,7 +238,7 @@ mesh-conformance: programs release ## Gateway API's own suite for service meshes
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip outage:: --skip production::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip flagger:: --skip outage:: --skip production::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -241,6 +257,28 @@ production: programs release ## Rollouts and an upgrade of Tombolo under traffic
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the live page in two real clusters; needs root
 	cargo test --workspace --locked --test mesh -- --ignored --nocapture access::
+
+.PHONY: flagger
+flagger: programs ## Flagger promotes a good canary and rolls back a bad one in a real cluster, by the metrics in Prometheus; needs root
+	@command -v prometheus >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends prometheus; }
+	cargo test --workspace --locked --test mesh -- --ignored --nocapture flagger::
+
+.PHONY: istio
+istio: build istio-tools ## Sidecars agree with Istio's generator and Envoy on 100 cases for each of ISTIO_SEEDS, by default ten new ones; needs root
+	cd tests/istio && $(ORACLE_ENV)/bin/ruff format --no-cache --check && $(ORACLE_ENV)/bin/ruff check --no-cache && $(ORACLE_ENV)/bin/mypy
+	$(ORACLE) record --check
+	$(ORACLE) compare --shrink $(ISTIO_SEEDS)
+
+.PHONY: istio-record
+istio-record: istio-tools ## Store Istio's answers for `istio-replay`; needs root
+	$(ORACLE) record
+
+# The generator is not optimised. Its first build takes five minutes nevertheless.
+.PHONY: istio-tools
+istio-tools: $(ORACLE_PYTHON)
+	$(ORACLE_ENV)/bin/pip install --quiet --requirement tests/istio/requirements-nightly.txt
+	CGO_ENABLED=0 go -C tests/istio/generator build -mod=readonly -buildvcs=false -trimpath -gcflags='all=-N -l -dwarf=false' \
+	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
 .PHONY: earlier
 earlier: build release ## Clusters of this version and of the earlier release fail over to each other
