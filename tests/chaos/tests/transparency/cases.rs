@@ -1,4 +1,4 @@
-//! Single situations that the scripts do not have. All share one clusterset.
+//! Single situations that the scripts do not have. Those of a test share one clusterset.
 
 mod balancing;
 mod connections;
@@ -15,16 +15,17 @@ type Check = Box<dyn FnOnce(&Running)>;
 
 #[test]
 fn unusual_clients_and_servers_work_and_get_round_no_rule() {
+    run(&[protocols::CASES, connections::CASES, balancing::CASES].concat());
+}
+
+#[test]
+fn policies_choose_endpoints_connections_and_versions() {
+    run(&[routes::CASES, versions::CASES].concat());
+}
+
+fn run(cases: &[fn(&mut Lab) -> Check]) {
     let mut lab = Lab::new();
-    let cases = [
-        protocols::CASES,
-        connections::CASES,
-        balancing::CASES,
-        routes::CASES,
-        versions::CASES,
-    ]
-    .concat();
-    let checks: Vec<Check> = cases.into_iter().map(|prepare| prepare(&mut lab)).collect();
+    let checks: Vec<Check> = cases.iter().map(|prepare| prepare(&mut lab)).collect();
     let lab = lab.start();
     checks.into_iter().for_each(|check| check(&lab));
 }
