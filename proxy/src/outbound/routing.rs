@@ -121,7 +121,7 @@ impl<'r> Router<'r> {
         let decision = decide(&called.routes, &*head, state, rng);
         let rule = decision.rule.cloned();
         record.labels.rule = (rule.as_ref()).map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
-        // As in Istio, the rule and its backend also change the responses of this process.
+        // As in Istio, the rule and its backend also change the responses of this process, except those to preflights.
         let of_rule = |mut answer: LocalResponse| {
             if let Some(rule) = &rule {
                 if let Some(backend) = meant_backend(rule, &decision.verdict, state) {
@@ -131,8 +131,11 @@ impl<'r> Router<'r> {
             }
             Box::new(answer)
         };
-        if let Some(answer) = rule.as_ref().and_then(|rule| preflight(rule, head, rng)) {
-            return Err(of_rule(answer));
+        if let Some(rule) = &rule
+            && let Some(answer) = rule.cors.as_ref().and_then(|cors| answer::preflight(cors, head))
+        {
+            // As in Istio, an injected error comes first.
+            return Err(aborted(rule, head, rng).map_or_else(|| answer.into(), of_rule));
         }
         let backend = match decision.verdict {
             Verdict::Passed => return Ok(Target::new(session, head, rule, called, None)),
@@ -198,12 +201,6 @@ impl<'r> Router<'r> {
 
 fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {
     answer::error(head, 503, &error.to_string()).into()
-}
-
-/// The answer to a preflight request that the rule covers. As in Istio, an injected error comes first.
-fn preflight(rule: &Rule, head: &RequestHead, rng: &mut impl rand::Rng) -> Option<LocalResponse> {
-    let answer = answer::preflight(rule.cors.as_ref()?, head)?;
-    Some(aborted(rule, head, rng).unwrap_or(answer))
 }
 
 /// The error that the rule injects into this request.

@@ -121,6 +121,9 @@ def single(way: Way, request: Request) -> Observed:
     response = send(way, request, identifier)
     headers = {name.lower(): value for name, value in response.headers}
     outcome = chosen(response.headers, RESPONSE_HEADERS, "response")
+    # An empty list allows as little as none.
+    if outcome.get("response access-control-allow-headers") == "":
+        del outcome["response access-control-allow-headers"]
     if request.get("form") == "grpc":
         outcome["grpc"] = int(headers.get("grpc-status", GRPC_OF_HTTP.get(response.status, 2)))
     else:

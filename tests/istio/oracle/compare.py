@@ -90,13 +90,14 @@ class Comparison:
         """The objects that both sides accept."""
         objects, valid = case["objects"], []
         for one, refusal, findings in zip(objects, self.istio.refusals(objects), self.tombolo.check(objects)):
-            if bool(refusal) == bool(findings.problems) or not refusal and self.is_unusable(case, one):
+            if bool(refusal) == bool(findings.problems):
                 self.counts["objects agree in validity"] += 1
-                valid += [one] * (not refusal and not findings.problems)
+                valid += [] if refusal else [one]
                 continue
-            if not refusal and all("key 'connection.sni'" in problem for problem in findings.problems):
+            rows = [differences.row_of_problem(problem) for problem in findings.problems]
+            if rows and all(rows):
                 self.counts["objects differ as the guide says"] += 1
-                self.differences[differences.UNEVALUATED] += 1
+                self.differences.update(set(rows))
                 continue
             if refusal:
                 # In the smallest object, a warning can only be about the mistake.
@@ -109,13 +110,6 @@ class Comparison:
             self.counts["objects disagree"] += 1
             print(f"{title}: Istio: {refusal or 'valid'}; Tombolo: {findings}\n{json.dumps(one)}", flush=True)
         return valid
-
-    def is_unusable(self, case: Case, one: Object) -> bool:
-        try:
-            self.istio.load(Question(case["side"], [one]), case["requests"])
-        except Unusable:
-            return True
-        return False
 
     def smallest(self, case: Case, result: Result) -> tuple[Case, Result]:
         symptom = result.symptom()

@@ -140,9 +140,18 @@ ANSWERS: dict[str, Callable[[Answer, Request, Outcome], Outcome]] = {
 # The rows about the validity of objects.
 APPLIED_WITH_WARNING = "some objects that Istio refuses"
 
-UNEVALUATED = "`remote.ip`, `connection.sni` and `:path` in `when`"
+# Those about objects that only Istio accepts, each with the problem that Tombolo reports.
+REFUSED = {
+    "`remote.ip`, `connection.sni` and `:path` in `when`": r"key 'connection\.sni' is not known",
+    "the `redirectCode` 300, 304 to 306, and above 308": r"redirectCode is (300|30[4-69]|3[1-9]\d);",
+}
 
-NAMES = [*QUESTIONS, *ANSWERS, APPLIED_WITH_WARNING, UNEVALUATED]
+NAMES = [*QUESTIONS, *ANSWERS, APPLIED_WITH_WARNING, *REFUSED]
+
+
+def row_of_problem(problem: str) -> str:
+    """The row that allows Tombolo to report a problem in an object that Istio accepts, or nothing."""
+    return next((name for name, pattern in REFUSED.items() if re.search(pattern, problem)), "")
 
 
 @dataclass

@@ -96,6 +96,9 @@ struct Source<'a> {
 pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Findings) -> Option<Routes> {
     let spec: Spec = spec(object, findings)?;
     let parents = parents(&spec.hosts, object, findings);
+    if spec.http.is_empty() && spec.tcp.is_empty() && spec.tls.is_empty() {
+        findings.warning("spec", "has no rule");
+    }
     let mut entries = Vec::new();
     for (at, route) in spec.http.into_iter().enumerate() {
         entries.extend(route.entries(

@@ -127,6 +127,7 @@ fn what_istio_refuses_still_applies_with_a_warning() {
     }
     let table = [
         (json!({ "hosts": ["*"] }), "spec.hosts[0]"),
+        (json!({ "http": [] }), "spec"),
         (json!({ "exportTo": ["~"] }), "spec.exportTo[0]"),
         (
             json!({ "hosts": ["web", "a.b.example"], "tcp": [{ "route": [{ "destination": { "host": "a" } }] }] }),

@@ -75,11 +75,7 @@ mod tests {
         let object = |kind: &str, name: &str, spec: Value| json!({ "apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": { "name": name, "namespace": "shop" }, "spec": spec, "status": {} });
         let objects = [
             object("DestinationRule", "whole", json!({ "host": "web" })),
-            object(
-                "VirtualService",
-                "partly",
-                json!({ "hosts": ["web"], "exportTo": ["~"] }),
-            ),
+            object("VirtualService", "partly", json!({ "hosts": ["web"], "tcp": [] })),
             object(
                 "VirtualService",
                 "wrong",
