@@ -133,7 +133,9 @@ pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalResponse {
             grpc_status(grpc::UNKNOWN, REASON)
         }
         Abort::Http(status) => error_of(request, status, REASON),
-        Abort::Grpc(code) => grpc_status(code, REASON),
+        Abort::Grpc(code) if request.is_grpc() => grpc_status(code, REASON),
+        // As in Istio, other clients get no gRPC status.
+        Abort::Grpc(_) => error_of(request, 200, REASON),
     };
     answer.because(Cause::Injected)
 }

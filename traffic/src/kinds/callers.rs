@@ -27,6 +27,12 @@ impl Callers {
             }
             return Self::default();
         }
+        let resolved = export_to
+            .iter()
+            .map(|to| if to == "." { own.as_str() } else { to });
+        if resolved.collect::<BTreeSet<_>>().len() < export_to.len() {
+            findings.warning("spec.exportTo", "names a namespace twice");
+        }
         let namespaces = export_to.iter().enumerate().filter_map(|(at, to)| {
             let namespace = if to == "." {
                 Some(own.clone())

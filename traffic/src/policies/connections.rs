@@ -21,7 +21,12 @@ impl Policies {
                     .any(|parent| parent.host.covers(service).is_some())
         });
         let mut concerned: Vec<_> = concerned.collect();
-        concerned.sort_by_key(|(origin, _)| origin.name.namespace != self.caller);
+        concerned.sort_by_key(|(origin, routes)| {
+            (
+                origin.name.namespace != self.caller,
+                routes.callers.namespaces.is_none(),
+            )
+        });
         let entries = concerned.into_iter().flat_map(|(_, routes)| &routes.connections);
         let entries = entries.filter(|entry| {
             entry.server_name.is_some() == carries_tls(port)

@@ -70,6 +70,8 @@ struct Candidate<'a> {
     /// A lower number is more exact.
     exactness: u8,
     is_of_import: bool,
+    /// Whether it is exported to all namespaces.
+    is_public: bool,
     /// Those for this port and caller.
     entries: Vec<&'a Entry>,
 }
@@ -107,8 +109,9 @@ impl Policies {
         let mut losers: Vec<_> = standard
             .extract_if(.., |one| has_grpc && one.is(Kind::HttpRoute))
             .collect();
-        // Of several VirtualServices only one counts: one of the caller's namespace, the most exact host, the oldest.
-        istio.sort_by_key(|one| (!one.is_in(&self.caller), one.exactness, one.origin));
+        // Of several VirtualServices only one counts: one of the caller's namespace, the most exact host, one that names the caller in
+        // `exportTo`, the oldest.
+        istio.sort_by_key(|one| (!one.is_in(&self.caller), one.exactness, one.is_public, one.origin));
         losers.extend(istio.split_off(istio.len().min(1)));
         let is_standard = match (standard.first(), istio.first()) {
             (Some(first), Some(other)) => is_own || first.origin <= other.origin,
@@ -171,6 +174,7 @@ impl Policies {
             origin,
             exactness,
             is_of_import: !is_of_service,
+            is_public: routes.callers.namespaces.is_none(),
             entries: entries.collect(),
         };
         let exists = match origin.name.kind {

@@ -146,6 +146,7 @@ impl Site {
                 data_dir: "unused".into(),
             },
             section: Section {
+                labels: Default::default(),
                 namespace: "shop".parse().unwrap(),
                 service_account: "client".to_owned().try_into().unwrap(),
                 range: format!("127.101.{number}.0/24").parse().unwrap(),

@@ -141,13 +141,12 @@ impl Changes {
         self.templates.splice(..0, kept.cloned());
     }
 
-    /// Moves the constant changes of a single destination to its rule. Istio makes one list of both, in which all removals come first.
+    /// Moves the constant changes of a single destination to its rule. Istio makes one list of both, in which removals come first and additions last.
     pub(super) fn merge_into(&mut self, rule: &mut Self) {
         for (own, all) in [
             (&mut self.request, &mut rule.request),
             (&mut self.response, &mut rule.response),
         ] {
-            all.add.retain(|(name, _)| !sets(own, name));
             all.remove.append(&mut own.remove);
             all.set.append(&mut own.set);
             all.add.append(&mut own.add);
