@@ -211,7 +211,7 @@ $(CARGO_FUZZ):
 integrations: build ## With Chromium, Prometheus, the OpenTelemetry collector and OPA; pictures of the live page are in target/screenshots
 	@{ command -v chromedriver && command -v prometheus; } >/dev/null || { $(SUDO) apt-get update -qq; \
 	    $(SUDO) apt-get install -y -qq --no-install-recommends chromium chromium-driver fonts-dejavu-core prometheus; }
-	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1
+	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier::
 
 .PHONY: kubernetes
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root
@@ -281,12 +281,15 @@ istio-tools: $(ORACLE_PYTHON)
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
 .PHONY: earlier
-earlier: build release ## Clusters of this version and of the earlier release fail over to each other
+earlier: build release ## Clusters of this version and of the earlier release fail over to each other, and their sidecars call each other
 	$(call earlier-binary,$(EARLIER))
 	for cluster in aks-westeurope gke-us-central1; do \
 	    TOMBOLO_EARLIER_BIN=$(TARGET)/earlier-$(EARLIER)/release/tombolo TOMBOLO_EARLIER_CLUSTER=$$cluster \
 	        $(RELEASED) $(CHAOS) --out target/chaos-earlier cluster-vanishes gateway-killed; \
 	done
+	$(call earlier-binary,$(EARLIER_MESH))
+	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_MESH)/release/tombolo) \
+	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored earlier::
 
 .PHONY: scale
 scale: programs ## The agent at real API servers: an export's way in three clusters, thousands of services, lost gateways
