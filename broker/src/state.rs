@@ -92,7 +92,7 @@ pub struct State {
 
 /// Result of applying one log entry.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// One for each command, in order.
     pub verdicts: Vec<Verdict>,
     /// Entries that changed, each once.
@@ -110,7 +110,7 @@ struct Entry<'a> {
 }
 
 /// Applies the log entry at `index`.
-pub fn apply(state: &mut State, index: u64, batch: Batch) -> Applied {
+pub fn apply(state: &mut State, index: u64, batch: Batch) -> ApplyResult {
     state.clock_ms = state.clock_ms.max(batch.unix_ms);
     state.applied = index;
     let mut entry = Entry {
@@ -125,7 +125,7 @@ pub fn apply(state: &mut State, index: u64, batch: Batch) -> Applied {
         .into_iter()
         .map(|command| entry.decide(command))
         .collect();
-    Applied {
+    ApplyResult {
         verdicts,
         changed: entry.changed.into_iter().collect(),
     }

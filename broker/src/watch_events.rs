@@ -11,7 +11,7 @@ use tombolo_wire::v1::entry_key::Key;
 use tombolo_wire::v1::watch_event::Event;
 
 use crate::state::{EntryKey, Member, State, StoredExport, Trust};
-use crate::watch_log::{Missed, WatchLog};
+use crate::watch_log::{CatchUp, WatchLog};
 
 /// Current value of an entry. It is cheap to create, so that it can be read under a lock. Call [`Self::event`] after
 /// the lock is released.
@@ -121,9 +121,9 @@ fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
 /// drill, which clients do not cache, and the broker list, because the client may have it from a broker of an older
 /// release.
 #[must_use]
-pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> Missed {
+pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
-    if let (Missed::Changes(keys), true) = (&mut missed, is_new_stream) {
+    if let (CatchUp::Changes(keys), true) = (&mut missed, is_new_stream) {
         keys.insert(EntryKey::Brokers);
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));

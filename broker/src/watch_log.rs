@@ -18,7 +18,7 @@ pub struct WatchLog {
 
 /// The changes that a watcher at some revision does not have yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Missed {
+pub enum CatchUp {
     /// These entries changed. The set may be empty.
     Changes(BTreeSet<EntryKey>),
     /// The log does not reach back to that revision, or the revision is unknown: send the full state.
@@ -58,12 +58,12 @@ impl WatchLog {
 
     /// What changed after `revision`. A revision above `applied` comes from another history and counts as compacted.
     #[must_use]
-    pub fn since(&self, revision: u64, applied: u64) -> Missed {
+    pub fn since(&self, revision: u64, applied: u64) -> CatchUp {
         if revision < self.compacted || revision > applied {
-            return Missed::Compacted;
+            return CatchUp::Compacted;
         }
         let start = self.changes.partition_point(|(changed, _)| *changed <= revision);
-        Missed::Changes(self.changes.range(start..).map(|(_, key)| key.clone()).collect())
+        CatchUp::Changes(self.changes.range(start..).map(|(_, key)| key.clone()).collect())
     }
 }
 
@@ -77,8 +77,8 @@ mod tests {
         EntryKey::Drill(DrillId(n))
     }
 
-    fn changes(keys: &[u64]) -> Missed {
-        Missed::Changes(keys.iter().copied().map(key).collect())
+    fn changes(keys: &[u64]) -> CatchUp {
+        CatchUp::Changes(keys.iter().copied().map(key).collect())
     }
 
     #[test]
@@ -88,11 +88,11 @@ mod tests {
         log.push(7, []);
         log.push(8, [key(1), key(2)]);
         for (revision, expected) in [
-            (4, Missed::Compacted),
+            (4, CatchUp::Compacted),
             (5, changes(&[1, 2])),
             (6, changes(&[1, 2])),
             (8, changes(&[])),
-            (9, Missed::Compacted),
+            (9, CatchUp::Compacted),
         ] {
             assert_eq!(log.since(revision, 8), expected, "since {revision}");
         }
@@ -103,12 +103,12 @@ mod tests {
         let mut log = WatchLog::new(3, 0);
         log.push(1, [key(1), key(2)]);
         log.push(2, [key(3), key(4)]);
-        assert_eq!(log.since(0, 2), Missed::Compacted);
+        assert_eq!(log.since(0, 2), CatchUp::Compacted);
         assert_eq!(log.since(1, 2), changes(&[3, 4]));
         log.push(3, [key(5), key(6), key(7), key(8)]);
         assert_eq!(
             log.since(2, 3),
-            Missed::Compacted,
+            CatchUp::Compacted,
             "one entry alone is over the limit"
         );
         assert_eq!(log.since(3, 3), changes(&[]));

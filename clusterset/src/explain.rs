@@ -4,7 +4,7 @@
 use crate::endpoint::{IpFamily, Protocol};
 use crate::export::{ExportRecord, ServicePort};
 use crate::locality::Locality;
-use crate::merge::{Merged, by_precedence, merge};
+use crate::merge::{MergeResult, by_precedence, merge};
 use crate::name::{ClusterId, ServiceKey};
 use crate::policy::LossPolicy;
 use crate::reachability::{Lease, Link, Verdict, WITHDRAW_GRACE};
@@ -68,7 +68,7 @@ pub struct Explanation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MergeExplanation {
     /// The result.
-    pub merged: Merged,
+    pub merged: MergeResult,
     /// The exports in order of precedence, winner first.
     pub precedence: Vec<RankedExport>,
     /// Why the winner precedes the second export. None if there is only one.

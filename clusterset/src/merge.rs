@@ -62,7 +62,7 @@ impl Conflict {
 
 /// The result of a merge.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Merged {
+pub struct MergeResult {
     /// The properties of the winner, with the union of all ports.
     pub spec: ServiceSpec,
     /// The cluster whose export has precedence.
@@ -78,7 +78,7 @@ pub struct Merged {
 
 /// Merges all `records` of one service, in any order. None if there are none.
 #[must_use]
-pub fn merge(records: &[&ExportRecord]) -> Option<Merged> {
+pub fn merge(records: &[&ExportRecord]) -> Option<MergeResult> {
     let records = by_precedence(records);
     let winner = records.first()?;
     let union = ports::union(&records);
@@ -92,7 +92,7 @@ pub fn merge(records: &[&ExportRecord]) -> Option<Merged> {
         ip_families: without_duplicates(&own.ip_families),
         ..own.clone()
     };
-    Some(Merged {
+    Some(MergeResult {
         serves: records
             .iter()
             .map(|record| {

@@ -11,7 +11,7 @@ use crate::snapshot::{GatewayPort, Import};
 
 /// One place to listen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct ListenAddress {
     /// VIP or stand-in, and port.
     pub address: SocketAddr,
     /// TCP or UDP.
@@ -31,7 +31,7 @@ pub struct Target {
 
 /// What a gateway tells of a place that it has bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bound {
+pub struct ListenerState {
     /// What it stands for. A place that is bound never changes it.
     pub target: Target,
     /// Whether a flow that comes now can be served: there is an endpoint that may be used, and a path to it.
@@ -39,22 +39,22 @@ pub struct Bound {
 }
 
 /// All places that a gateway has bound.
-pub type BoundPlaces = BTreeMap<Place, Bound>;
+pub type BoundPlaces = BTreeMap<ListenAddress, ListenerState>;
 
 /// What to do so that what is bound becomes what is wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Listen there.
-    Bind(Place, Target),
+    Bind(ListenAddress, Target),
     /// It is bound and stands for something else from now on: flows that run stay with what they had.
-    Retarget(Place, Target),
+    Retarget(ListenAddress, Target),
     /// Accept nothing more there. Flows that run end by themselves.
-    Unbind(Place),
+    Unbind(ListenAddress),
 }
 
 /// The places of one import, in the order of its ports. SCTP has none.
 #[must_use]
-pub fn places_of(import: &Import) -> Vec<(Place, Target)> {
+pub fn places_of(import: &Import) -> Vec<(ListenAddress, Target)> {
     match import.spec.service_type {
         ServiceType::ClusterSetIp => vip_places(import),
         ServiceType::Headless => stand_in_places(import),
@@ -63,9 +63,9 @@ pub fn places_of(import: &Import) -> Vec<(Place, Target)> {
 
 /// The places of one import at `address`, where the platform has given it ports of the gateways.
 #[must_use]
-pub fn gateway_places(import: &Import, address: IpAddr) -> Vec<(Place, Target)> {
+pub fn gateway_places(import: &Import, address: IpAddr) -> Vec<(ListenAddress, Target)> {
     let place = |(wanted, listen): (&GatewayPort, &u16)| {
-        let place = Place {
+        let place = ListenAddress {
             address: SocketAddr::new(address, *listen),
             protocol: wanted.protocol,
         };
@@ -86,7 +86,10 @@ pub fn gateway_places(import: &Import, address: IpAddr) -> Vec<(Place, Target)> 
 
 /// The actions from what is bound to what is wanted, unbinds first so that descriptors are free.
 #[must_use]
-pub fn reconcile(bound: &BTreeMap<Place, Target>, wanted: &BTreeMap<Place, Target>) -> Vec<Action> {
+pub fn reconcile(
+    bound: &BTreeMap<ListenAddress, Target>,
+    wanted: &BTreeMap<ListenAddress, Target>,
+) -> Vec<Action> {
     let gone = bound.keys().filter(|place| !wanted.contains_key(place));
     let changes = wanted
         .iter()
@@ -98,7 +101,7 @@ pub fn reconcile(bound: &BTreeMap<Place, Target>, wanted: &BTreeMap<Place, Targe
     gone.map(|place| Action::Unbind(*place)).chain(changes).collect()
 }
 
-fn vip_places(import: &Import) -> Vec<(Place, Target)> {
+fn vip_places(import: &Import) -> Vec<(ListenAddress, Target)> {
     let mut places = Vec::new();
     for ip in &import.ips {
         for port in import
@@ -107,7 +110,7 @@ fn vip_places(import: &Import) -> Vec<(Place, Target)> {
             .iter()
             .filter(|port| port.protocol != Protocol::Sctp)
         {
-            let place = Place {
+            let place = ListenAddress {
                 address: SocketAddr::new(*ip, port.port),
                 protocol: port.protocol,
             };
@@ -127,7 +130,7 @@ fn vip_places(import: &Import) -> Vec<(Place, Target)> {
 
 /// A headless name resolves to the endpoint itself, at the endpoint's own port: there is no translation, so a stand-in
 /// listens on that port too.
-fn stand_in_places(import: &Import) -> Vec<(Place, Target)> {
+fn stand_in_places(import: &Import) -> Vec<(ListenAddress, Target)> {
     let mut places = Vec::new();
     for (cluster, imported) in &import.clusters {
         for port in imported
@@ -139,7 +142,7 @@ fn stand_in_places(import: &Import) -> Vec<(Place, Target)> {
                 let Some(stand_in) = imported.stand_ins.get(&endpoint.address) else {
                     continue;
                 };
-                let place = Place {
+                let place = ListenAddress {
                     address: SocketAddr::new(*stand_in, number),
                     protocol: port.protocol,
                 };
@@ -164,8 +167,8 @@ mod tests {
     use super::*;
     use crate::fixtures::{World, endpoint, id};
 
-    fn place(text: &str) -> Place {
-        Place {
+    fn place(text: &str) -> ListenAddress {
+        ListenAddress {
             address: text.parse().unwrap(),
             protocol: Protocol::Tcp,
         }

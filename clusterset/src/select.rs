@@ -200,7 +200,7 @@ pub fn plan_in(
     let only_node = locality::only_node(&import.spec, from);
     let mut left_out = Vec::new();
     let mut pools = Pools::new(preference, is_local_first(&import.spec));
-    for order::Placed {
+    for order::RankedExporter {
         id,
         imported,
         position,

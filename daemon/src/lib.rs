@@ -1,7 +1,7 @@
 //! The common base of all roles. It knows nothing about clusters and services.
 //!
 //! - Pure modules: [`backoff`], [`log_limit`].
-//! - State that tasks share: [`crowd`] (limits concurrent connections), [`pending_connections`] (limits unauthenticated
+//! - State that tasks share: [`connection_limit`] (limits concurrent connections), [`pending_connections`] (limits unauthenticated
 //!   connections), [`ready`] (readiness), [`shutdown`] (draining).
 //! - [`relay`]: forwards bytes between two connections.
 //! - [`seam`]: network, disk, clock and entropy as traits, so that tests can replace them.
@@ -15,7 +15,7 @@
 )]
 
 pub mod backoff;
-pub mod crowd;
+pub mod connection_limit;
 pub mod log_limit;
 pub mod pending_connections;
 pub mod ready;

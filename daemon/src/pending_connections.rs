@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::crowd::Full;
+use crate::connection_limit::LimitError;
 
 /// Counts the unauthenticated connections.
 #[derive(Debug)]
@@ -56,16 +56,16 @@ impl<K: Ord + Clone> PendingConnections<K> {
     ///
     /// # Errors
     /// The limit that was reached.
-    pub fn admit(&self, source: K) -> Result<PendingConnection<K>, Full> {
+    pub fn admit(&self, source: K) -> Result<PendingConnection<K>, LimitError> {
         let mut state = self.state.lock();
         let of_source = state.by_source.get(&source).map_or(0, BTreeMap::len);
         if of_source >= self.max_per_source {
-            return Err(Full::Source {
+            return Err(LimitError::Source {
                 max: self.max_per_source,
             });
         }
         if state.all >= self.max && !state.make_room(of_source + 1) {
-            return Err(Full::All { max: self.max });
+            return Err(LimitError::All { max: self.max });
         }
         let (connection, replaced) = oneshot::channel();
         let number = state.next;
@@ -132,10 +132,10 @@ impl<K: Ord> State<K> {
 
 impl<K: Ord> PendingConnection<K> {
     /// Resolves when another connection has replaced this one, with the limit that caused it. Cancel-safe.
-    pub async fn until_replaced(&mut self) -> Full {
+    pub async fn until_replaced(&mut self) -> LimitError {
         // Nothing is sent; the end of the channel is the signal.
         let _ = (&mut self.replaced).await;
-        Full::All { max: self.max }
+        LimitError::All { max: self.max }
     }
 }
 
@@ -155,17 +155,17 @@ mod tests {
     async fn a_new_connection_replaces_the_oldest_of_the_largest_source() {
         let pending = PendingConnections::new(5, 3);
         let mut large: Vec<_> = (0..3).map(|_| pending.admit("large").unwrap()).collect();
-        assert_eq!(pending.admit("large").unwrap_err(), Full::Source { max: 3 });
+        assert_eq!(pending.admit("large").unwrap_err(), LimitError::Source { max: 3 });
         let mut small: Vec<_> = (0..2).map(|_| pending.admit("small").unwrap()).collect();
         let mut new = pending.admit("new").unwrap();
-        assert_eq!(large[0].until_replaced().await, Full::All { max: 5 });
+        assert_eq!(large[0].until_replaced().await, LimitError::All { max: 5 });
         let kept = large[1..].iter_mut().chain(&mut small).chain([&mut new]);
         assert!(
             kept.map(|connection| connection.until_replaced().now_or_never())
                 .all(|lost| lost.is_none())
         );
         // No source has more connections than "new" would have.
-        assert_eq!(pending.admit("new").unwrap_err(), Full::All { max: 5 });
+        assert_eq!(pending.admit("new").unwrap_err(), LimitError::All { max: 5 });
         drop((large, small, new));
         assert!(pending.is_empty() && pending.state.lock().by_source.is_empty());
     }

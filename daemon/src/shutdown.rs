@@ -117,7 +117,7 @@ impl Shutdown {
     }
 
     /// Waits until the drain has begun and all guards are dropped, at most until [`RESET_TIME`] after the deadline.
-    pub async fn drained(&self) -> Drained {
+    pub async fn drained(&self) -> DrainResult {
         let end = self.drain_deadline().await + RESET_TIME;
         loop {
             // Subscribe before the check, so that the drop of the last guard is not missed.
@@ -134,9 +134,9 @@ impl Shutdown {
     }
 
     /// The guards that exist now.
-    pub fn held(&self) -> Drained {
+    pub fn held(&self) -> DrainResult {
         let held = self.shared.held.lock();
-        Drained {
+        DrainResult {
             remaining: held.iter().map(|(name, count)| (name.clone(), *count)).collect(),
         }
     }
@@ -195,12 +195,12 @@ impl Drop for DrainGuard {
 /// How a drain ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct Drained {
+pub struct DrainResult {
     /// Names and counts of the remaining guards.
     pub remaining: Vec<(Cow<'static, str>, usize)>,
 }
 
-impl Drained {
+impl DrainResult {
     /// Whether all work ended or was reset in time.
     pub fn is_clean(&self) -> bool {
         self.remaining.is_empty()
@@ -208,7 +208,7 @@ impl Drained {
 }
 
 /// `nothing`, or `3 × flow, 1 × stream`.
-impl Display for Drained {
+impl Display for DrainResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_clean() {
             return f.write_str("nothing");

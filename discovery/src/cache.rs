@@ -25,7 +25,7 @@ const HEAD_LEN: usize = 16;
 
 /// The content of the cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cached {
+pub struct CacheContents {
     /// The state.
     pub watched: ClustersetState,
     /// When a broker last confirmed it, milliseconds since the Unix epoch.
@@ -110,7 +110,7 @@ pub fn encode(head: &CacheHeader<'_>, watched: &ClustersetState) -> Vec<u8> {
 ///
 /// # Errors
 /// [`CacheError`].
-pub fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Cached, CacheError> {
+pub fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<CacheContents, CacheError> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(CacheError::NotACache)?;
     let (version, rest) = rest.split_first_chunk::<4>().ok_or(CacheError::Damaged)?;
     let found = u32::from_be_bytes(*version);
@@ -141,7 +141,7 @@ pub fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Cached, CacheError> {
         let entry = v1::Entry::decode_length_delimited(&mut body).map_err(|_| CacheError::Damaged)?;
         left_out += usize::from(watched.apply(&entry, &mut Changes::default()).is_err());
     }
-    Ok(Cached {
+    Ok(CacheContents {
         watched,
         confirmed_unix_ms: head.confirmed_unix_ms,
         local: version.local,
@@ -224,7 +224,7 @@ mod tests {
         let cached = decode(&cluster(), &bytes).unwrap();
         assert_eq!(
             cached,
-            Cached {
+            CacheContents {
                 watched: sample(),
                 confirmed_unix_ms: 77,
                 local: 5,

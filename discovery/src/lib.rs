@@ -52,6 +52,6 @@ pub use platform::{
     AssignedAddresses, AssignmentProblem, ExportState, ImportState, OwnGateways, PlatformEvent,
     RequiredAddresses, View,
 };
-pub use shell::join::{JoinArgs, JoinError, Joined, join, leave};
+pub use shell::join::{JoinArgs, JoinError, JoinResult, join, leave};
 pub use shell::platform::{Attachment, Leadership, Platform, Source};
 pub use shell::run::{Error, run};

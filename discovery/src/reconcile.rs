@@ -96,7 +96,7 @@ pub struct Setup {
 
 /// State that was loaded from disk at startup.
 #[derive(Debug, Default)]
-pub struct Restored {
+pub struct SavedState {
     /// `exports.json`.
     pub identities: ExportIdentities,
     /// The cached state of the clusterset.
@@ -110,7 +110,7 @@ pub struct Restored {
 impl Reconciler {
     /// Starts from the stored state. `now_unix_ms` ensures that snapshot versions increase across restarts.
     #[must_use]
-    pub fn new(setup: Setup, restored: Restored, now_unix_ms: u64) -> Self {
+    pub fn new(setup: Setup, restored: SavedState, now_unix_ms: u64) -> Self {
         let Setup {
             site,
             gateways,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tombolo_clusterset::ClusterId;
 
-use crate::cache::{self, CacheError, CacheHeader, Cached};
+use crate::cache::{self, CacheContents, CacheError, CacheHeader};
 use crate::watched::ClustersetState;
 
 /// Interval between two writes of changed exports, for each MiB that they have.
@@ -80,7 +80,7 @@ impl StoredState {
     ///
     /// # Errors
     /// If a part is damaged or belongs to another cluster.
-    pub fn decode(&self, cluster: &ClusterId) -> Result<Cached, CacheError> {
+    pub fn decode(&self, cluster: &ClusterId) -> Result<CacheContents, CacheError> {
         let mut cached = cache::decode(cluster, &self.members)?;
         let state = &mut cached.watched;
         state.trust.roots.clear();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::places::{Place, Target, gateway_places, places_of};
+use tombolo_clusterset::places::{ListenAddress, Target, gateway_places, places_of};
 use tombolo_clusterset::reachability::verdict;
 use tombolo_clusterset::{ClusterId, Import, Lease, Link, LinkState, ServiceKey, Snapshot, Verdict};
 
@@ -39,7 +39,7 @@ pub enum ListenOn {
 #[derive(Debug)]
 struct Service {
     import: Arc<Import>,
-    places: Vec<(Place, Target)>,
+    places: Vec<(ListenAddress, Target)>,
 }
 
 /// The wanted listeners for all imports, updated per service.
@@ -47,12 +47,12 @@ struct Service {
 pub struct Listeners {
     on: ListenOn,
     services: BTreeMap<ServiceKey, Service>,
-    wanted: BTreeMap<Place, Target>,
+    wanted: BTreeMap<ListenAddress, Target>,
     skipped: usize,
     /// The last known lease of each cluster.
     leases: BTreeMap<ClusterId, Lease>,
     /// Released gateway ports, with their old target and the time of the release.
-    quarantined: BTreeMap<Place, (Target, Instant)>,
+    quarantined: BTreeMap<ListenAddress, (Target, Instant)>,
 }
 
 impl Listeners {
@@ -152,7 +152,7 @@ impl Listeners {
 
     /// All wanted listeners, at most [`LISTENERS_MAX`].
     #[must_use]
-    pub fn wanted(&self) -> &BTreeMap<Place, Target> {
+    pub fn wanted(&self) -> &BTreeMap<ListenAddress, Target> {
         &self.wanted
     }
 
@@ -164,7 +164,12 @@ impl Listeners {
 
     /// Whether a new flow to `place` can be served now.
     #[must_use]
-    pub fn serves(&self, place: &Place, snapshot: &Snapshot, links: &BTreeMap<ClusterId, Link>) -> bool {
+    pub fn serves(
+        &self,
+        place: &ListenAddress,
+        snapshot: &Snapshot,
+        links: &BTreeMap<ClusterId, Link>,
+    ) -> bool {
         let target = self.wanted.get(place);
         let service = target.and_then(|target| self.services.get(&target.service));
         let (Some(target), Some(service)) = (target, service) else {

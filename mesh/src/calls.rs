@@ -25,9 +25,9 @@ const REMEMBERED: u64 = 8 * 24 * 60 * 60;
 
 /// The reports. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Reported(Arc<Mutex<(Calls, Edges)>>);
+pub(crate) struct CallReports(Arc<Mutex<(Calls, Edges)>>);
 
-impl Reported {
+impl CallReports {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new((
             Calls::new(CALLS_MAX),

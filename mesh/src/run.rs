@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
 use tombolo_clusterset::{Snapshot, confirmation};
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
 use tombolo_daemon::{Role, Seams, Shutdown};
@@ -26,7 +26,7 @@ use tombolo_wire::local::{
 use tombolo_wire::v1::agent_server::AgentServer;
 use tombolo_wire::v1::mesh_server::MeshServer;
 
-use crate::calls::Reported;
+use crate::calls::CallReports;
 use crate::confirmations::Confirmations;
 use crate::server::SidecarServer;
 use crate::view::View;
@@ -128,7 +128,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     } = config;
     let mut startup = Startup::new("mesh", site.cluster.as_str());
     let (has_identity, has_snapshot) = (startup.block("identity"), startup.block("snapshot"));
-    let calls = Reported::new();
+    let calls = CallReports::new();
     let (views, newest) = watch::channel(None::<Arc<View>>);
     let (reported, view) = (calls.clone(), newest.clone());
     startup.answer("/calls", move || {
@@ -217,7 +217,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         drills,
         agent,
         clock,
-        issuing: Crowd::new(ISSUING_MAX, ISSUING_PER_SOURCE),
+        issuing: ConnectionLimit::new(ISSUING_MAX, ISSUING_PER_SOURCE),
         sidecars: Sidecars::default(),
         sender: Arc::default(),
     };

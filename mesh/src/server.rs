@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tombolo_clusterset::{DrillId, DrillKind};
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::clock::{Clock, unix_ms};
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_wire::listen::Caller;
@@ -22,7 +22,7 @@ use tombolo_wire::v1::mesh_server::Mesh;
 use tombolo_wire::version::negotiate;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::calls::Reported;
+use crate::calls::CallReports;
 use crate::confirmations::Confirmations;
 use crate::follower::follow;
 use crate::view::View;
@@ -35,12 +35,12 @@ pub(crate) struct SidecarServer {
     pub(crate) drills: DrillFeed,
     pub(crate) agent: AgentConnection,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) calls: Reported,
+    pub(crate) calls: CallReports,
     pub(crate) confirmations: Arc<Mutex<Confirmations>>,
     /// Becomes true when the sidecars must connect to another process.
     pub(crate) is_ending: watch::Receiver<bool>,
     /// Certificates that are being issued, by the address of the caller.
-    pub(crate) issuing: Crowd<IpAddr>,
+    pub(crate) issuing: ConnectionLimit<IpAddr>,
     /// The sidecars that follow the drills.
     pub(crate) sidecars: Sidecars,
     /// The sidecar that sends the requests of the newest drill with HTTP faults. No other one may report about it.
@@ -241,12 +241,12 @@ mod tests {
             confirmations: Arc::default(),
             is_ending,
             views: watch::channel(None).1,
-            calls: Reported::new(),
+            calls: CallReports::new(),
             snapshots: SnapshotFeed::from_receiver(watch::channel(None).1),
             drills: DrillFeed::from_receiver(running),
             agent: AgentConnection::local(Path::new("/nowhere/mesh.sock"), Arc::clone(&seams.network)),
             clock: Arc::clone(&seams.clock),
-            issuing: Crowd::new(1, 1),
+            issuing: ConnectionLimit::new(1, 1),
             sidecars: Sidecars::default(),
             sender: Arc::default(),
         };

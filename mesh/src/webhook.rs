@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::mesh::SidecarSettings;
-use tombolo_daemon::crowd::source_of;
+use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};

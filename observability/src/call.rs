@@ -170,7 +170,7 @@ pub(crate) fn route_name(object: &ObjectName, place: &str) -> String {
 
 /// What was measured of a call.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Measured {
+pub struct Measurements {
     /// From the head of the request to the end of the response, or the lifetime of a connection.
     pub took: Duration,
     /// Bytes from the client: those of the body, or of the connection.

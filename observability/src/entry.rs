@@ -12,7 +12,7 @@ use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::Observer;
-use crate::call::{Details, Direction, Labels, Measured};
+use crate::call::{Details, Direction, Labels, Measurements};
 use crate::trace::Span;
 
 /// Longest method, authority or path in an entry, bytes.
@@ -95,7 +95,7 @@ pub struct Entry<'a> {
 impl<'a> Entry<'a> {
     pub(crate) fn new(
         observer: &Observer,
-        call: (&'a Labels, &Measured, &'a Details),
+        call: (&'a Labels, &Measurements, &'a Details),
         span: Option<Span>,
     ) -> Self {
         let (labels, measured, details) = call;

@@ -7,10 +7,10 @@ use tombolo_clusterset::edges::Security;
 use tombolo_traffic::{Kind, ObjectName};
 
 use crate::Observer;
-use crate::call::{Details, Direction, Labels, Measured};
+use crate::call::{Details, Direction, Labels, Measurements};
 use crate::workload::Workload;
 
-pub(crate) const MEASURED: Measured = Measured {
+pub(crate) const MEASURED: Measurements = Measurements {
     took: Duration::from_micros(2_500),
     request_bytes: 10,
     response_bytes: 2_000,

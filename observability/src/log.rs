@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
 use crate::Observer;
-use crate::call::{Details, Labels, Measured};
+use crate::call::{Details, Labels, Measurements};
 use crate::entry::Entry;
 use crate::trace::Span;
 
@@ -33,19 +33,19 @@ pub struct Log {
 struct Waiting {
     lines: Vec<u8>,
     /// Calls whose lines follow.
-    calls: Vec<Logged>,
+    calls: Vec<LogEntry>,
 }
 
 /// A call that gets a line.
 #[derive(Debug)]
-pub(crate) struct Logged {
-    pub(crate) call: (Labels, Measured, Details),
+pub(crate) struct LogEntry {
+    pub(crate) call: (Labels, Measurements, Details),
     pub(crate) span: Option<Span>,
     pub(crate) is_text: bool,
 }
 
 impl Log {
-    pub(crate) fn add(&self, observer: &Observer, call: Logged) {
+    pub(crate) fn add(&self, observer: &Observer, call: LogEntry) {
         let mut waiting = self.waiting.lock();
         if waiting.lines.is_empty() && waiting.calls.is_empty() {
             self.has_lines.notify_one();
@@ -57,7 +57,7 @@ impl Log {
     }
 
     fn make_lines(&self, observer: &Observer, Waiting { lines, calls }: &mut Waiting) {
-        for Logged { call, span, is_text } in calls.drain(..) {
+        for LogEntry { call, span, is_text } in calls.drain(..) {
             let entry = Entry::new(observer, (&call.0, &call.1, &call.2), span);
             let before = lines.len();
             if before == 0 {

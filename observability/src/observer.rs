@@ -11,11 +11,11 @@ use tombolo_clusterset::edges::{Edge, Edges, Security, Traffic};
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 use tombolo_traffic::telemetry::AccessLog;
 
-use crate::call::{Details, Direction, Labels, Measured};
+use crate::call::{Details, Direction, Labels, Measurements};
 use crate::calls::CallLog;
 use crate::entry::Entry;
 use crate::istio::IstioMetrics;
-use crate::log::{Log, Logged};
+use crate::log::{Log, LogEntry};
 use crate::series::{Connection, Table};
 use crate::spans::Spans;
 use crate::tap::Taps;
@@ -123,7 +123,7 @@ impl Observer {
     }
 
     /// Counts a request that has ended.
-    pub fn request(&self, labels: &Labels, measured: &Measured) {
+    pub fn request(&self, labels: &Labels, measured: &Measurements) {
         self.series.request(labels, measured);
     }
 
@@ -155,7 +155,7 @@ impl Observer {
     }
 
     /// Shows a call that has ended in the log, the taps and its trace.
-    pub fn show(&self, call: (&Labels, &Measured, Details), log: Option<AccessLog>, span: Option<Span>) {
+    pub fn show(&self, call: (&Labels, &Measurements, Details), log: Option<AccessLog>, span: Option<Span>) {
         let (labels, measured, details) = call;
         if span.is_some() || self.taps.are_open() {
             let entry = Entry::new(self, (labels, measured, &details), span);
@@ -167,7 +167,7 @@ impl Observer {
         }
         if let Some(AccessLog { is_text, .. }) = log.filter(|log| !log.only_errors || labels.is_error()) {
             let call = (labels.clone(), *measured, details);
-            self.log.add(self, Logged { call, span, is_text });
+            self.log.add(self, LogEntry { call, span, is_text });
         }
     }
 

@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tombolo_clusterset::edges::{Durations, Traffic};
 
-use crate::call::{Labels, Measured};
+use crate::call::{Labels, Measurements};
 use crate::workload::Workload;
 
 /// Upper bounds of the buckets for the sizes of bodies, bytes.
@@ -124,7 +124,7 @@ impl Table {
     }
 
     /// Counts a request that has ended.
-    pub(crate) fn request(&self, labels: &Labels, measured: &Measured) {
+    pub(crate) fn request(&self, labels: &Labels, measured: &Measurements) {
         let series = self.series(labels);
         let mut counts = series.lock();
         let Counts { totals, fresh, .. } = &mut *counts;

@@ -30,7 +30,7 @@ const BATCH_MAX: usize = 512;
 /// Spans that wait to be exported.
 #[derive(Debug, Default)]
 pub struct Spans {
-    waiting: Mutex<VecDeque<Ended>>,
+    waiting: Mutex<VecDeque<SpanRecord>>,
     has_spans: Notify,
     /// Spans that the collector has accepted.
     pub exported: Counter,
@@ -39,7 +39,7 @@ pub struct Spans {
 }
 
 #[derive(Debug)]
-struct Ended {
+struct SpanRecord {
     span: Span,
     began: SystemTime,
     is_failure: bool,
@@ -53,7 +53,7 @@ impl Spans {
             self.dropped.inc();
             return;
         }
-        waiting.push_back(Ended {
+        waiting.push_back(SpanRecord {
             span,
             began,
             is_failure,
@@ -74,7 +74,7 @@ impl Observer {
     /// Removes the oldest spans. Returns their number and the message for [`EXPORT_METHOD`]. None if no span waits.
     #[must_use]
     pub fn take_spans(&self) -> Option<(u64, Bytes)> {
-        let batch: Vec<Ended> = {
+        let batch: Vec<SpanRecord> = {
             let mut waiting = self.spans.waiting.lock();
             let count = waiting.len().min(BATCH_MAX);
             waiting.drain(..count).collect()
@@ -120,12 +120,12 @@ impl Observer {
 }
 
 fn encode(
-    Ended {
+    SpanRecord {
         span,
         began,
         is_failure,
         entry,
-    }: Ended,
+    }: SpanRecord,
 ) -> otlp::Span {
     let start =
         u64::try_from(began.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).unwrap_or_default();

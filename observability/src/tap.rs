@@ -10,7 +10,7 @@ use tombolo_clusterset::ServiceKey;
 
 use crate::entry::Entry;
 
-/// The path at which a sidecar takes a [`Filter`] as the query, and answers with a line for each [`Tapped`] call.
+/// The path at which a sidecar takes a [`Filter`] as the query, and answers with a line for each [`TapEvent`] call.
 pub const PATH: &str = "/tap";
 
 /// Most readers of one sidecar.
@@ -79,7 +79,7 @@ impl Filter {
 
 /// What a reader gets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Tapped {
+pub struct TapEvent {
     /// Calls before this one that the reader was too slow for.
     pub skipped: u64,
     /// The call.
@@ -89,7 +89,7 @@ pub struct Tapped {
 #[derive(Debug)]
 struct Tap {
     filter: Filter,
-    reader: mpsc::Sender<Tapped>,
+    reader: mpsc::Sender<TapEvent>,
     skipped: u64,
 }
 
@@ -105,7 +105,7 @@ impl Taps {
     ///
     /// # Errors
     /// There are too many readers.
-    pub fn open(&self, filter: Filter) -> Result<mpsc::Receiver<Tapped>, String> {
+    pub fn open(&self, filter: Filter) -> Result<mpsc::Receiver<TapEvent>, String> {
         let mut all = self.all.lock();
         all.retain(|tap| !tap.reader.is_closed());
         if all.len() >= TAPS_MAX {
@@ -136,7 +136,7 @@ impl Taps {
         self.are_open.store(!all.is_empty(), Ordering::Relaxed);
         for tap in all.iter_mut().filter(|tap| tap.filter.holds(entry)) {
             match tap.reader.try_reserve() {
-                Ok(place) => place.send(Tapped {
+                Ok(place) => place.send(TapEvent {
                     skipped: std::mem::take(&mut tap.skipped),
                     entry: entry.clone().into_owned(),
                 }),

@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tombolo_daemon::crowd::{Crowd, Full, Place};
+use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
-use tombolo_tunnel::{Ended, Flow, forward_telling};
+use tombolo_tunnel::{Flow, ForwardEnd, forward_telling};
 
 use self::client::Channel;
 pub(crate) use self::client::Client;
@@ -22,20 +22,20 @@ use self::datagrams::Relay;
 use crate::process::Process;
 use crate::stream::of_flow;
 use crate::telemetry::{End, FlowError, FlowRecord};
-use crate::upstream::{Attempt, Backend, Connected, Route, Upstream};
+use crate::upstream::{Attempt, Backend, BackendConnection, Route, Upstream};
 
 /// A limit for flows, in all and for each source address.
-pub(crate) type Limit = Crowd<IpAddr>;
+pub(crate) type Limit = ConnectionLimit<IpAddr>;
 
 /// Counts a flow against a limit. A drain waits until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    _place: Place<IpAddr>,
+    _place: ConnectionSlot<IpAddr>,
     _guard: DrainGuard,
 }
 
 impl Permit {
-    pub(crate) fn new(process: &Process, limit: &Limit, source: IpAddr) -> Result<Self, Full> {
+    pub(crate) fn new(process: &Process, limit: &Limit, source: IpAddr) -> Result<Self, LimitError> {
         Ok(Self {
             _place: limit.admit(source)?,
             _guard: process.shutdown.guard("flow"),
@@ -58,7 +58,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             connected = Box::pin(upstream.connect(&route)) => connected,
             () = client.abandoned() => return Err(FlowError::abandoned()),
         };
-        let Connected {
+        let BackendConnection {
             attempt,
             backend,
             attempts,
@@ -149,8 +149,8 @@ async fn between_connections(mut client: Stream, mut backend: Stream, count: imp
 
 async fn through_tunnel(local: Stream, flow: Box<Flow>, count: impl Fn(u64, u64) + Send + Sync) -> End {
     match forward_telling(local, flow, count).await.ended {
-        Ended::Normally => End::Completed,
-        Ended::ByLocal(reason) => End::ResetByLocal(reason),
-        Ended::ByFlow(reason) => End::ResetByTunnel(reason),
+        ForwardEnd::Normally => End::Completed,
+        ForwardEnd::ByLocal(reason) => End::ResetByLocal(reason),
+        ForwardEnd::ByFlow(reason) => End::ResetByTunnel(reason),
     }
 }

@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_observability::report::Report;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::IncomingFlow;
@@ -34,9 +34,9 @@ pub struct Gateway {
     /// The process and its backends.
     pub upstream: Arc<Upstream>,
     /// Flows of clients in this cluster.
-    clients: Crowd<IpAddr>,
+    clients: ConnectionLimit<IpAddr>,
     /// Flows from tunnels.
-    peers: Crowd<IpAddr>,
+    peers: ConnectionLimit<IpAddr>,
     rules: EndpointRules,
 }
 
@@ -66,8 +66,8 @@ impl Gateway {
     pub fn new(settings: Settings, flows_max: usize, per_source: usize) -> Arc<Self> {
         Arc::new(Self {
             upstream: Upstream::new(settings, None),
-            clients: Crowd::new(flows_max, per_source),
-            peers: Crowd::new(flows_max, per_source),
+            clients: ConnectionLimit::new(flows_max, per_source),
+            peers: ConnectionLimit::new(flows_max, per_source),
             rules: EndpointRules::default(),
         })
     }

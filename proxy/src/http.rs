@@ -16,7 +16,7 @@ mod upgrade;
 use std::pin::Pin;
 
 pub(crate) use self::downstream::{Downstream, Session};
-pub(crate) use self::exchange::{After, Exchange};
+pub(crate) use self::exchange::{Exchange, NextStep};
 pub(crate) use self::reply::Reply;
 pub(crate) use self::server::{Handler, serve};
 pub(crate) use self::target::{HeaderChange, Target};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tombolo_daemon::crowd::{Crowd, source_of};
+use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
 
 use self::admission::Admitter;
@@ -69,8 +69,8 @@ pub struct Inbound {
     application: Application,
     /// Authorizers are called like any other service.
     outbound: Arc<Outbound>,
-    connections: Crowd<IpAddr>,
-    unidentified: Crowd<IpAddr>,
+    connections: ConnectionLimit<IpAddr>,
+    unidentified: ConnectionLimit<IpAddr>,
     /// The application as a port without policies: its callers have applied them.
     port: Arc<Port>,
     policy: PolicyCache,
@@ -86,8 +86,8 @@ impl Inbound {
         Arc::new(Self {
             port: Arc::new(Port::new(&id, &none, None, None, process.now())),
             policy: PolicyCache::default(),
-            connections: Crowd::new(INBOUND_MAX, INBOUND_MAX),
-            unidentified: Crowd::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),
+            connections: ConnectionLimit::new(INBOUND_MAX, INBOUND_MAX),
+            unidentified: ConnectionLimit::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),
             application,
             outbound,
         })

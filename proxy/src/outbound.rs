@@ -22,7 +22,7 @@ use tombolo_clusterset::Namespace;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
 use tombolo_wire::local::RunningDrill;
@@ -38,7 +38,7 @@ pub use crate::policies::Workload;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
-use crate::upstream::{Attempt, Connected, NoRoute, Peer, Route, Settings, Upstream, View};
+use crate::upstream::{Attempt, BackendConnection, NoRoute, Peer, Route, Settings, Upstream, View};
 
 /// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -55,8 +55,8 @@ pub struct Outbound {
     /// The process and its backends.
     pub upstream: Arc<Upstream>,
     /// The clients of a sidecar share an address, so no limit is per address.
-    connections: Crowd<IpAddr>,
-    datagrams: Crowd<IpAddr>,
+    connections: ConnectionLimit<IpAddr>,
+    datagrams: ConnectionLimit<IpAddr>,
     /// This process as a client. Its own requests and the copies for mirrors share connections.
     own: Arc<Downstream>,
 }
@@ -76,8 +76,8 @@ impl Outbound {
     pub fn new(settings: Settings, workload: Workload) -> Arc<Self> {
         Arc::new(Self {
             upstream: Upstream::new(settings, Some(workload)),
-            connections: Crowd::new(CONNECTIONS_MAX, CONNECTIONS_MAX),
-            datagrams: Crowd::new(DATAGRAM_FLOWS_MAX, DATAGRAM_FLOWS_MAX),
+            connections: ConnectionLimit::new(CONNECTIONS_MAX, CONNECTIONS_MAX),
+            datagrams: ConnectionLimit::new(DATAGRAM_FLOWS_MAX, DATAGRAM_FLOWS_MAX),
             own: Arc::default(),
         })
     }
@@ -164,7 +164,7 @@ impl Outbound {
         (mut stream, protocol): (Stream, Protocol),
         destination: &Destination,
         record: &FlowRecord<'_>,
-    ) -> Result<ControlFlow<(Stream, Connected), (Stream, Version)>, FlowError> {
+    ) -> Result<ControlFlow<(Stream, BackendConnection), (Stream, Version)>, FlowError> {
         let mut server_name = None;
         if self.needs_server_name(destination) {
             (stream, server_name) = detect::server_name(stream).await?;
@@ -182,7 +182,7 @@ impl Outbound {
         match connected {
             Ok(connected) => match detect::first_speaker(stream, connected.backend, expectation).await? {
                 (stream, _, Protocol::Http(version)) => Ok(Continue((stream, version))),
-                (stream, backend, _) => Ok(Break((stream, Connected { backend, ..connected }))),
+                (stream, backend, _) => Ok(Break((stream, BackendConnection { backend, ..connected }))),
             },
             // A route may send a request elsewhere.
             Err(error) => {

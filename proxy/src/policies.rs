@@ -31,7 +31,7 @@ pub struct Workload {
 pub(crate) struct Compiler {
     /// None in a gateway, which only reads access rules.
     workload: Option<Workload>,
-    last: ArcSwapOption<Compiled>,
+    last: ArcSwapOption<PolicySet>,
     compiling: Mutex<()>,
     /// Signals that open connections must be checked against the access rules again.
     pub(crate) changes: watch::Sender<()>,
@@ -39,7 +39,7 @@ pub(crate) struct Compiler {
 
 /// The policies and the objects that they were made from.
 #[derive(Debug)]
-pub(crate) struct Compiled {
+pub(crate) struct PolicySet {
     objects: SharedMap<String, PolicyObject>,
     /// The keys of token issuers in each object. They stay in use while a new agent has not fetched them.
     key_sets: BTreeMap<String, KeySets>,
@@ -60,7 +60,7 @@ impl Compiler {
     /// Compiles the policies of each new snapshot, for as long as the process runs.
     pub(crate) async fn run(&self, snapshots: &SnapshotFeed) {
         let mut snapshots = snapshots.receiver();
-        let mut before: Option<Arc<Compiled>> = None;
+        let mut before: Option<Arc<PolicySet>> = None;
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
             let current = snapshot.map(|snapshot| self.of(&snapshot));
@@ -74,7 +74,7 @@ impl Compiler {
         }
     }
 
-    pub(crate) fn of(&self, snapshot: &Snapshot) -> Arc<Compiled> {
+    pub(crate) fn of(&self, snapshot: &Snapshot) -> Arc<PolicySet> {
         let current = || (self.last.load_full()).filter(|last| last.objects.ptr_eq(&snapshot.policies));
         current().unwrap_or_else(|| {
             let _compiling = self.compiling.lock();
@@ -86,7 +86,7 @@ impl Compiler {
         })
     }
 
-    fn compile(&self, objects: &SharedMap<String, PolicyObject>, old: Option<&Compiled>) -> Compiled {
+    fn compile(&self, objects: &SharedMap<String, PolicyObject>, old: Option<&PolicySet>) -> PolicySet {
         let mut key_sets = old.map(|old| old.key_sets.clone()).unwrap_or_default();
         let changed = old.and_then(|old| {
             old.objects
@@ -113,7 +113,7 @@ impl Compiler {
             }
         });
         key_sets.retain(|name, _| objects.contains_key(name));
-        Compiled {
+        PolicySet {
             objects: objects.clone(),
             key_sets,
             telemetry: (self.workload.as_ref())
@@ -139,7 +139,7 @@ fn read(name: &str, stored: &PolicyObject, key_sets: &mut BTreeMap<String, KeySe
     Some(object)
 }
 
-impl Compiled {
+impl PolicySet {
     /// Whether a policy disables mTLS for the pod at `address`, which has a sidecar. Caller and pod come to the same result.
     pub(crate) fn disables_mtls(
         &self,

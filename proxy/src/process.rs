@@ -14,7 +14,7 @@ use tombolo_daemon::{Seams, Shutdown};
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::local::SnapshotFeed;
 
-use crate::policies::{Compiled, Compiler};
+use crate::policies::{Compiler, PolicySet};
 
 /// A gateway or a sidecar.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Process {
     }
 
     /// The newest policies. None before the first snapshot.
-    pub(crate) fn policies(&self) -> Option<Arc<Compiled>> {
+    pub(crate) fn policies(&self) -> Option<Arc<PolicySet>> {
         Some(self.compiler.of(&*self.snapshots.current()?))
     }
 

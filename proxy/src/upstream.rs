@@ -34,7 +34,7 @@ use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::local::SnapshotFeed;
 
 use self::connect::Connector;
-pub(crate) use self::connect::{Backend, Connected, DatagramBackend};
+pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
 pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
 use self::external::External;
 use self::health::Health;

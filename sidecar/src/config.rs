@@ -31,7 +31,7 @@ pub struct Section {
     pub inbound: Vec<Inbound>,
     /// What the workload may call. Default: everything that this cluster imports.
     #[serde(default)]
-    pub interest: Wanted,
+    pub interest: InterestSection,
     /// Address to which a firewall's REDIRECT rule sends the workload's connections to the agent's `vip_range`. The
     /// original destination selects the import. Default: no capture; applications connect to `range`.
     pub capture: Option<SocketAddr>,
@@ -73,7 +73,7 @@ pub enum Mode {
 /// The services that a workload may call. Both lists empty: all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Wanted {
+pub struct InterestSection {
     /// Whole namespaces.
     pub namespaces: Vec<Namespace>,
     /// Single services, `NAMESPACE/NAME`.
@@ -186,7 +186,7 @@ impl Config {
     /// The services that the sidecar requests from the agent.
     #[must_use]
     pub fn interest(&self) -> Interest {
-        let Wanted { namespaces, services } = self.section.interest.clone();
+        let InterestSection { namespaces, services } = self.section.interest.clone();
         Interest {
             namespaces: namespaces.into_iter().collect(),
             services: services.into_iter().collect(),

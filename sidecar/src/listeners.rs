@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::places::{Place, Target, places_of};
+use tombolo_clusterset::places::{ListenAddress, Target, places_of};
 
 use crate::config::Mirror;
 
@@ -15,9 +15,9 @@ pub const LISTENERS_MAX: usize = 16_384;
 
 /// The listeners for a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ListenerPlan {
     /// The target of each listener, at most [`LISTENERS_MAX`].
-    pub places: BTreeMap<Place, Target>,
+    pub places: BTreeMap<ListenAddress, Target>,
     /// Number of service ports whose VIP is outside the agent's range.
     pub outside: usize,
     /// Number of service ports above [`LISTENERS_MAX`].
@@ -26,8 +26,8 @@ pub struct Wanted {
 
 /// The listeners for `snapshot`.
 #[must_use]
-pub fn wanted(snapshot: &Snapshot, mirror: Mirror) -> Wanted {
-    let mut wanted = Wanted::default();
+pub fn wanted(snapshot: &Snapshot, mirror: Mirror) -> ListenerPlan {
+    let mut wanted = ListenerPlan::default();
     for (place, target) in snapshot.imports.values().flat_map(|import| places_of(import)) {
         let Some(address) = mirror.listener(place.address.ip()) else {
             wanted.outside += 1;
@@ -37,7 +37,7 @@ pub fn wanted(snapshot: &Snapshot, mirror: Mirror) -> Wanted {
             wanted.too_many += 1;
             continue;
         }
-        let place = Place {
+        let place = ListenAddress {
             address: SocketAddr::new(address, place.address.port()),
             ..place
         };
@@ -49,7 +49,7 @@ pub fn wanted(snapshot: &Snapshot, mirror: Mirror) -> Wanted {
 
 /// All imports by VIP and port. This gives the import for the original destination of a captured connection.
 #[must_use]
-pub fn places(snapshot: &Snapshot) -> BTreeMap<Place, Target> {
+pub fn places(snapshot: &Snapshot) -> BTreeMap<ListenAddress, Target> {
     snapshot
         .imports
         .values()
@@ -64,8 +64,8 @@ mod tests {
     use super::*;
     use tombolo_test_support::fixtures::{self, cluster, key};
 
-    fn place(text: &str) -> Place {
-        Place {
+    fn place(text: &str) -> ListenAddress {
+        ListenAddress {
             address: text.parse().unwrap(),
             protocol: Protocol::Tcp,
         }
@@ -98,9 +98,9 @@ mod tests {
         let elsewhere = Mirror::new(range("127.99.64.0/20"), range("127.11.80.0/20")).unwrap();
         assert_eq!(
             wanted(&snapshot, elsewhere),
-            Wanted {
+            ListenerPlan {
                 outside: 4,
-                ..Wanted::default()
+                ..ListenerPlan::default()
             }
         );
     }

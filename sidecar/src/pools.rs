@@ -45,7 +45,7 @@ pub struct Gateway {
 
 /// How a sidecar reaches other clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Way {
+pub enum Topology {
     /// Through the gateway on this machine, which reports its address with its links. Without it, by tunnels to their gateways.
     Local,
     /// Through the gateways of its own cluster. They run in the pods behind the Service of the process `mesh`.
@@ -59,7 +59,7 @@ pub enum Way {
     },
 }
 
-impl Way {
+impl Topology {
     /// The gateways to which the sidecar may open tunnels.
     #[must_use]
     pub fn gateways(&self, snapshot: &Snapshot, reported: &LinkTable) -> Vec<Gateway> {

@@ -13,9 +13,9 @@ mod holds;
 mod host;
 mod path;
 mod pattern;
+mod prefilter;
 mod preview;
 mod rule;
-mod sieve;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ pub(crate) use self::condition::{Condition, On, Workload as WorkloadMatch};
 pub(crate) use self::holds::Holds;
 pub(crate) use self::path::PathPattern;
 pub(crate) use self::pattern::Pattern;
+use self::prefilter::{Prefilter, PrefilterInput};
 pub use self::preview::{Preview, preview};
 pub(crate) use self::rule::{Action, Policy, Rule};
-use self::sieve::{Sieve, Sifted};
 use crate::mtls::Workload;
 use crate::object::ObjectName;
 
@@ -37,23 +37,23 @@ use crate::object::ObjectName;
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
     /// Those that ask an external authorizer.
-    asking: Vec<Applied>,
+    asking: Vec<WorkloadPolicy>,
     /// Those that can deny a call: first the ones whose authorizer is not defined.
-    denying: Vec<Applied>,
-    allowing: Vec<Applied>,
-    auditing: Vec<Applied>,
+    denying: Vec<WorkloadPolicy>,
+    allowing: Vec<WorkloadPolicy>,
+    auditing: Vec<WorkloadPolicy>,
     /// What the rules would be with those that are only tried out. None: there are none.
     trial: Option<Box<Self>>,
 }
 
 /// The rules of one object for one workload.
 #[derive(Debug, Clone)]
-struct Applied {
+struct WorkloadPolicy {
     policy: Arc<Policy>,
     /// Whether the object is for this workload. It may be unknown, but never `No`.
     covers: Holds,
     /// One for each rule.
-    sieves: Arc<[Sieve]>,
+    prefilters: Arc<[Prefilter]>,
 }
 
 /// The decision about a call.
@@ -158,22 +158,22 @@ impl Rules {
     ) -> Self {
         let covering = policies.filter_map(|policy| {
             let covers = policy.covers(workload);
-            (covers != Holds::No).then(|| Applied {
+            (covers != Holds::No).then(|| WorkloadPolicy {
                 policy: Arc::clone(policy),
                 covers,
-                sieves: policy.rules.iter().map(Sieve::of).collect(),
+                prefilters: policy.rules.iter().map(Prefilter::of).collect(),
             })
         });
         let (trials, enforced): (Vec<_>, Vec<_>) = covering.partition(|applied| applied.policy.is_trial);
         let mut rules = Self::new(&enforced);
         if !trials.is_empty() {
-            let all: Vec<Applied> = enforced.into_iter().chain(trials).collect();
+            let all: Vec<WorkloadPolicy> = enforced.into_iter().chain(trials).collect();
             rules.trial = Some(Self::new(&all).into());
         }
         rules
     }
 
-    fn new(applied: &[Applied]) -> Self {
+    fn new(applied: &[WorkloadPolicy]) -> Self {
         let with = |action: Action| {
             let found = applied.iter().filter(move |one| one.policy.action == action);
             found.cloned()
@@ -252,13 +252,13 @@ impl Rules {
     }
 }
 
-impl Applied {
+impl WorkloadPolicy {
     /// The first rule that holds at least as much as `least`.
     fn first(&self, facts: &Facts<'_>, least: Holds) -> Option<(Holds, Decider<'_>)> {
-        let call = Sifted::new(facts);
-        let mut rules = self.policy.rules.iter().zip(&*self.sieves).enumerate();
-        rules.find_map(|(at, (rule, sieve))| {
-            if !sieve.passes(&call) {
+        let call = PrefilterInput::new(facts);
+        let mut rules = self.policy.rules.iter().zip(&*self.prefilters).enumerate();
+        rules.find_map(|(at, (rule, prefilter))| {
+            if !prefilter.passes(&call) {
                 debug_assert_eq!(rule.holds(facts), Holds::No, "{rule:?}");
                 return None;
             }

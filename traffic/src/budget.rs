@@ -12,7 +12,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 /// Requests and retries of one service.
 #[derive(Debug)]
-pub struct Spent {
+pub struct BudgetCounter {
     requests: AtomicU64,
     retries: Mutex<Retries>,
 }
@@ -25,7 +25,7 @@ struct Retries {
     requests_before: u64,
 }
 
-impl Spent {
+impl BudgetCounter {
     /// Nothing was spent until `now`.
     #[must_use]
     pub fn new(now: Instant) -> Self {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn retries_are_a_share_of_the_requests_and_at_least_a_few() {
         let mut now = Instant::now();
-        let spent = Spent::new(now);
+        let spent = BudgetCounter::new(now);
         let budget = Budget {
             share: Share::of_percent(20.0).unwrap(),
             per_second_min: 1,

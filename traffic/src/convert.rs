@@ -35,7 +35,7 @@ const TRANSLATED: [&str; 9] = [
 
 /// The result of a translation.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Converted {
+pub struct Conversion {
     /// New objects.
     pub objects: Vec<Value>,
     /// What could not be translated, each as a sentence with its object.
@@ -135,9 +135,9 @@ impl<'a> Source<'a> {
 
 /// Translates all documents that need it. Services among them supply the port numbers.
 #[must_use]
-pub fn convert(documents: &[Value]) -> Converted {
+pub fn convert(documents: &[Value]) -> Conversion {
     let input = Input { documents };
-    let mut converted = Converted::default();
+    let mut converted = Conversion::default();
     profile::convert(&input, &mut converted);
     split::convert(&input, &mut converted);
     annotations::convert(&input, &mut converted);

@@ -60,7 +60,7 @@ pub struct Facts {
 
 /// Why a request may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Again {
+pub enum RetryReason {
     /// It cannot have a second effect.
     Harmless,
     /// A policy wants it. This counts against the budget.
@@ -69,7 +69,7 @@ pub enum Again {
 
 /// Whether to send a request again after `outcome`.
 #[must_use]
-pub fn again(policy: Option<&Retry>, facts: Facts, outcome: Outcome) -> Option<Again> {
+pub fn again(policy: Option<&Retry>, facts: Facts, outcome: Outcome) -> Option<RetryReason> {
     if !facts.is_complete {
         return None;
     }
@@ -79,10 +79,10 @@ pub fn again(policy: Option<&Retry>, facts: Facts, outcome: Outcome) -> Option<A
         Outcome::Lost | Outcome::TimedOut | Outcome::Answered { .. } => false,
     };
     if is_harmless && facts.tries <= UNPROCESSED_MAX {
-        return Some(Again::Harmless);
+        return Some(RetryReason::Harmless);
     }
     let policy = policy.filter(|policy| facts.tries <= policy.attempts)?;
-    (is_harmless || wants(&policy.on, outcome)).then_some(Again::Wanted)
+    (is_harmless || wants(&policy.on, outcome)).then_some(RetryReason::Wanted)
 }
 
 fn wants(on: &RetryOn, outcome: Outcome) -> bool {
@@ -98,8 +98,8 @@ fn wants(on: &RetryOn, outcome: Outcome) -> bool {
 }
 
 /// The pause before the next try: between half and all of an interval that doubles each time, but at least the policy's minimum.
-pub fn pause(policy: Option<&Retry>, again: Again, tries: u32, rng: &mut impl Rng) -> Duration {
-    let Some(policy) = policy.filter(|_| again == Again::Wanted) else {
+pub fn pause(policy: Option<&Retry>, again: RetryReason, tries: u32, rng: &mut impl Rng) -> Duration {
+    let Some(policy) = policy.filter(|_| again == RetryReason::Wanted) else {
         return Duration::ZERO;
     };
     let doubled = 1u32.checked_shl(tries.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn without_a_policy_nothing_is_processed_twice() {
-        use Again::Harmless;
+        use RetryReason::Harmless;
         let facts = |is_idempotent, tries| Facts {
             is_idempotent,
             is_complete: true,
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn pauses_grow_to_a_limit() {
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
-        let mut pause = |tries| pause(Some(&policy()), Again::Wanted, tries, &mut rng);
+        let mut pause = |tries| pause(Some(&policy()), RetryReason::Wanted, tries, &mut rng);
         for (tries, longest) in [(1, 10), (2, 20), (3, 25), (40, 25)] {
             let pause = pause(tries);
             assert!(

@@ -45,7 +45,7 @@ pub(crate) struct Issuer {
     /// None: they are not known, so no token is valid.
     pub(crate) keys: Option<Keys>,
     /// Where the token is. Empty: at the usual places.
-    pub(crate) places: Vec<Place>,
+    pub(crate) places: Vec<TokenLocation>,
     /// Whether the application gets the token.
     pub(crate) is_forwarded: bool,
     /// The header in which the application gets the claims.
@@ -58,7 +58,7 @@ pub(crate) struct Issuer {
 
 /// A place for a token in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum TokenLocation {
     /// A header, with its name in lower case, and the text before the token.
     Header(Box<str>, Box<str>),
     Query(Box<str>),
@@ -71,7 +71,7 @@ pub struct Tokens(Vec<(Holds, Arc<TokenPolicy>)>);
 
 /// A request whose token is valid, or that has none.
 #[derive(Debug, Default)]
-pub struct Checked {
+pub struct TokenCheck {
     /// The claims of its token.
     pub claims: Option<Arc<Claims>>,
     /// How the application gets the request.
@@ -120,8 +120,8 @@ impl Tokens {
     /// # Errors
     /// The request has a token, and none of its tokens is valid; or it lacks a valid one that is required. The object is one that
     /// accepts tokens.
-    pub fn check(&self, request: &dyn Request, now: u64) -> Result<Checked, (Invalid, &ObjectName)> {
-        let mut checked = Checked::default();
+    pub fn check(&self, request: &dyn Request, now: u64) -> Result<TokenCheck, (Invalid, &ObjectName)> {
+        let mut checked = TokenCheck::default();
         let mut failed = None;
         for (covers, policy) in &self.0 {
             for issuer in &policy.issuers {
@@ -152,13 +152,13 @@ impl Tokens {
 }
 
 impl Issuer {
-    fn places(&self) -> Cow<'_, [Place]> {
+    fn places(&self) -> Cow<'_, [TokenLocation]> {
         match self.places.is_empty() {
             false => Cow::Borrowed(&self.places),
             // RFC 6750 §2.
             true => Cow::Owned(vec![
-                Place::Header("authorization".into(), "Bearer ".into()),
-                Place::Query("access_token".into()),
+                TokenLocation::Header("authorization".into(), "Bearer ".into()),
+                TokenLocation::Query("access_token".into()),
             ]),
         }
     }
@@ -169,7 +169,7 @@ impl Issuer {
         keys: Option<&Keys>,
         request: &dyn Request,
         now: u64,
-        checked: &mut Checked,
+        checked: &mut TokenCheck,
     ) -> Result<(), Invalid> {
         let mut worst = Invalid::Missing;
         for place in self.places().iter() {
@@ -218,13 +218,13 @@ impl Issuer {
     }
 
     /// Notes a valid token.
-    fn accept(&self, place: &Place, token: &str, mut claims: Claims, checked: &mut Checked) {
+    fn accept(&self, place: &TokenLocation, token: &str, mut claims: Claims, checked: &mut TokenCheck) {
         let changes = &mut checked.changes;
         match place {
             _ if self.is_forwarded => {}
-            Place::Header(name, _) => changes.remove.push(Arc::from(&**name)),
-            Place::Query(name) => checked.removed_parameter = Some(name.clone()),
-            Place::Cookie(_) => {}
+            TokenLocation::Header(name, _) => changes.remove.push(Arc::from(&**name)),
+            TokenLocation::Query(name) => checked.removed_parameter = Some(name.clone()),
+            TokenLocation::Cookie(_) => {}
         }
         if let (Some(header), Some(payload)) = (&self.payload_header, token.split('.').nth(1)) {
             changes.set.push((Arc::from(&**header), payload.into()));
@@ -264,7 +264,7 @@ pub(crate) fn claim<'c>(claims: &'c Claims, names: &[Box<str>]) -> Option<&'c Va
     rest.try_fold(claims.get(&**first)?, |claim, name| claim.get(&**name))
 }
 
-impl Place {
+impl TokenLocation {
     fn token<'r>(&self, request: &'r dyn Request) -> Option<Cow<'r, str>> {
         let text = |value: Cow<'r, [u8]>| match value {
             Cow::Borrowed(value) => std::str::from_utf8(value).ok().map(Cow::Borrowed),

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::{Permit, Role, SpiffeId, Subject};
@@ -144,7 +144,7 @@ pub enum BindError {
 
 /// Result of a drain.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Drained {
+pub struct DrainSummary {
     /// Flows that ended normally.
     pub ended: usize,
     /// Flows that were reset at the deadline.
@@ -173,9 +173,9 @@ struct Shared {
     /// All tunnels by id.
     tunnels: Mutex<BTreeMap<u64, Tunnel>>,
     /// Inbound tunnels per identity.
-    by_identity: Crowd<SpiffeId>,
+    by_identity: ConnectionLimit<SpiffeId>,
     /// Inbound tunnels per cluster, because a cluster can issue any number of identities.
-    by_cluster: Crowd<ClusterId>,
+    by_cluster: ConnectionLimit<ClusterId>,
     next_id: AtomicU64,
     draining: AtomicBool,
     /// TCP connections before their hello.
@@ -184,9 +184,9 @@ struct Shared {
     /// replaced.
     handshakes: Arc<Semaphore>,
     /// The part of `handshakes` from validated addresses.
-    validated: Crowd<IpAddr>,
+    validated: ConnectionLimit<IpAddr>,
     /// The part of `handshakes` from addresses that may be forged.
-    unvalidated: Crowd<IpAddr>,
+    unvalidated: ConnectionLimit<IpAddr>,
     /// Addresses that answered over HTTP/2 but not over QUIC.
     silent: Mutex<BTreeMap<SocketAddr, dial::QuicFailures>>,
     stalls: Arc<Stalls<SpiffeId>>,
@@ -275,14 +275,14 @@ impl Endpoint {
             local_addr,
             cut,
             tunnels: Mutex::default(),
-            by_identity: Crowd::new(config.limits.tunnels, config.limits.tunnels_per_identity),
-            by_cluster: Crowd::new(config.limits.tunnels, TUNNELS_PER_CLUSTER),
+            by_identity: ConnectionLimit::new(config.limits.tunnels, config.limits.tunnels_per_identity),
+            by_cluster: ConnectionLimit::new(config.limits.tunnels, TUNNELS_PER_CLUSTER),
             next_id: AtomicU64::new(1),
             draining: AtomicBool::new(false),
             pending: PendingConnections::new(limits.handshakes, limits.handshakes_per_source),
             handshakes: Arc::new(Semaphore::new(limits.handshakes)),
-            validated: Crowd::new(limits.handshakes, limits.handshakes_per_source),
-            unvalidated: Crowd::new(limits.handshakes, UNVALIDATED_PER_SOURCE),
+            validated: ConnectionLimit::new(limits.handshakes, limits.handshakes_per_source),
+            unvalidated: ConnectionLimit::new(limits.handshakes, UNVALIDATED_PER_SOURCE),
             silent: Mutex::default(),
             stalls: Arc::new(Stalls::new(limits.stall_after, limits.stalled)),
             tasks: TaskTracker::new(),
@@ -352,7 +352,7 @@ impl Endpoint {
 
     /// Accepts no new tunnels and flows, asks all peers to stop using the tunnels, and resets the remaining flows at
     /// the deadline.
-    pub async fn drain(&self, deadline: Instant) -> Drained {
+    pub async fn drain(&self, deadline: Instant) -> DrainSummary {
         self.shared.draining.store(true, Ordering::Release);
         self.shared.accepting.cancel();
         self.shared.quic.set_server_config(None);
@@ -384,7 +384,7 @@ impl Endpoint {
         self.close("the gateway has shut down");
         // Wait briefly until the peers have received the close.
         drop(tokio::time::timeout(CLOSE_TIMEOUT, self.shared.quic.wait_idle()).await);
-        Drained {
+        DrainSummary {
             ended: before.saturating_sub(reset),
             reset,
         }

@@ -36,7 +36,7 @@ pub enum FlowError {
 #[derive(Debug)]
 pub struct Flow {
     pub(crate) stream: FlowStream,
-    pub(crate) running: Running,
+    pub(crate) running: FlowGuard,
     /// The client's address from the header; unspecified before the header has arrived.
     pub(crate) client: IpAddr,
 }
@@ -74,9 +74,9 @@ impl AsyncWrite for Flow {
 
 /// Counts a flow as running until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Running(Arc<Inner>, Direction);
+pub(crate) struct FlowGuard(Arc<Inner>, Direction);
 
-impl Running {
+impl FlowGuard {
     pub(crate) fn new(tunnel: Arc<Inner>, direction: Direction) -> Self {
         tunnel.flow_began(direction);
         Self(tunnel, direction)
@@ -88,7 +88,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for FlowGuard {
     fn drop(&mut self) {
         self.0.flow_ended(self.1);
     }

@@ -24,7 +24,7 @@ const STALLED: &str = "its reader has stopped, and too many flows of this tunnel
 
 /// How a forwarding ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
+pub enum ForwardEnd {
     /// Both directions ended.
     Normally,
     /// The local side failed or was reset.
@@ -35,18 +35,18 @@ pub enum Ended {
 
 /// Result of a forwarding.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forwarded {
+pub struct ForwardResult {
     /// Bytes from the local side into the tunnel.
     pub bytes_out: u64,
     /// Bytes from the tunnel to the local side.
     pub bytes_in: u64,
     /// How it ended.
-    pub ended: Ended,
+    pub ended: ForwardEnd,
 }
 
 /// Forwards until both directions have ended or one has failed. Dropping the future resets both sides. A slow reader
 /// stops the sender: the only buffers are one per direction and the flow's window.
-pub async fn forward(local: Stream, flow: Flow) -> Forwarded {
+pub async fn forward(local: Stream, flow: Flow) -> ForwardResult {
     forward_telling(local, Box::new(flow), |_, _| ()).await
 }
 
@@ -55,7 +55,7 @@ pub async fn forward_telling(
     local: Stream,
     flow: Box<Flow>,
     on_read: impl Fn(u64, u64) + Send + Sync,
-) -> Forwarded {
+) -> ForwardResult {
     let stalling = Stalling::of(&flow);
     let Flow { stream, running, .. } = *flow;
     let (mut send, mut recv) = match stream {
@@ -85,20 +85,20 @@ pub async fn forward_telling(
         )
     };
     let ended = match both.await {
-        Ok(_) => Ended::Normally,
+        Ok(_) => ForwardEnd::Normally,
         Err(ended) => ended,
     };
     let local = reader.unsplit(writer);
     match &ended {
         // The data in the socket's buffer must still be delivered.
-        Ended::Normally => resets(&local, false),
-        Ended::ByLocal(_) | Ended::ByFlow(_) => {
+        ForwardEnd::Normally => resets(&local, false),
+        ForwardEnd::ByLocal(_) | ForwardEnd::ByFlow(_) => {
             send.reset();
             recv.stop();
             local.abort();
         }
     }
-    Forwarded {
+    ForwardResult {
         bytes_out,
         bytes_in,
         ended,
@@ -111,7 +111,7 @@ async fn relay(
     mut direct: Box<DirectStream>,
     tunnel: &Inner,
     on_read: impl Fn(u64, u64),
-) -> Forwarded {
+) -> ForwardResult {
     resets(&local, true);
     let (bytes_out, bytes_in) = (AtomicU64::new(0), AtomicU64::new(0));
     let count = |out, back| {
@@ -130,13 +130,13 @@ async fn relay(
         Ok(()) => {
             direct.end_in_order();
             resets(&local, false);
-            Ended::Normally
+            ForwardEnd::Normally
         }
         Err(Some(error)) if !direct.has_failed() => by_local(error),
         Err(Some(error)) => by_flow(error),
-        Err(None) => Ended::ByFlow("its tunnel was closed".to_owned()),
+        Err(None) => ForwardEnd::ByFlow("its tunnel was closed".to_owned()),
     };
-    Forwarded {
+    ForwardResult {
         bytes_out: bytes_out.into_inner(),
         bytes_in: bytes_in.into_inner(),
         ended,
@@ -156,7 +156,7 @@ async fn outward(
     to: &mut SendHalf,
     peer_finished: &SetOnce<()>,
     mut count: impl FnMut(u64),
-) -> Result<(), Ended> {
+) -> Result<(), ForwardEnd> {
     let mut pieces = Pieces::default();
     loop {
         let stopped = async {
@@ -167,7 +167,7 @@ async fn outward(
             biased;
             piece = pieces.next(from) => piece.map_err(by_local)?,
             // Detect that the peer has stopped reading, even if there is nothing to send.
-            () = stopped => return Err(Ended::ByFlow("the other side stopped reading".to_owned())),
+            () = stopped => return Err(ForwardEnd::ByFlow("the other side stopped reading".to_owned())),
         };
         if piece.is_empty() {
             return to.finish().map_err(by_flow);
@@ -184,7 +184,7 @@ async fn inward(
     stalling: &Stalling,
     peer_finished: &SetOnce<()>,
     mut count: impl FnMut(u64),
-) -> Result<(), Ended> {
+) -> Result<(), ForwardEnd> {
     let mut pieces = Pieces::default();
     while let Some(piece) = from.next(pieces.size()).await.map_err(by_flow)? {
         count(piece.len() as u64);
@@ -197,18 +197,18 @@ async fn inward(
         tokio::select! {
             biased;
             written = written => written.map_err(by_local)?,
-            () = from.fetch_ahead() => return Err(Ended::ByFlow("the other side reset the flow".to_owned())),
-            () = stalling.must_reset() => return Err(Ended::ByLocal(STALLED.to_owned())),
+            () = from.fetch_ahead() => return Err(ForwardEnd::ByFlow("the other side reset the flow".to_owned())),
+            () = stalling.must_reset() => return Err(ForwardEnd::ByLocal(STALLED.to_owned())),
         }
     }
     peer_finished.set(()).ok();
     to.shutdown().await.map_err(by_local)
 }
 
-fn by_flow(error: io::Error) -> Ended {
-    Ended::ByFlow(error.to_string())
+fn by_flow(error: io::Error) -> ForwardEnd {
+    ForwardEnd::ByFlow(error.to_string())
 }
 
-fn by_local(error: io::Error) -> Ended {
-    Ended::ByLocal(error.to_string())
+fn by_local(error: io::Error) -> ForwardEnd {
+    ForwardEnd::ByLocal(error.to_string())
 }

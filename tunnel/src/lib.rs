@@ -50,10 +50,10 @@ pub mod udp;
 
 pub use control::Kind;
 pub use endpoint::{
-    Accept, BindError, DialError, Drained, Endpoint, EndpointConfig, NoFlows, TransportChoice,
+    Accept, BindError, DialError, DrainSummary, Endpoint, EndpointConfig, NoFlows, TransportChoice,
 };
 pub use flow::{Flow, FlowError, IncomingFlow};
-pub use forward::{Ended, Forwarded, forward, forward_telling};
+pub use forward::{ForwardEnd, ForwardResult, forward, forward_telling};
 pub use header::{FlowHeader, HeaderError};
 pub use identity::{IdentityConfig, LocalIdentity, LocalIdentityError};
 pub use limits::Limits;

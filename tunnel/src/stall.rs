@@ -11,13 +11,13 @@ pub(crate) type StalledFlow = u64;
 
 /// The flows that are stalled now, by their owner.
 #[derive(Debug)]
-pub(crate) struct Stalled<K> {
+pub(crate) struct StalledFlows<K> {
     max: usize,
     flows: BTreeMap<StalledFlow, (K, Instant)>,
     next: StalledFlow,
 }
 
-impl<K: Ord + Clone> Stalled<K> {
+impl<K: Ord + Clone> StalledFlows<K> {
     /// No stalled flows yet, and at most `max` later.
     pub(crate) fn new(max: usize) -> Self {
         Self {
@@ -67,7 +67,7 @@ mod tests {
     fn the_oldest_stalled_flow_of_the_largest_owner_is_reset() {
         let [small, large]: [IpAddr; 2] = [[10, 0, 0, 1].into(), [10, 0, 0, 2].into()];
         let start = Instant::now();
-        let mut stalled = Stalled::new(STALLED_MAX);
+        let mut stalled = StalledFlows::new(STALLED_MAX);
         stalled.begin(small, start);
         let flows: Vec<_> = (1..STALLED_MAX as u64)
             .map(|n| stalled.begin(large, start + Duration::from_secs(n)))

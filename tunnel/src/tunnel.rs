@@ -12,7 +12,7 @@ use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::SpiffeId;
 
@@ -30,7 +30,7 @@ mod open;
 mod work;
 
 pub use open::OpenError;
-pub(crate) use work::{ControlStream, Greeted, greet};
+pub(crate) use work::{ControlStream, HelloResult, greet};
 
 /// How long to wait for a ping answer of a peer that has not yet confirmed that its flows have ended.
 const IDLE_ANSWER: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub(crate) struct TunnelContext {
 
 /// A connection whose peer is authenticated.
 #[derive(Debug)]
-pub(crate) struct Authenticated {
+pub(crate) struct PeerConnection {
     pub(crate) id: u64,
     pub(crate) carrier: Carrier,
     pub(crate) direction: Direction,
@@ -100,7 +100,7 @@ pub(crate) struct Inner {
     /// Direct connections that are ready for the flows of this side.
     pub(crate) ready: Ready,
     /// Direct connections of the peer that wait for a flow.
-    waiting: Crowd<()>,
+    waiting: ConnectionLimit<()>,
     chain: Vec<CertificateDer<'static>>,
     generation: u64,
     current_generation: watch::Receiver<u64>,
@@ -132,7 +132,7 @@ pub(crate) struct Inner {
     /// Whether the datagram send buffer was full recently.
     pub(crate) backlog: Backlog,
     /// Limits the UDP flows that this side opens.
-    udp_places: Crowd<()>,
+    udp_places: ConnectionLimit<()>,
 }
 
 #[derive(Debug)]
@@ -143,12 +143,12 @@ enum Command {
 impl Tunnel {
     /// Creates the tunnel and its control stream, without running them.
     pub(crate) fn prepare(
-        authenticated: Authenticated,
-        greeted: Greeted,
+        authenticated: PeerConnection,
+        greeted: HelloResult,
         context: TunnelContext,
         current_generation: watch::Receiver<u64>,
     ) -> (Self, ControlStream) {
-        let Authenticated {
+        let PeerConnection {
             id,
             carrier,
             direction,
@@ -158,7 +158,7 @@ impl Tunnel {
             generation,
             named,
         } = authenticated;
-        let Greeted {
+        let HelloResult {
             control,
             send,
             recv,
@@ -179,7 +179,7 @@ impl Tunnel {
             peer_hello,
             direct,
             ready: Ready::default(),
-            waiting: Crowd::new(WAITING_MAX, WAITING_MAX),
+            waiting: ConnectionLimit::new(WAITING_MAX, WAITING_MAX),
             chain,
             generation,
             current_generation,
@@ -197,7 +197,7 @@ impl Tunnel {
             rtt_micros: AtomicU64::new(0),
             events: broadcast::Sender::new(EVENT_QUEUE),
             closed: watch::Sender::new(None),
-            udp_places: Crowd::new(udp_share(&context), udp_share(&context)),
+            udp_places: ConnectionLimit::new(udp_share(&context), udp_share(&context)),
             context,
             named: Mutex::new(named),
             stalls,

@@ -13,10 +13,10 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use tombolo_daemon::crowd::Place;
+use tombolo_daemon::connection_limit::ConnectionSlot;
 
 use crate::capsule;
-use crate::flow::{Flow, FlowError, Running};
+use crate::flow::{Flow, FlowError, FlowGuard};
 use crate::limits::{DATAGRAM_BACKOFF, EARLY_DATAGRAMS, STALL_AFTER, UDP_QUEUE};
 use crate::metrics::{Direction, Metrics};
 use crate::shell::carrier::DatagramSent;
@@ -40,7 +40,7 @@ impl UdpFlow {
         tunnel: Tunnel,
         flow: Flow,
         queue: DatagramQueue,
-        place: Option<Place<()>>,
+        place: Option<ConnectionSlot<()>>,
     ) -> Option<Self> {
         let id = queue.id();
         let Flow {
@@ -104,7 +104,7 @@ pub struct UdpSender {
     send: SendHalf,
     /// The unsent rest of a capsule.
     rest: Bytes,
-    _running: Arc<Running>,
+    _running: Arc<FlowGuard>,
 }
 
 impl UdpSender {
@@ -198,8 +198,8 @@ pub struct UdpReceiver {
     capsules: BytesMut,
     queue: DatagramQueue,
     ended: bool,
-    _running: Arc<Running>,
-    _place: Option<Place<()>>,
+    _running: Arc<FlowGuard>,
+    _place: Option<ConnectionSlot<()>>,
 }
 
 impl UdpReceiver {

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_daemon::Shutdown;
-use tombolo_daemon::crowd::{Crowd, Full, Place, source_of};
+use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError, source_of};
 use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::clock::Clock;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
@@ -79,19 +79,19 @@ pub struct Counters {
 /// Counts of the current connections.
 #[derive(Debug)]
 struct ConnectionCounts {
-    connections: Crowd<IpAddr>,
+    connections: ConnectionLimit<IpAddr>,
     handshakes: PendingConnections<IpAddr>,
-    anonymous: Crowd<IpAddr>,
-    authenticated: Crowd<SpiffeId>,
+    anonymous: ConnectionLimit<IpAddr>,
+    authenticated: ConnectionLimit<SpiffeId>,
 }
 
 impl ConnectionCounts {
     fn new(limits: &Limits) -> Self {
         Self {
-            connections: Crowd::new(limits.connections, limits.connections_per_source),
+            connections: ConnectionLimit::new(limits.connections, limits.connections_per_source),
             handshakes: PendingConnections::new(limits.handshakes, limits.handshakes_per_source),
-            anonymous: Crowd::new(limits.anonymous, limits.anonymous_per_source),
-            authenticated: Crowd::new(limits.connections, limits.connections_per_identity),
+            anonymous: ConnectionLimit::new(limits.anonymous, limits.anonymous_per_source),
+            authenticated: ConnectionLimit::new(limits.connections, limits.connections_per_identity),
         }
     }
 }
@@ -103,13 +103,13 @@ enum ConnectionClass {
     /// remembered until then.
     Authenticated {
         #[expect(dead_code, reason = "dropping it frees the place")]
-        place: Place<SpiffeId>,
+        place: ConnectionSlot<SpiffeId>,
         end: Option<Pin<Box<Sleep>>>,
     },
     /// It has no certificate, and ends after a fixed time.
     Anonymous {
         #[expect(dead_code, reason = "dropping it frees the place")]
-        place: Place<IpAddr>,
+        place: ConnectionSlot<IpAddr>,
         end: Pin<Box<Sleep>>,
     },
 }
@@ -120,7 +120,7 @@ pub struct Connection {
     stream: TlsStream<Stream>,
     caller: Caller,
     class: ConnectionClass,
-    _place: Place<IpAddr>,
+    _place: ConnectionSlot<IpAddr>,
 }
 
 impl Connected for Connection {
@@ -215,7 +215,7 @@ enum Refused {
     #[error(transparent)]
     Handshake(#[from] io::Error),
     #[error(transparent)]
-    Full(#[from] Full),
+    Full(#[from] LimitError),
 }
 
 impl Acceptor {
@@ -223,7 +223,7 @@ impl Acceptor {
         &self,
         stream: Stream,
         source: IpAddr,
-        place: Place<IpAddr>,
+        place: ConnectionSlot<IpAddr>,
     ) -> Result<Connection, Refused> {
         let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
         let stream = tokio::time::timeout(self.limits.handshake_timeout, self.tls.accept(stream))
@@ -284,7 +284,7 @@ impl Acceptor {
         }
     }
 
-    fn refused(&self, address: SocketAddr, full: Full) {
+    fn refused(&self, address: SocketAddr, full: LimitError) {
         self.counters.connections_refused.inc();
         tracing::debug!(%address, %full, "connection refused");
     }

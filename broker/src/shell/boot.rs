@@ -101,7 +101,7 @@ impl From<IssueError> for BootError {
 
 /// The loaded contents of a broker's data directory.
 #[derive(Debug)]
-pub struct Booted {
+pub struct BootState {
     /// The Raft log.
     pub log: LogStore,
     /// Completes when the log is closed.
@@ -122,7 +122,7 @@ pub struct Booted {
 ///
 /// # Errors
 /// [`BootError`] says what to do.
-pub async fn boot(config: &Config, seams: &Seams) -> Result<Booted, BootError> {
+pub async fn boot(config: &Config, seams: &Seams) -> Result<BootState, BootError> {
     let disk = &seams.disk;
     disk.create_dir_all(&config.data_dir)
         .await
@@ -161,7 +161,7 @@ pub async fn boot(config: &Config, seams: &Seams) -> Result<Booted, BootError> {
     }
     let trust_domain = loaded.id().trust_domain().clone();
     let trust = TrustState::new(trust_domain, identity.load_roots()?, BTreeSet::new(), 0)?;
-    Ok(Booted {
+    Ok(BootState {
         log,
         log_closed,
         kek: load_kek(&config.kek_path())?,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::Crowd;
+use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_trust::{CertificateDer, OperatorName, Role, SpiffeId, Subject, Usage, verify_chain};
@@ -31,7 +31,7 @@ pub use sync::SyncService;
 
 use super::authority::{Authority, AuthorityError, trust_state};
 use super::metrics::Metrics;
-use super::raft::batcher::Committed;
+use super::raft::batcher::CommitResult;
 use super::raft::group::{Group, GroupError};
 use super::renewals::{Leases, Renewals};
 use crate::command::{Command, Reply};
@@ -59,8 +59,8 @@ pub struct Broker {
     pub shutdown: Shutdown,
     /// The broker's metrics.
     pub metrics: Metrics,
-    watchers: Crowd<watch::Watcher>,
-    publishers: Crowd<ClusterId>,
+    watchers: ConnectionLimit<watch::Watcher>,
+    publishers: ConnectionLimit<ClusterId>,
     failed_joins: Mutex<FailedJoins>,
     problems: Mutex<ReportedProblems>,
 }
@@ -85,8 +85,8 @@ impl Broker {
             seams,
             shutdown,
             metrics,
-            watchers: Crowd::new(WATCHERS_MAX, WATCHERS_PER_MEMBER),
-            publishers: Crowd::new(PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER),
+            watchers: ConnectionLimit::new(WATCHERS_MAX, WATCHERS_PER_MEMBER),
+            publishers: ConnectionLimit::new(PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER),
             failed_joins: Mutex::default(),
             problems: Mutex::default(),
         }
@@ -117,7 +117,7 @@ impl Broker {
 
     /// Proposes a command and returns its reply and log index. A refusal is returned as a status.
     async fn decide(&self, command: Command) -> Result<(Reply, u64), Status> {
-        let Committed { mut outcomes, index } =
+        let CommitResult { mut outcomes, index } =
             self.group.propose(vec![command]).await.map_err(group_status)?;
         match outcomes.pop() {
             Some(Outcome::Done(reply)) => Ok((reply, index)),

@@ -19,7 +19,7 @@ use tombolo_wire::v1::sync_server::SyncServer;
 use tonic::transport::Server;
 
 use super::authority::Authority;
-use super::boot::{self, BootError, Booted};
+use super::boot::{self, BootError, BootState};
 use super::config::{Config, Timing};
 use super::connect::Peers;
 use super::grpc::{Broker, MembershipService, OperatorService, PeerService, SyncService, certified};
@@ -105,7 +105,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let (raft_ready, api_ready) = (startup.block("raft"), startup.block("api"));
     let metrics = Metrics::register(startup.registry());
 
-    let Booted {
+    let BootState {
         log,
         log_closed,
         kek,

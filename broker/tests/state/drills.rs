@@ -11,9 +11,9 @@ fn a_new_watch_stream_always_gets_the_running_drill() {
     let id = log.state.drills.running.as_ref().unwrap().drill.id;
     assert_eq!(
         missed(true),
-        Missed::Changes([EntryKey::Drill(id), EntryKey::Brokers].into())
+        CatchUp::Changes([EntryKey::Drill(id), EntryKey::Brokers].into())
     );
-    assert_eq!(missed(false), Missed::Changes(BTreeSet::new()));
+    assert_eq!(missed(false), CatchUp::Changes(BTreeSet::new()));
 }
 
 #[test]

@@ -27,7 +27,7 @@ use tombolo_broker::stored::{
     format_of_state, limit, refuse,
 };
 use tombolo_broker::watch_events::{member_entry, missed_changes};
-use tombolo_broker::watch_log::{Missed, WatchLog};
+use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::drill::{HttpFault, Share};
 use tombolo_clusterset::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::export::SessionAffinity;

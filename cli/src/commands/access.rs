@@ -14,7 +14,7 @@ use tombolo_traffic::mtls::Workload;
 use tombolo_traffic::{Kind, Object, Policies};
 
 use crate::args::{Counted, Target};
-use crate::operator::counting::{Reached, clusters};
+use crate::operator::counting::{ClusterAccess, clusters};
 use crate::operator::local::query_cluster;
 use crate::output::{Tone, paint, print, table, warn};
 use crate::policies::preview::outcome;
@@ -22,7 +22,7 @@ use crate::policies::{in_snapshot, objects};
 
 /// JSON kind `access-preview`.
 #[derive(Debug, Default, Serialize)]
-struct Previewed {
+struct PreviewReport {
     /// Kinds of calls that were checked.
     checked: usize,
     /// Those that are not all allowed.
@@ -68,7 +68,7 @@ pub(crate) async fn preview(target: &Target, files: &[PathBuf], args: Counted) -
             ));
         }
     }
-    let mut previewed = Previewed::default();
+    let mut previewed = PreviewReport::default();
     for cluster in clusters(target, &args.clusters).await? {
         check(&cluster, &new, args.namespace.as_ref(), &mut previewed).await?;
     }
@@ -88,20 +88,20 @@ pub(crate) async fn preview(target: &Target, files: &[PathBuf], args: Counted) -
 }
 
 async fn check(
-    cluster: &Reached,
+    cluster: &ClusterAccess,
     new: &[Object],
     namespace: Option<&Namespace>,
-    previewed: &mut Previewed,
+    previewed: &mut PreviewReport,
 ) -> Result<()> {
     let (mut objects, pods) = match cluster {
-        Reached::Local { name, data_dir } => {
+        ClusterAccess::Local { name, data_dir } => {
             let snapshot = query_cluster(name, data_dir).await?.snapshot;
             (
                 in_snapshot(&snapshot),
                 Pods::Local(Box::new(Snapshot::clone(&snapshot))),
             )
         }
-        Reached::Kubernetes(cluster, system_namespace) => {
+        ClusterAccess::Kubernetes(cluster, system_namespace) => {
             let istio_kinds = workloads::has_istio_kinds(cluster, system_namespace).await?;
             if !istio_kinds && new.iter().any(|object| object.name.kind != Kind::AccessPolicy) {
                 warn(&format!(
@@ -224,7 +224,7 @@ impl Pods {
     }
 }
 
-fn text(Previewed { checked, items }: &Previewed) -> String {
+fn text(PreviewReport { checked, items }: &PreviewReport) -> String {
     match (checked, items.len()) {
         (0, _) => return "No call has been counted, so nothing can be said. Sidecars in pods report every 10 seconds.".to_owned(),
         (_, 0) => return format!("All recent calls would be allowed (checked: {checked})."),

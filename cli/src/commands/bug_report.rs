@@ -23,7 +23,7 @@ use super::get::{Clusters, Exports, Imports, Links};
 use super::kubernetes::meshed::MeshedItem;
 use crate::args::BugReport;
 use crate::operator::admin::Admin;
-use crate::operator::counting::Reached;
+use crate::operator::counting::ClusterAccess;
 use crate::operator::lagging::mark_lagging;
 use crate::operator::pods::query_cluster;
 use crate::operator::view::now_unix_ms;
@@ -134,7 +134,7 @@ impl Report {
     }
 
     async fn add_mesh(&mut self) {
-        let reached = Reached::Kubernetes(self.cluster.clone(), self.system.clone());
+        let reached = ClusterAccess::Kubernetes(self.cluster.clone(), self.system.clone());
         self.add_json("findings.json", findings_of_mesh(&reached).await);
         let scope = Scope {
             namespace: None,

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::status::findings::{Finding, unencrypted};
 use crate::args::{Counted, Target};
-use crate::operator::counting::{Reached, clusters};
+use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{Tone, paint, print};
 use crate::policies::read_all;
 use crate::site::Site;
@@ -97,7 +97,7 @@ pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode>
 }
 
 /// What [`run_mesh`] finds in all namespaces of one cluster.
-pub(super) async fn findings_of_mesh(cluster: &Reached) -> Result<Vec<Finding>> {
+pub(super) async fn findings_of_mesh(cluster: &ClusterAccess) -> Result<Vec<Finding>> {
     let mut findings = Findings::default();
     mesh::check(cluster, None, &mut findings).await?;
     Ok(findings.found)

@@ -11,7 +11,7 @@ use tombolo_observability::report::{self, Report};
 
 use crate::args::{Dashboard, Target};
 use crate::interrupt::interrupted;
-use crate::operator::counting::{Reached, clusters};
+use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{eprint_line, print_line};
 
 /// Processes on this machine tell their counters at once.
@@ -21,8 +21,8 @@ const LOCAL_WINDOW: Duration = Duration::from_secs(10);
 const KUBERNETES_WINDOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-struct Shown {
-    clusters: Vec<Reached>,
+struct PageAddress {
+    clusters: Vec<ClusterAccess>,
     target: Target,
 }
 
@@ -45,8 +45,8 @@ pub(crate) async fn run(target: &Target, args: Dashboard) -> Result<()> {
 }
 
 /// The page for `clusters`, not served yet.
-pub(crate) async fn bind(target: Target, clusters: Vec<Reached>, port: Option<u16>) -> Result<Page> {
-    let page = Page::bind(port.unwrap_or(0), Box::new(Shown { clusters, target })).await;
+pub(crate) async fn bind(target: Target, clusters: Vec<ClusterAccess>, port: Option<u16>) -> Result<Page> {
+    let page = Page::bind(port.unwrap_or(0), Box::new(PageAddress { clusters, target })).await;
     page.with_context(|| {
         format!(
             "cannot serve the page at port {} of 127.0.0.1; choose another --port, or leave it out",
@@ -67,15 +67,15 @@ fn open_browser(url: &str) {
     }
 }
 
-impl Shown {
+impl PageAddress {
     fn is_local(&self) -> bool {
         self.clusters
             .iter()
-            .all(|cluster| matches!(cluster, Reached::Local { .. }))
+            .all(|cluster| matches!(cluster, ClusterAccess::Local { .. }))
     }
 }
 
-impl Clusterset for Shown {
+impl Clusterset for PageAddress {
     fn reports(&self) -> BoxFuture<'_, Vec<Answer>> {
         Box::pin(async { join_all(self.clusters.iter().map(reports)).await.concat() })
     }
@@ -120,7 +120,7 @@ impl Clusterset for Shown {
     }
 }
 
-async fn reports(cluster: &Reached) -> Vec<Answer> {
+async fn reports(cluster: &ClusterAccess) -> Vec<Answer> {
     let answers = cluster.ask(report::PATH).await;
     let answers =
         answers.unwrap_or_else(|error| vec![(format!("the cluster {}", cluster.name()), Err(error))]);

@@ -189,7 +189,7 @@ struct Port {
     port: PortItem,
     /// Endpoints in the order in which they are tried.
     order: Vec<Tier>,
-    left_out: Vec<Excluded>,
+    left_out: Vec<Exclusion>,
     /// Why the gateway of `from` does not listen on this port; null if it does.
     listener_failure: Option<String>,
 }
@@ -213,7 +213,7 @@ struct Endpoint {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-struct Excluded {
+struct Exclusion {
     cluster: String,
     /// Null for all endpoints of the cluster.
     address: Option<IpAddr>,
@@ -369,7 +369,7 @@ fn explain_port(
         },
         order: tiers.filter(|tier| !tier.endpoints.is_empty()).collect(),
         left_out: left
-            .map(|(cluster, endpoint, reason)| Excluded {
+            .map(|(cluster, endpoint, reason)| Exclusion {
                 cluster: cluster.to_string(),
                 address: endpoint.as_ref().map(|endpoint| endpoint.address),
                 reason: reason.as_str(),

@@ -24,7 +24,7 @@ struct Item {
 
 /// A namespace with restricted exporters.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Reserved {
+struct Reservation {
     namespace: String,
     clusters: Vec<String>,
 }
@@ -33,7 +33,7 @@ struct Reserved {
 struct Listing {
     source: Source,
     items: Vec<Item>,
-    reserved: Vec<Reserved>,
+    reserved: Vec<Reservation>,
 }
 
 pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
@@ -158,8 +158,8 @@ fn items(grants: &Grants) -> Vec<Item> {
     grants.by_export.iter().map(item).collect()
 }
 
-fn reserved(grants: &Grants) -> Vec<Reserved> {
-    let reserved = grants.reserved.iter().map(|(namespace, clusters)| Reserved {
+fn reserved(grants: &Grants) -> Vec<Reservation> {
+    let reserved = grants.reserved.iter().map(|(namespace, clusters)| Reservation {
         namespace: namespace.to_string(),
         clusters: clusters.iter().map(ToString::to_string).collect(),
     });

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use tombolo_daemon::Seams;
-use tombolo_discovery::{JoinArgs, Joined};
+use tombolo_discovery::{JoinArgs, JoinResult};
 
 use super::kubernetes;
 use super::kubernetes::join::MembershipArgs;
@@ -83,7 +83,7 @@ pub(crate) async fn join(
     token: &str,
     brokers: Vec<SocketAddr>,
     replace: bool,
-) -> Result<Joined> {
+) -> Result<JoinResult> {
     let args = JoinArgs {
         token: token.to_owned(),
         brokers,

@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::shortened_list;
 use tombolo_install::shell::workloads::{ServingPod, pods};
-use tombolo_observability::tap::{self, Filter, Tapped};
+use tombolo_observability::tap::{self, Filter, TapEvent};
 
 use crate::args::{Format, Tap, Target};
 use crate::interrupt::interrupted;
 use crate::operator::admin::{Admin, read};
-use crate::operator::counting::{Process, Reached, clusters};
+use crate::operator::counting::{ClusterAccess, Process, clusters};
 use crate::output::{eprint_line, warn, write_line};
 use crate::up::ClusterAddresses;
 
@@ -84,9 +84,9 @@ pub(crate) async fn run(target: &Target, args: Tap) -> Result<()> {
 }
 
 /// The sidecars of `cluster` that see the calls.
-async fn sidecars(cluster: &Reached, args: &Tap) -> Result<Vec<Process>> {
+async fn sidecars(cluster: &ClusterAccess, args: &Tap) -> Result<Vec<Process>> {
     let cluster = match cluster {
-        Reached::Local { name, data_dir } => {
+        ClusterAccess::Local { name, data_dir } => {
             let all = ClusterAddresses::load(data_dir)
                 .into_iter()
                 .flat_map(|addresses| addresses.admin);
@@ -99,7 +99,7 @@ async fn sidecars(cluster: &Reached, args: &Tap) -> Result<Vec<Process>> {
                 .map(process)
                 .collect());
         }
-        Reached::Kubernetes(cluster, _) => cluster,
+        ClusterAccess::Kubernetes(cluster, _) => cluster,
     };
     let namespace = args.callers.as_ref().unwrap_or(&args.service.namespace);
     let is_wanted = |pod: &ServingPod| {
@@ -145,7 +145,7 @@ async fn follow(
     sidecar: &Process,
     path: &str,
     mut body: Incoming,
-    calls: &mpsc::Sender<Tapped>,
+    calls: &mpsc::Sender<TapEvent>,
 ) -> Result<()> {
     loop {
         let (began, mut rest) = (tokio::time::Instant::now(), Vec::new());
@@ -173,9 +173,9 @@ async fn follow(
 }
 
 /// Prints the calls. It ends after `count` calls, or when the output is closed.
-async fn show(mut calls: mpsc::Receiver<Tapped>, format: Format, count: Option<u64>) -> Result<()> {
+async fn show(mut calls: mpsc::Receiver<TapEvent>, format: Format, count: Option<u64>) -> Result<()> {
     for _ in 0..count.unwrap_or(u64::MAX) {
-        let Some(Tapped { skipped, entry }) = calls.recv().await else {
+        let Some(TapEvent { skipped, entry }) = calls.recv().await else {
             break;
         };
         if skipped > 0 {

@@ -14,7 +14,7 @@ use crate::args::{Clusters, Target};
 use crate::operator::view::View;
 use crate::output::{Tone, paint, print};
 use crate::policies::files::Files;
-use crate::policies::request::{Caller, Described};
+use crate::policies::request::{Caller, RequestDescription};
 
 /// Largest test file, bytes: tens of thousands of requests.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -158,7 +158,7 @@ impl World {
             labels: case.labels.clone(),
             ..caller
         };
-        let request = Described::new(method, url.trim(), &case.headers, &caller)?;
+        let request = RequestDescription::new(method, url.trim(), &case.headers, &caller)?;
         let explained = match (self, case.from.as_deref()) {
             // Only access rules for single clusters depend on it.
             (Self::Files(files), from) => {

@@ -19,7 +19,7 @@ use crate::up::{ClusterAddresses, Layout};
 
 /// A cluster whose processes can be asked.
 #[derive(Debug, Clone)]
-pub(crate) enum Reached {
+pub(crate) enum ClusterAccess {
     /// One of `tombolo up`.
     Local { name: String, data_dir: PathBuf },
     /// With the namespace of Tombolo.
@@ -35,7 +35,7 @@ pub(crate) struct Process {
 }
 
 /// The clusters that the options name: those of `--context`, or else all on this machine.
-pub(crate) async fn clusters(target: &Target, args: &Clusters) -> Result<Vec<Reached>> {
+pub(crate) async fn clusters(target: &Target, args: &Clusters) -> Result<Vec<ClusterAccess>> {
     if args.contexts.is_empty() {
         let local = local(target);
         if local.is_empty() {
@@ -49,21 +49,21 @@ pub(crate) async fn clusters(target: &Target, args: &Clusters) -> Result<Vec<Rea
     let mut clusters = Vec::new();
     for context in &args.contexts {
         let cluster = Cluster::connect(context, args.kubeconfig.as_deref()).await?;
-        clusters.push(Reached::Kubernetes(cluster, args.tombolo_namespace.clone()));
+        clusters.push(ClusterAccess::Kubernetes(cluster, args.tombolo_namespace.clone()));
     }
     Ok(clusters)
 }
 
 /// The clusters of `tombolo up`.
-pub(crate) fn local(target: &Target) -> Vec<Reached> {
+pub(crate) fn local(target: &Target) -> Vec<ClusterAccess> {
     let clusters = Layout::new(&target.data_dir).clusters().into_iter();
     let started = clusters.filter(|(_, data_dir)| ClusterAddresses::load(data_dir).is_some());
     started
-        .map(|(name, data_dir)| Reached::Local { name, data_dir })
+        .map(|(name, data_dir)| ClusterAccess::Local { name, data_dir })
         .collect()
 }
 
-impl Reached {
+impl ClusterAccess {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Local { name, .. } => name,

@@ -12,13 +12,13 @@ use tombolo_traffic::mtls::Workload;
 
 use super::files::Files;
 use super::in_snapshot;
-use super::request::{Caller, Described};
+use super::request::{Caller, RequestDescription};
 use super::verdict::{ExplainedBackend, ExplainedRequest};
 
 /// A request and what is known around it.
 #[derive(Debug)]
-pub(crate) struct Asked<'a> {
-    pub(crate) request: &'a Described,
+pub(crate) struct AccessQuery<'a> {
+    pub(crate) request: &'a RequestDescription,
     pub(crate) from: &'a ClusterId,
     pub(crate) caller: &'a Caller,
     /// Policies that count instead of those of the clusters.
@@ -40,7 +40,7 @@ enum Obstacle {
 
 /// Adds what access rules do. The verdict becomes `denied` if every backend denies the request, and `depends` if the
 /// files do not say enough about the pods of one.
-pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &Asked<'_>) {
+pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &AccessQuery<'_>) {
     let serving: Vec<&ExplainedBackend> = explained
         .backends
         .iter()
@@ -82,7 +82,7 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &Asked<'_>) {
     }
 }
 
-impl Asked<'_> {
+impl AccessQuery<'_> {
     fn at(&self, backend: &ExplainedBackend) -> Option<Obstacle> {
         let service = ServiceKey::parse(&backend.service).ok()?;
         let snapshot = self

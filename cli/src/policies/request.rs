@@ -63,7 +63,7 @@ impl FromStr for Caller {
 
 /// The head of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Described {
+pub(crate) struct RequestDescription {
     pub(crate) port: u16,
     method: String,
     scheme: String,
@@ -76,7 +76,7 @@ pub(crate) struct Described {
     headers: BTreeMap<String, String>,
 }
 
-impl Described {
+impl RequestDescription {
     /// Reads method and URL. The host of the URL names a service, or a host outside the clusterset.
     pub(crate) fn new(
         method: &str,
@@ -124,7 +124,7 @@ impl Described {
     }
 }
 
-impl Described {
+impl RequestDescription {
     /// The request of a line of the access log.
     pub(crate) fn logged(
         entry: &Entry<'_>,
@@ -168,7 +168,7 @@ impl Described {
     }
 }
 
-impl Request for Described {
+impl Request for RequestDescription {
     fn method(&self) -> &str {
         &self.method
     }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_url_names_service_and_port() {
-        let read = |url: &str| Described::new("GET", url, &BTreeMap::new(), &Caller::default());
+        let read = |url: &str| RequestDescription::new("GET", url, &BTreeMap::new(), &Caller::default());
         let table = [
             (
                 "http://checkout.shop:8080/cart?a=b",

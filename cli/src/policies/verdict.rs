@@ -15,7 +15,7 @@ use tombolo_traffic::policies::Frontend;
 use tombolo_traffic::{Policies, Verdict, decide};
 
 use super::files::Files;
-use super::request::Described;
+use super::request::RequestDescription;
 
 /// What happens to a request. JSON kind `request`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -75,7 +75,7 @@ pub(crate) struct ExplainedBackend {
 
 /// The endpoints that a cluster knows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Known<'k> {
+pub(crate) struct EndpointView<'k> {
     pub(crate) snapshot: &'k Snapshot,
     pub(crate) signals: &'k Signals,
 }
@@ -83,9 +83,9 @@ pub(crate) struct Known<'k> {
 /// Explains `request`. Without `known`, every backend counts as ready.
 pub(crate) fn explain(
     policies: &Policies,
-    known: Option<Known<'_>>,
+    known: Option<EndpointView<'_>>,
     files: Option<&Files>,
-    request: &Described,
+    request: &RequestDescription,
 ) -> ExplainedRequest {
     let Some(service) = request.service(policies) else {
         return ExplainedRequest::unchanged();
@@ -178,9 +178,9 @@ pub(crate) fn explain(
 /// The service port that `request` calls. Where the cluster has no Service of that name, every name means the import.
 fn frontend<'a>(
     service: &'a ServiceKey,
-    known: Option<Known<'a>>,
+    known: Option<EndpointView<'a>>,
     files: Option<&'a Files>,
-    request: &Described,
+    request: &RequestDescription,
 ) -> Frontend<'a> {
     let snapshot = known.map(|known| known.snapshot);
     let is_import = request.is_of_clusterset()
@@ -218,7 +218,7 @@ enum Endpoints {
 }
 
 impl Endpoints {
-    fn of(policies: &Policies, known: Option<Known<'_>>, backend: &Backend, called: u16) -> Self {
+    fn of(policies: &Policies, known: Option<EndpointView<'_>>, backend: &Backend, called: u16) -> Self {
         let port = backend.port.unwrap_or(called);
         let subset = backend
             .subset
@@ -231,7 +231,7 @@ impl Endpoints {
                 is_defined: is_defined && is_known,
             };
         }
-        let Some(Known { snapshot, signals }) = known else {
+        let Some(EndpointView { snapshot, signals }) = known else {
             return Self::Unknown { is_defined };
         };
         let subset = match subset {

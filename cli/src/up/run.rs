@@ -25,7 +25,7 @@ use super::suggestions;
 use super::supervisor::{POLL_INTERVAL, Supervisor};
 use crate::args::{Target, Up};
 use crate::commands::{broker_add, dashboard, overview};
-use crate::operator::counting::{self, Reached};
+use crate::operator::counting::{self, ClusterAccess};
 use crate::operator::{BrokerConnector, members, status_error};
 use crate::output::{Tone, paint, print_line};
 use crate::sample;
@@ -278,7 +278,7 @@ async fn start(
     print_line("")?;
     print_line(&overview::text(layout, sites).await?)?;
     print_line(&suggestions::text(target, sites).await)?;
-    let is_running = |cluster: &Reached| {
+    let is_running = |cluster: &ClusterAccess| {
         sites
             .iter()
             .any(|site| site.site.cluster.as_str() == cluster.name())

@@ -8,7 +8,7 @@ use tombolo_install::meshed::modes::Mtls;
 use tombolo_install::meshed::{Installation, State};
 use tombolo_install::objects::objects;
 use tombolo_install::options::DEFAULT_NAMESPACE;
-use tombolo_install::shell::meshed::{Listed, Scope, explain_pod, list, review_access, wait};
+use tombolo_install::shell::meshed::{PodListing, Scope, explain_pod, list, review_access, wait};
 use tombolo_install::{VERSION, yaml};
 use tombolo_test_support::within;
 
@@ -64,7 +64,7 @@ spec:
 }
 
 /// State of each pod, by the name of its Deployment.
-fn states(listed: &Listed) -> Vec<(String, State)> {
+fn states(listed: &PodListing) -> Vec<(String, State)> {
     let name = |pod: &str| {
         let pod = pod.trim_start_matches("replicaset/");
         pod.split('-').next().unwrap_or_default().to_owned()

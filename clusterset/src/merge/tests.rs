@@ -337,7 +337,7 @@ fn any_records() -> impl Strategy<Value = Vec<ExportRecord>> {
 }
 
 /// Every cluster exports the merged service, as after it adopts the result.
-fn adopt(records: &[ExportRecord], merged: &Merged) -> Vec<ExportRecord> {
+fn adopt(records: &[ExportRecord], merged: &MergeResult) -> Vec<ExportRecord> {
     let adopted = |record: &ExportRecord| {
         let mut record = record.clone();
         record.export.spec = merged.spec.clone();

@@ -9,7 +9,7 @@ use crate::reachability::{Verdict, verdict};
 use crate::snapshot::{Import, ImportedCluster, Snapshot};
 
 /// One exporter of an import, in its place.
-pub(super) struct Placed<'a> {
+pub(super) struct RankedExporter<'a> {
     pub(super) id: &'a ClusterId,
     pub(super) imported: &'a ImportedCluster,
     /// Place among the other clusters of the same verdict, 0 the nearest.
@@ -23,7 +23,7 @@ pub(super) fn clusters<'a>(
     import: &'a Import,
     from: &Locality,
     signals: &Signals,
-) -> Vec<Placed<'a>> {
+) -> Vec<RankedExporter<'a>> {
     let (mut used, mut last) = (0u16, 0u16);
     nearest_first(snapshot, import, from, signals)
         .into_iter()
@@ -38,7 +38,7 @@ pub(super) fn clusters<'a>(
             if id != &snapshot.cluster {
                 *count = count.saturating_add(1);
             }
-            Placed {
+            RankedExporter {
                 id,
                 imported,
                 position,

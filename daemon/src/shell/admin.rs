@@ -33,7 +33,7 @@ use prometheus_client::registry::Registry;
 use tokio::task::JoinSet;
 
 pub use self::lines::{OpenLines, serve_lines};
-use crate::crowd::{Crowd, source_of};
+use crate::connection_limit::{ConnectionLimit, source_of};
 use crate::log_limit::LogLimit;
 use crate::ready::{BlockerState, Readiness};
 use crate::seam::clock::Clock;
@@ -137,7 +137,7 @@ impl Admin {
 /// during a drain too.
 pub async fn serve(listener: Listener, router: Router, clock: Arc<dyn Clock>) -> TaskResult {
     let failures = LogLimit::default();
-    let crowd = Crowd::new(CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE);
+    let limit = ConnectionLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE);
     let mut connections = JoinSet::new();
     loop {
         while let Some(ended) = connections.try_join_next() {
@@ -146,7 +146,7 @@ pub async fn serve(listener: Listener, router: Router, clock: Arc<dyn Clock>) ->
             }
         }
         match listener.accept().await {
-            Ok((stream, client)) => match crowd.admit(source_of(client.ip())) {
+            Ok((stream, client)) => match limit.admit(source_of(client.ip())) {
                 Ok(place) => {
                     let connection = connection(
                         stream,

@@ -14,7 +14,7 @@ const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Position in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Position {
     /// File name or another source of the text.
     pub origin: String,
     /// Line number, from 1.
@@ -44,7 +44,7 @@ pub enum ConfigError {
     #[error("{place}: unknown {what} `{found}`{}", suggestion(.nearest.as_deref(), .known))]
     Unknown {
         /// The position.
-        place: Place,
+        place: Position,
         /// `key` or `value`.
         what: &'static str,
         /// The unknown name.
@@ -58,7 +58,7 @@ pub enum ConfigError {
     #[error("{place}: {message}")]
     Invalid {
         /// The position.
-        place: Place,
+        place: Position,
         /// The problem.
         message: String,
     },
@@ -90,7 +90,7 @@ pub fn parse<T: DeserializeOwned>(text: &str, origin: &str) -> Result<T, ConfigE
 }
 
 fn explain(text: &str, origin: &str, error: &toml::de::Error) -> ConfigError {
-    let place = Place::at(text, origin, error.span().map_or(0, |span| span.start));
+    let place = Position::at(text, origin, error.span().map_or(0, |span| span.start));
     let message = error.message();
     match Unknown::parse(message) {
         Some(Unknown { what, found, known }) => {
@@ -110,12 +110,12 @@ fn explain(text: &str, origin: &str, error: &toml::de::Error) -> ConfigError {
     }
 }
 
-impl Place {
-    fn at(text: &str, origin: &str, offset: usize) -> Place {
+impl Position {
+    fn at(text: &str, origin: &str, offset: usize) -> Position {
         let before = text.get(..offset).unwrap_or(text);
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().map_or(0, |line| line.chars().count()) + 1;
-        Place {
+        Position {
             origin: origin.to_owned(),
             line,
             column,
@@ -124,7 +124,7 @@ impl Place {
 }
 
 /// `tombolo.toml:3:1`, as editors and terminals understand it.
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", self.origin, self.line, self.column)
     }

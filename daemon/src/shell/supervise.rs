@@ -15,7 +15,7 @@ use crate::backoff::Backoff;
 use crate::seam::Seams;
 use crate::seam::clock::Clock;
 use crate::seam::entropy::Entropy;
-use crate::shutdown::{Drained, Shutdown};
+use crate::shutdown::{DrainResult, Shutdown};
 
 /// Error of a task.
 pub type TaskError = Box<dyn Error + Send + Sync>;
@@ -165,7 +165,7 @@ impl Supervisor {
     ///
     /// If an essential task failed, the error names it. A task that blocks its thread cannot be aborted: leave `main`
     /// with [`std::process::exit`], or drop the runtime with `shutdown_background`.
-    pub async fn run_until_shutdown(mut self) -> Result<Drained, SuperviseError> {
+    pub async fn run_until_shutdown(mut self) -> Result<DrainResult, SuperviseError> {
         let cause = self.until_drain().await;
         if let Some(error) = &cause {
             tracing::error!(%error, "draining because a task failed");
@@ -202,7 +202,7 @@ impl Supervisor {
     }
 
     /// Every task has a drain guard, so this waits for all tasks.
-    async fn finish(&mut self) -> Drained {
+    async fn finish(&mut self) -> DrainResult {
         let shutdown = self.shutdown.clone();
         let drained = shutdown.drained();
         tokio::pin!(drained);

@@ -34,7 +34,7 @@ use entries::{
 use gateways::GatewayService;
 pub use pod_labels::PodLabels;
 use policies::{Policies, plural, policy_kinds};
-use store::{Changed, ObjectId, Store};
+use store::{ObjectChange, ObjectId, Store};
 
 /// One item of the work queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -231,7 +231,7 @@ impl Cache {
         }
     }
 
-    fn service_changed(&mut self, changed: &Changed<CachedService>, effects: &mut Effects) {
+    fn service_changed(&mut self, changed: &ObjectChange<CachedService>, effects: &mut Effects) {
         let now = self.services.get(&changed.id);
         for (seen, present) in [(changed.before.as_ref(), false), (now, true)] {
             let Some(CachedService::Own(own)) = seen else {
@@ -298,7 +298,7 @@ impl Cache {
         }
     }
 
-    fn slice_changed(&mut self, changed: &Changed<CachedSlice>, effects: &mut Effects) {
+    fn slice_changed(&mut self, changed: &ObjectChange<CachedSlice>, effects: &mut Effects) {
         let now = self.slices.get(&changed.id);
         if let Some(CachedSlice::Invalid(_)) = now {
             effects.dirty.insert(WorkItem::InvalidSlice(changed.id.clone()));
@@ -356,7 +356,7 @@ impl Cache {
         }
     }
 
-    fn import_changed(&self, changed: &Changed<CachedImport>, effects: &mut Effects) {
+    fn import_changed(&self, changed: &ObjectChange<CachedImport>, effects: &mut Effects) {
         let now = self.imports.get(&changed.id);
         if let Some(import) = now.or(changed.before.as_ref()) {
             effects

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::places::{Bound, BoundPlaces};
+use tombolo_clusterset::places::{BoundPlaces, ListenerState};
 use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
 
@@ -56,7 +56,7 @@ impl ServedPorts {
     #[must_use]
     pub fn from_bound(places: &BoundPlaces) -> Self {
         let mut served = Self::default();
-        for (place, Bound { target, serves }) in places {
+        for (place, ListenerState { target, serves }) in places {
             if *serves {
                 let port = GatewayPort {
                     protocol: place.protocol,

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tombolo_clusterset::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::places::{Bound, BoundPlaces, Place, Target};
+use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState, Target};
 use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::verdicts::VerdictTracker;
 use tombolo_clusterset::{
@@ -224,7 +224,7 @@ pub(crate) type BoundPort<'a> = (u16, &'a str, u16, Option<(&'a str, &'a str)>);
 /// The report of a gateway that has bound these ports.
 pub(crate) fn bound(places: &[BoundPort<'_>]) -> BoundPlaces {
     let bound = places.iter().map(|(number, service, port, endpoint)| {
-        let place = Place {
+        let place = ListenAddress {
             address: SocketAddr::new(ip("0.0.0.0"), *number),
             protocol: Protocol::Tcp,
         };
@@ -233,7 +233,7 @@ pub(crate) fn bound(places: &[BoundPort<'_>]) -> BoundPlaces {
             port: *port,
             endpoint: endpoint.map(|(cluster, address)| (id(cluster), ip(address))),
         };
-        let bound = Bound { target, serves: true };
+        let bound = ListenerState { target, serves: true };
         (place, bound)
     });
     bound.collect()

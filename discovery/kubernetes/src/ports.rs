@@ -60,7 +60,7 @@ pub enum Release {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Quarantined {
+struct Quarantine {
     since_unix_ms: u64,
     /// Number of the first record that contains it.
     record: u64,
@@ -72,7 +72,7 @@ pub struct PortAllocator {
     range: RangeInclusive<u16>,
     allocated: BTreeMap<ServiceKey, BTreeMap<GatewayPort, u16>>,
     used: BTreeMap<Number, ServiceKey>,
-    quarantined: BTreeMap<Number, Quarantined>,
+    quarantined: BTreeMap<Number, Quarantine>,
     /// Number of the last record.
     records: u64,
     /// Number of the newest stored record.
@@ -118,7 +118,7 @@ impl PortAllocator {
             }
         }
         for (number, since_unix_ms) in read(released) {
-            let entry = Quarantined {
+            let entry = Quarantine {
                 // Limit the time, in case the clock was ahead. Otherwise the quarantine would last too long.
                 since_unix_ms: since_unix_ms.min(now_unix_ms),
                 record: 0,
@@ -215,7 +215,7 @@ impl PortAllocator {
     }
 
     fn quarantine(&mut self, number: Number, now_unix_ms: u64) {
-        let entry = Quarantined {
+        let entry = Quarantine {
             since_unix_ms: now_unix_ms,
             record: self.records + 1,
         };
@@ -287,7 +287,7 @@ impl PortAllocator {
 
 /// The format is `{"TCP": "10001:1732185600 …"}`. An entry has 17 bytes, so all numbers of both protocols fit into one
 /// ConfigMap (1 MiB).
-fn write(quarantined: &BTreeMap<Number, Quarantined>) -> Record {
+fn write(quarantined: &BTreeMap<Number, Quarantine>) -> Record {
     let mut record = Record::new();
     for ((protocol, number), entry) in quarantined {
         let text = record.entry(protocol.as_str().to_owned()).or_default();

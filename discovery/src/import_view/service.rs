@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tombolo_clusterset::conditions::{self, of_import};
 use tombolo_clusterset::endpoint::{IpFamily, Protocol, Readiness};
-use tombolo_clusterset::merge::{Conflict, Merged, merge};
+use tombolo_clusterset::merge::{Conflict, MergeResult, merge};
 use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::{
     ClusterId, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort, ServiceSpec,
@@ -82,7 +82,7 @@ pub(super) fn compute(
     let borrowed: Vec<&ExportRecord> = records.iter().map(Arc::as_ref).collect();
     let merged = merge(&borrowed)?;
     let mut clusters = contributions(inputs, key, &merged, &records);
-    let Merged {
+    let MergeResult {
         mut spec, conflicts, ..
     } = merged;
     if clusters.is_empty() {
@@ -166,7 +166,7 @@ type Contributions = BTreeMap<ClusterId, (ImportedCluster, Reach)>;
 fn contributions(
     inputs: Inputs<'_>,
     key: &ServiceKey,
-    merged: &Merged,
+    merged: &MergeResult,
     records: &[Arc<ExportRecord>],
 ) -> Contributions {
     let own = &inputs.site.cluster;

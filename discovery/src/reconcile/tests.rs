@@ -10,7 +10,7 @@ use crate::watched::ClustersetState;
 
 const EXPORTED: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: shop}\nspec: {ports: [{port: 80}]}\n---\napiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\nmetadata: {name: web, namespace: shop}\n";
 
-fn reconciler_with(restored: Restored, now: u64) -> Reconciler {
+fn reconciler_with(restored: SavedState, now: u64) -> Reconciler {
     let site = ClusterSite {
         cluster: ClusterId::parse("here").unwrap(),
         locality: Locality::default(),
@@ -53,15 +53,15 @@ fn progress(revision: u64, unix_ms: u64, fresh: bool) -> v1::WatchEvent {
     v1::WatchEvent { event: Some(event) }
 }
 
-fn cached_state() -> Restored {
+fn cached_state() -> SavedState {
     let watched = ClustersetState {
         incarnation: 1,
         revision: 10,
         ..ClustersetState::default()
     };
-    Restored {
+    SavedState {
         watch: WatchState::restored(watched, 5),
-        ..Restored::default()
+        ..SavedState::default()
     }
 }
 
@@ -177,10 +177,10 @@ fn snapshot_versions_increase_across_restarts_even_if_the_clock_goes_back() {
     set_manifests(&mut first, EXPORTED);
     let before = first.step(1).unwrap().snapshot.version;
     let cached = crate::cache::decode(&ClusterId::parse("here").unwrap(), &first.cache()).unwrap();
-    let restored = Restored {
+    let restored = SavedState {
         watch: WatchState::restored(cached.watched, cached.confirmed_unix_ms),
         local: cached.local,
-        ..Restored::default()
+        ..SavedState::default()
     };
     let mut second = reconciler_with(restored, 3);
     set_manifests(&mut second, EXPORTED);
@@ -362,9 +362,9 @@ fn proven_clusters_are_kept_while_they_are_on_the_same_network() {
         members: members.map(|view| (view.id.clone(), view)).into(),
         ..ClustersetState::default()
     };
-    let restored = Restored {
+    let restored = SavedState {
         watch: WatchState::restored(watched, 5),
-        ..Restored::default()
+        ..SavedState::default()
     };
     let mut reconciler = reconciler_with(restored, 1);
     reconciler.add_proven_clusters(["near", "moved", "gone"].map(id).into());

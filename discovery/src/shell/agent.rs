@@ -26,7 +26,7 @@ use super::local_server::Question;
 use super::metrics::{Metrics, gauge};
 use super::run::broker_addresses;
 use super::sync::{BrokerGroup, FromBroker, TrustAck};
-use crate::cache::Cached;
+use crate::cache::CacheContents;
 use crate::description::{Description, ResendTimer};
 use crate::drill_start::DrillStartTracker;
 use crate::manifest::{Change, ManifestError, Manifests};
@@ -137,7 +137,7 @@ impl Agent {
         mut from_broker: mpsc::Receiver<FromBroker>,
         mut questions: mpsc::Receiver<Question>,
         mut links: Option<watch::Receiver<Arc<LinkTable>>>,
-        stored: impl Future<Output = Option<Cached>>,
+        stored: impl Future<Output = Option<CacheContents>>,
         shutdown: Shutdown,
     ) -> TaskResult {
         let mut state = LoopState {

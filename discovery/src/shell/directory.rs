@@ -139,12 +139,12 @@ impl Stamp {
 struct Scanner {
     watcher: Option<DirectoryWatcher>,
     /// None before the first scan.
-    known: Option<Known>,
+    known: Option<ScanState>,
 }
 
 /// The entries of the directory as of the last scan.
 #[derive(Debug, Default)]
-struct Known {
+struct ScanState {
     files: BTreeMap<String, KnownFile>,
     skipped: Vec<ManifestError>,
 }
@@ -255,7 +255,7 @@ impl Scanner {
             skipped: skipped.clone(),
             ..parse_files(&mut now)
         });
-        self.known = Some(Known { files: now, skipped });
+        self.known = Some(ScanState { files: now, skipped });
         Ok(manifests)
     }
 }

@@ -46,7 +46,7 @@ pub struct JoinArgs {
 
 /// Result of a successful join.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinResult {
     /// Id of the cluster.
     pub cluster: ClusterId,
     /// Trust domain of the clusterset.
@@ -108,11 +108,11 @@ pub enum JoinError {
 /// # Errors
 /// [`JoinError`]. The token remains valid unless the message says otherwise. After a lost reply, this machine can use the token
 /// again, because it sends the same key.
-pub fn join<'a>(args: JoinArgs, seams: &'a Seams) -> BoxFuture<'a, Result<Joined, JoinError>> {
+pub fn join<'a>(args: JoinArgs, seams: &'a Seams) -> BoxFuture<'a, Result<JoinResult, JoinError>> {
     Box::pin(join_clusterset(args, seams))
 }
 
-async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<Joined, JoinError> {
+async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, JoinError> {
     let JoinArgs {
         token,
         brokers,
@@ -208,7 +208,7 @@ async fn install_identity(
     key: &PrivateKeyDer<'_>,
     site: &ClusterSite,
     seams: &Seams,
-) -> Result<Joined, JoinError> {
+) -> Result<JoinResult, JoinError> {
     let bad = |reason: String| JoinError::BadReply { broker, reason };
     let root = pinned_root(certs, &token.root_pin())
         .ok_or_else(|| bad("its certificate chain lacks the root that the token pins".to_owned()))?;
@@ -257,7 +257,7 @@ async fn install_identity(
     save_membership(&site.data_dir, &membership, seams).await?;
     dir.save(&[certificate], key)?;
     delete_files(dir.path(), &[PENDING_KEY_FILE], seams).await?;
-    Ok(Joined {
+    Ok(JoinResult {
         cluster: membership.cluster,
         trust_domain: membership.trust_domain,
         brokers: membership.brokers,

@@ -10,7 +10,7 @@ use super::agent::{CACHE_FILE, EXPORT_IDENTITIES_FILE, VIPS_FILE};
 use super::run::Error;
 use crate::cache;
 use crate::export_identities::{EXPORT_IDENTITIES_VERSION, ExportIdentities};
-use crate::reconcile::Restored;
+use crate::reconcile::SavedState;
 use crate::vip::{VIPS_VERSION, VipBook, VipRecord};
 use crate::watched::WatchState;
 
@@ -36,7 +36,7 @@ pub(super) async fn restore(
     cluster: &ClusterId,
     trust_domain: &str,
     seams: &Seams,
-) -> Result<Restored, Error> {
+) -> Result<SavedState, Error> {
     let path = data_dir.join(EXPORT_IDENTITIES_FILE);
     let identities = read_json::<ExportIdentities>(&path, seams)
         .await?
@@ -46,17 +46,17 @@ pub(super) async fn restore(
     }
     let path = data_dir.join(CACHE_FILE);
     let Some(bytes) = read_file(&path, seams).await? else {
-        return Ok(Restored {
+        return Ok(SavedState {
             identities,
-            ..Restored::default()
+            ..SavedState::default()
         });
     };
     match cache::decode(cluster, &bytes) {
         Ok(cached) if cached.watched.trust.trust_domain != trust_domain => {
             tracing::error!(path = %path.display(), cached_trust_domain = cached.watched.trust.trust_domain, trust_domain, "the cache belongs to another clusterset and is ignored; the agent needs a broker to import services");
-            Ok(Restored {
+            Ok(SavedState {
                 identities,
-                ..Restored::default()
+                ..SavedState::default()
             })
         }
         Ok(cached) => {
@@ -70,7 +70,7 @@ pub(super) async fn restore(
                 "starting from the cached state of the clusterset"
             );
             let watch = WatchState::restored(cached.watched, cached.confirmed_unix_ms);
-            Ok(Restored {
+            Ok(SavedState {
                 identities,
                 watch,
                 local: cached.local,
@@ -79,9 +79,9 @@ pub(super) async fn restore(
         }
         Err(error) => {
             tracing::error!(path = %path.display(), %error, "the cached state of the clusterset cannot be used; the agent needs a broker to import services");
-            Ok(Restored {
+            Ok(SavedState {
                 identities,
-                ..Restored::default()
+                ..SavedState::default()
             })
         }
     }

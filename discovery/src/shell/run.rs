@@ -76,7 +76,7 @@ pub fn run(config: Config, source: Source, seams: Seams, requested: Shutdown) ->
 async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown) -> Result<(), Error> {
     // Begins after the platform has drained, and inherits the deadline of `requested`. So it needs no grace period.
     let shutdown = Shutdown::new(Duration::ZERO);
-    let Prepared {
+    let StartState {
         site,
         section,
         layout,
@@ -302,7 +302,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 }
 
 /// Everything the agent needs before its tasks start.
-struct Prepared {
+struct StartState {
     site: ClusterSite,
     section: Section,
     layout: FileLayout,
@@ -316,7 +316,7 @@ struct Prepared {
 }
 
 /// Loads the identity and the state of an earlier process.
-async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepared, Error> {
+async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartState, Error> {
     let Config {
         site,
         section,
@@ -358,7 +358,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<Prepar
         own_trust: identity.trust_in_use(),
         addresses,
     };
-    Ok(Prepared {
+    Ok(StartState {
         reconciler: Reconciler::new(setup, restored, now),
         site,
         section,

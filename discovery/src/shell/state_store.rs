@@ -11,7 +11,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 
 use super::platform::StateStore;
-use crate::cache::Cached;
+use crate::cache::CacheContents;
 use crate::platform::ClusterProblem;
 use crate::stored_state::{LastWrite, StoredState};
 use crate::watched::ClustersetState;
@@ -32,7 +32,7 @@ pub(super) async fn load_unless_a_broker_answers(
     store: Option<Arc<dyn StateStore>>,
     cluster: ClusterId,
     trust_domain: String,
-) -> Option<Cached> {
+) -> Option<CacheContents> {
     sleep(BROKER_WAIT).await;
     let stored = load(store?.as_ref()).await?;
     if stored.version.trust_domain != trust_domain {

@@ -146,7 +146,7 @@ pub struct Session {
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum SessionEnd {
     #[error("cannot connect: {0}")]
     Connect(#[from] ConnectError),
     #[error("{stream} stream: {status}", status = .status.message())]
@@ -198,7 +198,7 @@ impl Session {
         }
     }
 
-    async fn session(&mut self, broker: SocketAddr, stream: Stream) -> Ended {
+    async fn session(&mut self, broker: SocketAddr, stream: Stream) -> SessionEnd {
         let config = client_config(
             self.identity.trust(),
             self.identity.certs(),
@@ -221,7 +221,7 @@ impl Session {
         tokio::select! {
             ended = watching => ended,
             ended = publishing => ended,
-            () = abandon_broker.notified() => Ended::WatchAbandoned,
+            () = abandon_broker.notified() => SessionEnd::WatchAbandoned,
         }
     }
 }

@@ -78,7 +78,7 @@ async fn failed_join_explains_why_and_writes_nothing() {
     let site = Site::new("west");
     let token = broker.token("west", 1);
     let unreachable: SocketAddr = "127.0.0.1:1".parse().unwrap();
-    let text = |result: Result<tombolo_discovery::Joined, JoinError>| result.unwrap_err().to_string();
+    let text = |result: Result<tombolo_discovery::JoinResult, JoinError>| result.unwrap_err().to_string();
 
     assert!(text(site.join("tmb1.nonsense", broker.address()).await).starts_with("the token cannot be used"));
     let foreign = text(site.join(&broker.token("east", 2), broker.address()).await);

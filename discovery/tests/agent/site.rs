@@ -57,7 +57,7 @@ impl Site {
         &self,
         token: &str,
         broker: SocketAddr,
-    ) -> Result<tombolo_discovery::Joined, JoinError> {
+    ) -> Result<tombolo_discovery::JoinResult, JoinError> {
         join(self.args(token, broker), &Seams::host()).await
     }
 

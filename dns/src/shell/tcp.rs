@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, Wri
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tombolo_daemon::crowd::{self, Crowd, source_of};
+use tombolo_daemon::connection_limit::{self, ConnectionLimit, source_of};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
@@ -59,12 +59,12 @@ pub(crate) struct TcpServer {
     pub(crate) seams: Seams,
     pub(crate) shutdown: Shutdown,
     /// Open connections by client, without loopback; see [`clients`].
-    pub(crate) clients: Crowd<IpAddr>,
+    pub(crate) clients: ConnectionLimit<IpAddr>,
 }
 
 /// An empty connection count with the limits of this server.
-pub(crate) fn clients() -> Crowd<IpAddr> {
-    Crowd::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT)
+pub(crate) fn clients() -> ConnectionLimit<IpAddr> {
+    ConnectionLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT)
 }
 
 impl TcpServer {
@@ -225,7 +225,7 @@ impl TcpServer {
 /// Counts one open connection until it is dropped.
 struct ConnectionGuard {
     server: Arc<TcpServer>,
-    _place: Option<crowd::Place<IpAddr>>,
+    _place: Option<connection_limit::ConnectionSlot<IpAddr>>,
 }
 
 impl Drop for ConnectionGuard {

@@ -4,8 +4,8 @@ use tombolo_clusterset::snapshot::GatewayPort;
 use super::*;
 use crate::fixtures;
 
-fn place(address: &str, protocol: Protocol) -> Place {
-    Place {
+fn place(address: &str, protocol: Protocol) -> ListenAddress {
+    ListenAddress {
         address: address.parse().unwrap(),
         protocol,
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tombolo_clusterset::places::{Bound, BoundPlaces, Place};
+use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState};
 use tombolo_clusterset::{ServiceKey, Snapshot};
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;
@@ -89,7 +89,7 @@ impl ListenerTask {
         snapshot: &Snapshot,
         links: &DelayedLinks,
         changed: Option<&BTreeSet<ServiceKey>>,
-        serves: &mut BTreeMap<Place, bool>,
+        serves: &mut BTreeMap<ListenAddress, bool>,
     ) {
         let bound: Vec<_> = self.open.bound().collect();
         let mut differs = serves.len() != bound.len();
@@ -106,7 +106,7 @@ impl ListenerTask {
             return;
         }
         let bound = bound.into_iter().map(|(place, target)| {
-            let bound = Bound {
+            let bound = ListenerState {
                 target: target.as_ref().clone(),
                 serves: serves.get(place).copied().unwrap_or_default(),
             };

@@ -17,7 +17,7 @@ const LINES_MAX: usize = 100;
 /// The drill that the user wants.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct DrillForm {
     kind: Kind,
     service: ServiceKey,
     from: ClusterId,
@@ -35,7 +35,7 @@ enum Kind {
     HttpFault,
 }
 
-impl Wanted {
+impl DrillForm {
     fn arguments(&self) -> Vec<String> {
         let kind: &[&str] = match self.kind {
             Kind::ClusterDown => &["cluster-down"],
@@ -80,7 +80,7 @@ impl Drills {
     }
 
     /// Starts the drill. `tombolo` is the program with its options.
-    pub(crate) fn start(&self, tombolo: &[OsString], wanted: &Wanted) -> Result<(), String> {
+    pub(crate) fn start(&self, tombolo: &[OsString], wanted: &DrillForm) -> Result<(), String> {
         let mut progress = self.0.lock();
         if progress.is_running {
             return Err("A drill is running.".to_owned());

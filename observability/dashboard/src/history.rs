@@ -28,7 +28,7 @@ pub(crate) struct Event {
 
 /// The traffic on an edge, from all processes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Seen {
+pub(crate) struct EdgeTraffic {
     /// Since the processes began.
     pub(crate) total: Traffic,
     /// Within the window.
@@ -45,7 +45,7 @@ pub(crate) struct State {
     pub(crate) links: BTreeMap<(ClusterId, ClusterId), LinkReport>,
     pub(crate) services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
     pub(crate) splits: BTreeMap<(ClusterId, String), Split>,
-    pub(crate) edges: BTreeMap<Edge, Seen>,
+    pub(crate) edges: BTreeMap<Edge, EdgeTraffic>,
     /// The newest first.
     pub(crate) events: VecDeque<Event>,
     /// What is missing, each as a sentence.

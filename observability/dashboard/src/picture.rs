@@ -9,7 +9,7 @@ use tombolo_clusterset::edges::Edge;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::report::{Endpoints, Split};
 
-use crate::history::{Seen, State, calls};
+use crate::history::{EdgeTraffic, State, calls};
 
 /// Rows of each list. The filter finds the others.
 const ROWS_MAX: usize = 25;
@@ -44,7 +44,7 @@ struct Figures {
 }
 
 impl Figures {
-    fn of(seen: &Seen) -> Self {
+    fn of(seen: &EdgeTraffic) -> Self {
         let recent = &seen.recent;
         let error_share = (calls(recent) > 0).then(|| recent.errors as f64 / calls(recent) as f64);
         Self {
@@ -76,7 +76,7 @@ impl Figures {
     }
 }
 
-fn add(sum: &mut Seen, seen: &Seen) {
+fn add(sum: &mut EdgeTraffic, seen: &EdgeTraffic) {
     sum.total.add(&seen.total);
     sum.recent.add(&seen.recent);
     sum.rate += seen.rate;
@@ -133,10 +133,10 @@ fn limited<T>(mut all: impl Iterator<Item = T>, max: usize, row: impl Fn(T) -> V
 }
 
 fn services(state: &State) -> Vec<(&ServiceKey, Figures, BTreeMap<ClusterId, Endpoints>)> {
-    let mut sums: BTreeMap<&ServiceKey, Seen> = state
+    let mut sums: BTreeMap<&ServiceKey, EdgeTraffic> = state
         .services
         .keys()
-        .map(|service| (service, Seen::default()))
+        .map(|service| (service, EdgeTraffic::default()))
         .collect();
     for (edge, seen) in &state.edges {
         // A service that is gone is shown as long as it is called.
@@ -172,7 +172,7 @@ fn services(state: &State) -> Vec<(&ServiceKey, Figures, BTreeMap<ClusterId, End
 
 /// The edges. Those that differ only in their rule are added up.
 fn edges(state: &State) -> Vec<(Edge, Figures)> {
-    let mut sums: BTreeMap<Edge, Seen> = BTreeMap::new();
+    let mut sums: BTreeMap<Edge, EdgeTraffic> = BTreeMap::new();
     for (edge, seen) in &state.edges {
         let edge = Edge {
             route: String::new(),
@@ -196,7 +196,7 @@ fn shares(state: &State, from: &ClusterId, split: &Split) -> Value {
         .iter()
         .filter(|(edge, _)| edge.from == *from && edge.route == split.route);
     let is_recent = routed.clone().any(|(_, seen)| seen.recent.requests > 0);
-    let requests = |seen: &Seen| {
+    let requests = |seen: &EdgeTraffic| {
         if is_recent {
             seen.recent.requests
         } else {
@@ -221,13 +221,13 @@ mod tests {
     use super::*;
     use crate::history::tests::edge;
 
-    fn seen(requests: u64, errors: u64) -> Seen {
+    fn seen(requests: u64, errors: u64) -> EdgeTraffic {
         let traffic = Traffic {
             requests,
             errors,
             ..Traffic::default()
         };
-        Seen {
+        EdgeTraffic {
             total: traffic,
             recent: traffic,
             rate: requests as f64,

@@ -53,7 +53,7 @@ struct Shared {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Wanted {
+struct PageQuery {
     filter: String,
 }
 
@@ -169,7 +169,7 @@ impl Shared {
         }
     }
 
-    async fn picture(&self, Query(wanted): &Query<Wanted>) -> Response {
+    async fn picture(&self, Query(wanted): &Query<PageQuery>) -> Response {
         let window = self.clusterset.window();
         let (history, updated) = &mut *self.history.lock().await;
         if updated.is_none_or(|updated| updated.elapsed() >= window / POLLS_PER_WINDOW) {

@@ -9,7 +9,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::poll;
 
-use super::h1::body::{Encoding, Remaining};
+use super::h1::body::{BodyDecoder, Encoding};
 use super::h1::connection::{Reader, Writer};
 use super::h2::body::Receiver;
 use super::h2::{of_h2, reset_code, to_map};
@@ -23,7 +23,7 @@ const KEPT_MAX: usize = 256 << 10;
 pub(crate) enum Body<'a> {
     Http1 {
         reader: &'a mut Reader,
-        remaining: &'a mut Remaining,
+        remaining: &'a mut BodyDecoder,
     },
     Http2(Receiver),
     /// A copy in memory.
@@ -34,7 +34,7 @@ impl Body<'_> {
     /// Whether there is nothing more to read.
     pub(crate) fn is_over(&self) -> bool {
         match self {
-            Self::Http1 { remaining, .. } => **remaining == Remaining::Nothing,
+            Self::Http1 { remaining, .. } => **remaining == BodyDecoder::Nothing,
             Self::Http2(stream) => stream.is_over(),
             Self::Kept(data) => data.is_empty(),
         }
@@ -52,7 +52,7 @@ impl Body<'_> {
     /// Resolves when the peer ends its HTTP/1 connection after this body. An error is a reset.
     pub(crate) async fn peer_ended(&mut self) -> io::Result<()> {
         match self {
-            Self::Http1 { reader, remaining } if **remaining == Remaining::Nothing => reader.ended().await,
+            Self::Http1 { reader, remaining } if **remaining == BodyDecoder::Nothing => reader.ended().await,
             _ => pending().await,
         }
     }

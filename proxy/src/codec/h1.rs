@@ -6,7 +6,7 @@ pub(crate) mod head;
 
 use bytes::BytesMut;
 
-use self::body::{Encoding, Next, Remaining};
+use self::body::{BodyDecoder, Encoding, Next};
 use self::head::Search;
 use super::message::{Frame, Length};
 
@@ -21,7 +21,7 @@ pub fn forwarded(input: &[u8]) -> Option<Vec<u8>> {
         Length::Unknown => Encoding::Chunked,
         Length::Known(_) | Length::Empty => Encoding::Plain,
     };
-    let mut remaining = Remaining::new(head.length, connection.is_chunked);
+    let mut remaining = BodyDecoder::new(head.length, connection.is_chunked);
     let mut trailers = None;
     loop {
         match remaining.take(&mut input).ok()? {

@@ -16,7 +16,7 @@ use tombolo_trust::SpiffeId;
 
 use crate::access::{Call, Rejection, peer};
 use crate::callee::PortId;
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 use crate::process::Process;
 use crate::telemetry::{End, Telemetry};
 use crate::upstream::{Attempt, Peer};
@@ -31,7 +31,7 @@ pub(super) struct EndpointRules(Mutex<Option<Cache>>);
 /// Rules, and what they were made from.
 #[derive(Debug)]
 struct Cache {
-    compiled: Arc<Compiled>,
+    compiled: Arc<PolicySet>,
     exports: SharedMap<ServiceKey, LocalExport>,
     rules: HashMap<(Namespace, SocketAddr), Arc<Rules>>,
 }

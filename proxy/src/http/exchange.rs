@@ -16,14 +16,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::model::{Retry, ServicePolicy};
-use tombolo_traffic::retry::{self, Again, Facts, Outcome};
+use tombolo_traffic::retry::{self, Facts, Outcome, RetryReason};
 
 use self::attempt::Try;
 use self::failure::{Event, Failure, TryError, UNPROCESSED_HEADER};
 use super::answer::{self, LocalResponse};
 use super::boxed;
 use super::downstream::Session;
-use super::replay::{Read, Replay};
+use super::replay::{ReadCount, Replay};
 use super::reply::Reply;
 use super::target::Target;
 use crate::codec::body::Body;
@@ -40,7 +40,7 @@ pub(crate) type Mirror<'m> = &'m (dyn Fn(&RequestHead, &[Bytes]) + Sync);
 
 /// What happens to the client's connection after a response.
 #[derive(Debug)]
-pub(crate) enum After {
+pub(crate) enum NextStep {
     /// The next request may follow.
     Continue,
     /// It ends.
@@ -69,7 +69,7 @@ impl Exchange<'_> {
         target: &Target<'_>,
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
-    ) -> io::Result<After> {
+    ) -> io::Result<NextStep> {
         let Some(permit) = RequestPermit::begin(
             &target.port.counts.requests,
             target
@@ -85,7 +85,7 @@ impl Exchange<'_> {
             target.prepare(&self.head, &mut answer.head);
             return self.answer(answer.because(Cause::Overloaded), record).await;
         };
-        let read = Read::default();
+        let read = ReadCount::default();
         let tried = self
             .tries(session, target, (&permit, &read), record, mirror)
             .await;
@@ -106,7 +106,13 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
     ) {
         if let Err(error) = self
-            .tries(session, target, (permit, &Read::default()), record, &|_, _| {})
+            .tries(
+                session,
+                target,
+                (permit, &ReadCount::default()),
+                record,
+                &|_, _| {},
+            )
             .await
         {
             tracing::debug!(?error, "a copy of a request failed");
@@ -126,7 +132,7 @@ impl Exchange<'_> {
         target: &Target<'_>,
         failure: Failure,
         record: &mut Record<'_>,
-    ) -> io::Result<After> {
+    ) -> io::Result<NextStep> {
         record.faulted.has_failed = true;
         let mut answer = answer::error(&self.head, failure.status, &failure.reason);
         answer.cause = failure.cause;
@@ -149,7 +155,7 @@ impl Exchange<'_> {
             }
         }
         record.answered_here(&mut answer.head, answer.cause, &answer.body);
-        Ok(After::Close)
+        Ok(NextStep::Close)
     }
 
     /// Sends the request until a response was passed on.
@@ -157,10 +163,10 @@ impl Exchange<'_> {
         &mut self,
         session: &Session,
         target: &Target<'_>,
-        (running, read): (&RequestPermit<'_>, &Read),
+        (running, read): (&RequestPermit<'_>, &ReadCount),
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
-    ) -> Result<After, TryError> {
+    ) -> Result<NextStep, TryError> {
         if (session.version, target.version) == (Version::Http2, Version::Http1) {
             translate::request_to_http1(&mut self.head);
         }
@@ -229,7 +235,7 @@ impl Exchange<'_> {
         &mut self,
         mut answer: LocalResponse,
         record: &mut Record<'_>,
-    ) -> io::Result<After> {
+    ) -> io::Result<NextStep> {
         record.answered_here(&mut answer.head, answer.cause, &answer.body);
         let has_rest = !self.body.is_over();
         if has_rest {
@@ -239,8 +245,8 @@ impl Exchange<'_> {
         let is_head_request = self.head.is("HEAD");
         self.reply.answer(answer, is_head_request).await?;
         Ok(match self.reply.keeps_alive() {
-            true => After::Continue,
-            false => After::Close,
+            true => NextStep::Continue,
+            false => NextStep::Close,
         })
     }
 }
@@ -253,7 +259,7 @@ pub(super) struct Retries<'r> {
     budget: &'r ServicePolicy,
     running: &'r RequestPermit<'r>,
     is_idempotent: bool,
-    read: &'r Read,
+    read: &'r ReadCount,
     tries: u32,
     /// Endpoints that were tried.
     visited: Vec<Arc<Endpoint>>,
@@ -261,7 +267,7 @@ pub(super) struct Retries<'r> {
 
 impl Retries<'_> {
     /// Whether to send the request again after `outcome`.
-    fn again(&self, outcome: Outcome) -> Option<Again> {
+    fn again(&self, outcome: Outcome) -> Option<RetryReason> {
         let facts = Facts {
             is_idempotent: self.is_idempotent,
             is_complete: self.read.is_kept(),
@@ -269,7 +275,7 @@ impl Retries<'_> {
         };
         let again = retry::again(self.policy, facts, outcome)?;
         let now = self.session.upstream.process.now();
-        let is_allowed = again == Again::Harmless
+        let is_allowed = again == RetryReason::Harmless
             || (!self.running.has_ended() && self.port.counts.retries.retry(&self.budget.budget, now));
         is_allowed.then_some(again)
     }

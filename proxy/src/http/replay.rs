@@ -12,9 +12,9 @@ const KEPT_MAX: usize = 64 * 1024;
 
 /// How much of a body was read. It can be asked while the body is being sent.
 #[derive(Debug, Default)]
-pub(crate) struct Read(AtomicUsize);
+pub(crate) struct ReadCount(AtomicUsize);
 
-impl Read {
+impl ReadCount {
     pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed) as u64
     }
@@ -28,7 +28,7 @@ impl Read {
 /// What was read of a request's body.
 #[derive(Debug)]
 pub(crate) struct Replay<'r> {
-    read: &'r Read,
+    read: &'r ReadCount,
     data: Vec<Bytes>,
     trailers: Option<Headers>,
     is_over: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Replay<'r> {
 
 impl<'r> Replay<'r> {
     /// `is_empty`: the request has no body.
-    pub(crate) fn new(read: &'r Read, is_empty: bool) -> Self {
+    pub(crate) fn new(read: &'r ReadCount, is_empty: bool) -> Self {
         Self {
             read,
             data: Vec::new(),

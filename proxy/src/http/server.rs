@@ -11,12 +11,12 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
 use super::downstream::Session;
-use super::exchange::{After, Exchange};
+use super::exchange::{Exchange, NextStep};
 use super::reply::Reply;
 use super::{answer, boxed, upgrade};
 use crate::codec::Version;
 use crate::codec::body::Body;
-use crate::codec::h1::body::Remaining;
+use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h1::head::{Malformed, TOO_LARGE};
 use crate::codec::h2::body::Receiver;
@@ -40,7 +40,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn session(&self) -> &Session;
 
     /// Serves one request. An error means that the client's connection has failed.
-    fn serve(&self, exchange: &mut Exchange<'_>) -> impl Future<Output = io::Result<After>> + Send;
+    fn serve(&self, exchange: &mut Exchange<'_>) -> impl Future<Output = io::Result<NextStep>> + Send;
 
     /// Whether a policy decides about single requests, which a client must not avoid by a CONNECT.
     fn checks_requests(&self) -> bool {
@@ -62,7 +62,10 @@ pub(crate) async fn serve(handler: impl Handler, stream: Stream) -> End {
     clippy::manual_async_fn,
     reason = "the future of an `async fn` would contain `exchange` twice"
 )]
-fn run<'e>(handler: &'e impl Handler, mut exchange: Exchange<'e>) -> impl Future<Output = io::Result<After>> {
+fn run<'e>(
+    handler: &'e impl Handler,
+    mut exchange: Exchange<'e>,
+) -> impl Future<Output = io::Result<NextStep>> {
     async move { handler.serve(&mut exchange).await }
 }
 
@@ -108,7 +111,7 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
             }
         };
         connection.keeps_alive &= !shutdown.is_draining();
-        let mut remaining = Remaining::new(head.length, connection.is_chunked);
+        let mut remaining = BodyDecoder::new(head.length, connection.is_chunked);
         let exchange = Exchange {
             head,
             body: Body::Http1 {
@@ -121,12 +124,12 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
             },
         };
         match boxed(|| run(handler, exchange)).await? {
-            After::Continue if remaining == Remaining::Nothing => {
+            NextStep::Continue if remaining == BodyDecoder::Nothing => {
                 session.downstream.set_new(false);
                 used = session.upstream.process.now();
             }
-            After::Continue | After::Close => return end(reader, writer).await,
-            After::Tunnel { backend, is_connect } => {
+            NextStep::Continue | NextStep::Close => return end(reader, writer).await,
+            NextStep::Tunnel { backend, is_connect } => {
                 let refuses_requests = is_connect && handler.checks_requests();
                 return Box::pin(upgrade::relay(join(reader, writer), *backend, refuses_requests)).await;
             }

@@ -17,7 +17,7 @@ use crate::callee::PortId;
 use crate::codec::message::RequestHead;
 use crate::flow::detect::{AppProtocol, app_protocol};
 use crate::http::answer::{self, LocalResponse};
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 use crate::process::Process;
 
 /// The policy of the newest snapshot.
@@ -29,7 +29,7 @@ pub(super) struct PolicyCache(ArcSwapOption<InboundPolicy>);
 pub(super) struct InboundPolicy {
     exports: SharedMap<ServiceKey, LocalExport>,
     services: SharedMap<ServiceKey, Import>,
-    pub(super) compiled: Arc<Compiled>,
+    pub(super) compiled: Arc<PolicySet>,
     /// The service port that the application serves.
     pub(super) service: Option<PortId>,
     limiters: Vec<Arc<Limiter>>,

@@ -11,7 +11,7 @@ use tombolo_traffic::access::Peer;
 use super::Inbound;
 use super::caller::Caller;
 use crate::codec::Version;
-use crate::http::{After, Exchange, Handler, Session, Target};
+use crate::http::{Exchange, Handler, NextStep, Session, Target};
 use crate::upstream::endpoints::Endpoint;
 
 /// Applications trust this header to name the caller, so only the sidecar may write it.
@@ -61,7 +61,7 @@ impl Handler for Requests {
         &self.session
     }
 
-    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<After> {
+    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
         let (inbound, session, head) = (&self.inbound, &self.session, &mut exchange.head);
         let policy = inbound.policy();
         let mut record = inbound.record(&self.caller, session.client, policy.as_deref());

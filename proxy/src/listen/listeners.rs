@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::{Action, Place, Target, reconcile};
+use tombolo_clusterset::places::{Action, ListenAddress, Target, reconcile};
 use tombolo_daemon::pktinfo;
 use tombolo_daemon::seam::net::ACCEPT_PAUSE;
 
@@ -34,7 +34,7 @@ pub struct ListenerStatus {
 }
 
 /// The status of every wanted listener, shared with the role's `/state`.
-pub type Statuses = Arc<Mutex<BTreeMap<Place, ListenerStatus>>>;
+pub type Statuses = Arc<Mutex<BTreeMap<ListenAddress, ListenerStatus>>>;
 
 /// A bound listener.
 #[derive(Debug)]
@@ -48,9 +48,9 @@ struct Binding {
 pub struct Listeners {
     upstream: Arc<Upstream>,
     serve: Serve,
-    open: BTreeMap<Place, Binding>,
+    open: BTreeMap<ListenAddress, Binding>,
     /// Listeners that accept no new flows. A UDP socket stays bound until its flows have ended.
-    closing: BTreeMap<Place, Binding>,
+    closing: BTreeMap<ListenAddress, Binding>,
     statuses: Statuses,
     tasks: JoinSet<()>,
 }
@@ -80,7 +80,7 @@ impl Listeners {
     }
 
     /// The bound listeners and the services that they serve.
-    pub fn bound(&self) -> impl Iterator<Item = (&Place, Arc<Target>)> {
+    pub fn bound(&self) -> impl Iterator<Item = (&ListenAddress, Arc<Target>)> {
         self.open
             .iter()
             .map(|(place, open)| (place, open.target.load_full()))
@@ -88,7 +88,7 @@ impl Listeners {
 
     /// Whether `place` is bound.
     #[must_use]
-    pub fn is_bound(&self, place: &Place) -> bool {
+    pub fn is_bound(&self, place: &ListenAddress) -> bool {
         self.open.contains_key(place)
     }
 
@@ -100,7 +100,7 @@ impl Listeners {
 
     /// Binds what is wanted and closes the rest. Returns whether every wanted listener is bound. If not, call again after
     /// [`REBIND_AFTER`].
-    pub async fn set(&mut self, wanted: &BTreeMap<Place, Target>) -> bool {
+    pub async fn set(&mut self, wanted: &BTreeMap<ListenAddress, Target>) -> bool {
         let bound = self
             .bound()
             .map(|(place, target)| (*place, target.as_ref().clone()))
@@ -151,7 +151,7 @@ impl Listeners {
         }
     }
 
-    fn unbind(&mut self, place: Place) {
+    fn unbind(&mut self, place: ListenAddress) {
         if let Some(open) = self.open.remove(&place) {
             open.accepts.send_replace(false);
             self.closing.insert(place, open);
@@ -159,12 +159,12 @@ impl Listeners {
         }
     }
 
-    fn note(&self, place: Place, target: Target, failure: Option<String>) {
+    fn note(&self, place: ListenAddress, target: Target, failure: Option<String>) {
         let status = ListenerStatus { target, failure };
         self.statuses.lock().insert(place, status);
     }
 
-    async fn bind(&mut self, place: Place, target: Target) -> bool {
+    async fn bind(&mut self, place: ListenAddress, target: Target) -> bool {
         // The socket may still be bound for flows that run.
         if let Some(closing) = self.closing.remove(&place)
             && !closing.accepts.is_closed()
@@ -200,7 +200,7 @@ impl Listeners {
 
     async fn start(
         &mut self,
-        place: Place,
+        place: ListenAddress,
         target: Arc<ArcSwap<Target>>,
         mut accepting: watch::Receiver<bool>,
     ) -> io::Result<()> {
@@ -235,7 +235,7 @@ impl Listeners {
 }
 
 /// Why an address cannot be bound, and what to do.
-fn explain(Place { address, protocol }: Place, error: &io::Error) -> String {
+fn explain(ListenAddress { address, protocol }: ListenAddress, error: &io::Error) -> String {
     let reason = match error.kind() {
         io::ErrorKind::AddrInUse => {
             "address already in use by another process, maybe one that listens on all addresses; let it listen on one address only"

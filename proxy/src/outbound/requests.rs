@@ -14,7 +14,7 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
-use crate::http::{After, Downstream, Exchange, Handler, Session};
+use crate::http::{Downstream, Exchange, Handler, NextStep, Session};
 use crate::telemetry::Record;
 
 /// A client and what it has called.
@@ -32,7 +32,7 @@ impl Handler for Requests {
         &self.session
     }
 
-    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<After> {
+    async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
         self.serve_recorded(exchange, &mut self.record()).await
     }
 }
@@ -75,7 +75,7 @@ impl Requests {
         &self,
         exchange: &mut Exchange<'_>,
         record: &mut Record<'_>,
-    ) -> io::Result<After> {
+    ) -> io::Result<NextStep> {
         let (session, upstream) = (&self.session, &self.session.upstream);
         let router = Router::new(session, &self.callee);
         if self.follows_routes {

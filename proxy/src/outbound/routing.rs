@@ -15,7 +15,7 @@ use crate::callee::{Callee, PortId};
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
 use crate::http::{Session, Target};
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 use crate::telemetry::Record;
 use crate::upstream::backends::Side;
 use crate::upstream::port::Port;
@@ -30,7 +30,7 @@ pub(super) struct Router<'r> {
     session: &'r Session,
     callee: &'r Callee,
     snapshot: Arc<Snapshot>,
-    pub(super) policies: Arc<Compiled>,
+    pub(super) policies: Arc<PolicySet>,
 }
 
 impl<'r> Router<'r> {

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tombolo_daemon::crowd::Full;
+use tombolo_daemon::connection_limit::LimitError;
 use tombolo_trust::TrustError;
 use tombolo_tunnel::Refusal;
 
@@ -79,8 +79,8 @@ impl FlowError {
     }
 }
 
-impl From<Full> for FlowError {
-    fn from(full: Full) -> Self {
+impl From<LimitError> for FlowError {
+    fn from(full: LimitError) -> Self {
         Self::new(ErrorKind::OverLimit, full)
     }
 }

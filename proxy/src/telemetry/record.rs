@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
-use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measured, Protocol};
+use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measurements, Protocol};
 use tombolo_observability::calls::InboundCall;
 use tombolo_observability::trace::{self, Span};
 use tombolo_observability::workload::PEER_HEADER;
@@ -36,7 +36,7 @@ pub(crate) struct Record<'t> {
     /// When the response ended, if the request went on after it.
     finished: Option<Instant>,
     pub(crate) labels: Labels,
-    pub(crate) measured: Measured,
+    pub(crate) measured: Measurements,
     endpoint: Option<SocketAddr>,
     pub(crate) tries: u32,
     /// Why this process has answered or ended the call itself.
@@ -121,7 +121,7 @@ impl<'t> Record<'t> {
             began: telemetry.process.now(),
             finished: None,
             labels,
-            measured: Measured::default(),
+            measured: Measurements::default(),
             endpoint: None,
             tries: 0,
             reason: String::new(),

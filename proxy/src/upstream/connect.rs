@@ -102,7 +102,7 @@ impl Backend {
 
 /// The attempt that succeeded.
 #[derive(Debug)]
-pub(crate) struct Connected {
+pub(crate) struct BackendConnection {
     pub(crate) attempt: Attempt,
     pub(crate) backend: Backend,
     /// How many attempts were made.
@@ -111,13 +111,13 @@ pub(crate) struct Connected {
 
 impl Upstream {
     /// Runs the attempts of `route` until one has a backend. The others are dropped.
-    pub(crate) async fn connect(self: &Arc<Self>, route: &Route) -> Result<Connected, FlowError> {
+    pub(crate) async fn connect(self: &Arc<Self>, route: &Route) -> Result<BackendConnection, FlowError> {
         let connected = match (&route.callee, route.attempts.as_slice()) {
             (callee, []) => return Err(NoRoute::NoEndpoint(callee.to_string()).into()),
             // There is nothing else to try, so only the attempt limits the time.
             (Callee::Address(_) | Callee::Application(_), [attempt]) => {
                 match backend(self, route, attempt).await {
-                    Ok(backend) => Ok(Connected {
+                    Ok(backend) => Ok(BackendConnection {
                         attempt: attempt.clone(),
                         backend,
                         attempts: 1,
@@ -140,7 +140,7 @@ impl Upstream {
 }
 
 /// The first attempt that succeeds, or the reasons of those that failed first.
-async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<Connected, Vec<ConnectError>> {
+async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<BackendConnection, Vec<ConnectError>> {
     let (process, attempts) = (&upstream.process, &route.attempts);
     let mut links = upstream.links.clone();
     let mut dispatch = Dispatch::new(attempts.len(), process.now());
@@ -173,7 +173,7 @@ async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<Connected, Vec
                 match result {
                     Ok(backend) => {
                         let attempt = attempt.clone();
-                        return Ok(Connected { attempt, backend, attempts: made });
+                        return Ok(BackendConnection { attempt, backend, attempts: made });
                     }
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");

@@ -20,7 +20,7 @@ use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
 use crate::codec::Version;
 use crate::codec::body::{Body, Sink};
-use crate::codec::h1::body::{Encoding, Remaining};
+use crate::codec::h1::body::{BodyDecoder, Encoding};
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h2::body::Receiver;
 use crate::codec::h2::settings::{self, STREAMS_MAX};
@@ -33,7 +33,7 @@ pub(crate) struct Http1 {
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
     /// What remains of the current response.
-    pub(crate) remaining: Remaining,
+    pub(crate) remaining: BodyDecoder,
     /// Whether another request may follow.
     pub(crate) keeps_alive: bool,
     /// From then on, the pool gives it no further request.
@@ -136,7 +136,7 @@ async fn drive(
 pub(crate) enum Response<'u> {
     Http1 {
         reader: &'u mut Reader,
-        remaining: &'u mut Remaining,
+        remaining: &'u mut BodyDecoder,
         keeps_alive: &'u mut bool,
     },
     Http2 {
@@ -197,7 +197,7 @@ impl Connection {
             return Ok(Self::Http1(Box::new(Http1 {
                 reader,
                 writer,
-                remaining: Remaining::Nothing,
+                remaining: BodyDecoder::Nothing,
                 keeps_alive: true,
                 retires_at: None,
                 allowance: Allowance::default(),
@@ -305,7 +305,7 @@ impl Http1 {
     pub(crate) fn can_serve_another(&self) -> bool {
         self.allowance.remains()
             && self.keeps_alive
-            && self.remaining == Remaining::Nothing
+            && self.remaining == BodyDecoder::Nothing
             && !self.reader.has_begun()
     }
 
@@ -330,7 +330,7 @@ impl<'u> Response<'u> {
                     HeadError::Connection(error) => SendError::Invalid(error),
                     HeadError::Malformed(error) => SendError::Invalid(io::Error::other(error)),
                 })?;
-                **remaining = Remaining::new(head.length, connection.is_chunked);
+                **remaining = BodyDecoder::new(head.length, connection.is_chunked);
                 if !head.is_informational() {
                     **keeps_alive = connection.keeps_alive && !request.lacks_host();
                 }

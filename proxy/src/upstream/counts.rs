@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use tokio::sync::Notify;
-use tombolo_traffic::budget::Spent;
+use tombolo_traffic::budget::BudgetCounter;
 
 /// Counts that last as long as the port is in use.
 #[derive(Debug)]
 pub(crate) struct Counts {
-    pub(crate) retries: Spent,
+    pub(crate) retries: BudgetCounter,
     /// Requests that run.
     pub(crate) requests: AtomicU32,
     /// Requests that wait for a connection.
@@ -37,7 +37,7 @@ impl Drop for ConnectionPermit {
 impl Counts {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            retries: Spent::new(now),
+            retries: BudgetCounter::new(now),
             requests: AtomicU32::new(0),
             pending: AtomicU32::new(0),
             copies: AtomicU32::new(0),

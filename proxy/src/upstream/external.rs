@@ -22,7 +22,7 @@ use super::health::{Health, Members};
 use super::port::{Lookup, Port};
 use super::route::{NoRoute, Peer};
 use crate::callee::PortId;
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 use crate::process::Process;
 
 /// Most ports that are kept. When an application calls more addresses, the ones that were not used for the longest time lose their
@@ -51,7 +51,7 @@ struct Key {
 struct Entry {
     port: Arc<Port>,
     /// What the port was made from. None for an address without a ServiceEntry.
-    from: Option<(Sources, Arc<Compiled>)>,
+    from: Option<(Sources, Arc<PolicySet>)>,
     last: Instant,
 }
 
@@ -69,7 +69,7 @@ impl Upstream {
     /// The port `id` of a host. `called` is the address that the client called for it.
     pub(crate) fn external_port(
         &self,
-        compiled: &Arc<Compiled>,
+        compiled: &Arc<PolicySet>,
         id: &PortId,
         called: Option<SocketAddr>,
     ) -> Result<Arc<Port>, NoRoute> {
@@ -233,7 +233,7 @@ impl Sources {
 }
 
 /// Who must answer at the port `id` of a host.
-fn peer(compiled: &Compiled, id: &PortId) -> Result<Peer, NoRoute> {
+fn peer(compiled: &PolicySet, id: &PortId) -> Result<Peer, NoRoute> {
     let settings = compiled.policies.settings(&id.service, id.port);
     let Some(tls) = &settings.policy.tls else {
         return Ok(Peer::Anyone);
@@ -247,7 +247,7 @@ fn keep(
     ports: &mut BTreeMap<Key, Entry>,
     key: Key,
     port: Port,
-    from: Option<(Sources, Arc<Compiled>)>,
+    from: Option<(Sources, Arc<PolicySet>)>,
     last: Instant,
 ) -> Arc<Port> {
     if ports.len() >= PORTS_MAX && !ports.contains_key(&key) {

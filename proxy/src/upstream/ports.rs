@@ -24,7 +24,7 @@ use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
 use crate::flow::detect::is_http2;
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 
 /// The service ports in use.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ struct Entry {
     export: Option<Arc<LocalExport>>,
     ejected: Option<Arc<Members>>,
     clusters: Arc<()>,
-    policies: Option<Arc<Compiled>>,
+    policies: Option<Arc<PolicySet>>,
     /// What this process has learnt from the earlier states of the service.
     usually_ready: Option<usize>,
     port: Arc<Port>,
@@ -63,7 +63,7 @@ pub(crate) struct View<'v> {
     pub(crate) snapshot: &'v Arc<Snapshot>,
     pub(crate) side: Side,
     /// None in a gateway, which routes by no policy.
-    pub(crate) policies: Option<&'v Arc<Compiled>>,
+    pub(crate) policies: Option<&'v Arc<PolicySet>>,
 }
 
 impl Upstream {

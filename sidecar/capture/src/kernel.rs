@@ -19,7 +19,7 @@ const ANSWER_BYTES: usize = 64;
 
 /// The rules apply. Each field has the kernel's answer if it lacks the feature.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct KernelSupport {
     /// The sidecar accepts connections to closed ports too, because the kernel cannot look up sockets.
     pub without_socket_lookup: Option<Errno>,
     /// The application sees its pod's address instead of the caller's, because the kernel cannot swap addresses.
@@ -58,8 +58,8 @@ pub enum Error {
 ///
 /// # Errors
 /// The kernel refuses. Then the rules from before still apply.
-pub fn load(exclusions: &Exclusions) -> Result<Loaded, Error> {
-    let mut loaded = Loaded::default();
+pub fn load(exclusions: &Exclusions) -> Result<KernelSupport, Error> {
+    let mut loaded = KernelSupport::default();
     // Each repetition leaves out one of the two optional features.
     while let Err((step, answer)) = replace(exclusions, loaded)? {
         let missing = match step {
@@ -74,7 +74,7 @@ pub fn load(exclusions: &Exclusions) -> Result<Loaded, Error> {
 }
 
 /// Replaces the table, without the features that the kernel lacks. Returns the first step that failed and the kernel's answer.
-fn replace(exclusions: &Exclusions, loaded: Loaded) -> io::Result<Result<(), (Step, Errno)>> {
+fn replace(exclusions: &Exclusions, loaded: KernelSupport) -> io::Result<Result<(), (Step, Errno)>> {
     let redirected = loaded
         .without_socket_lookup
         .map_or(Match::Listened, |_| Match::Tcp);

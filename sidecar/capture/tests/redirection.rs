@@ -13,7 +13,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::unistd::{Uid, setfsuid};
 use socket2::{Domain, SockRef, Socket, Type};
-use tombolo_capture::{Exclusions, Loaded, load};
+use tombolo_capture::{Exclusions, KernelSupport, load};
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT, SIDECAR_UID, SWAP_PORT_MASK, SWAP_PRIORITY};
 
 const APPLICATION_UID: u32 = 1000;
@@ -143,7 +143,7 @@ fn outgoing_connections_reach_the_sidecar_with_their_destination() {
     check(application, "10.9.0.1:80", "node");
     assert_eq!(
         pod.within(|| load(&Exclusions::default())).unwrap(),
-        Loaded::default()
+        KernelSupport::default()
     );
     for address in [
         "10.9.0.1:80",

@@ -24,7 +24,7 @@ fn pools() -> Pools {
     // With this seed, the lower address comes first.
     let mut pools = Pools::new(LinkProfile::LAN, 0);
     assert_eq!(
-        pools.set_gateways(Way::Local.gateways(&fixtures::snapshot(), &LinkTable::new())),
+        pools.set_gateways(Topology::Local.gateways(&fixtures::snapshot(), &LinkTable::new())),
         []
     );
     pools
@@ -113,7 +113,7 @@ fn unused_tunnels_and_removed_gateways_are_reported() {
     let mut snapshot = fixtures::snapshot();
     snapshot.clusters.get_mut("gke").unwrap().gateways.remove(0);
     assert_eq!(
-        pools.set_gateways(Way::Local.gateways(&snapshot, &LinkTable::new())),
+        pools.set_gateways(Topology::Local.gateways(&snapshot, &LinkTable::new())),
         vec![first.clone()]
     );
     assert!(
@@ -180,7 +180,7 @@ fn a_gateway_that_is_going_away_is_dialled_last() {
 fn sidecars_spread_over_equal_gateways() {
     let first = |seed| {
         let mut pools = Pools::new(LinkProfile::LAN, seed);
-        pools.set_gateways(Way::Local.gateways(&fixtures::snapshot(), &LinkTable::new()));
+        pools.set_gateways(Topology::Local.gateways(&fixtures::snapshot(), &LinkTable::new()));
         match pools.choose(&[&cluster("gke")], Instant::now()) {
             Choice::Try(gateways) => gateways[0].clone(),
             other => panic!("{other:?}"),
@@ -206,7 +206,7 @@ fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
         .services
         .insert(key.clone(), std::sync::Arc::new(service));
     let way = |service, ip: &str| {
-        let way = Way::OwnGateways {
+        let way = Topology::OwnGateways {
             cluster: cluster("home"),
             service,
             addresses: vec![ip.parse().unwrap()],

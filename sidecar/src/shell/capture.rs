@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::{Place, Target};
+use tombolo_clusterset::places::{ListenAddress, Target};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_proxy::outbound::Destination;
@@ -24,11 +24,11 @@ use crate::listeners;
 #[derive(Debug, Default)]
 struct Index {
     of: Option<Arc<Snapshot>>,
-    places: BTreeMap<Place, Target>,
+    places: BTreeMap<ListenAddress, Target>,
 }
 
 impl Index {
-    fn of(&mut self, snapshot: Arc<Snapshot>) -> &BTreeMap<Place, Target> {
+    fn of(&mut self, snapshot: Arc<Snapshot>) -> &BTreeMap<ListenAddress, Target> {
         if !self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, &snapshot)) {
             self.places = listeners::places(&snapshot);
             self.of = Some(snapshot);
@@ -86,7 +86,7 @@ fn target(
         original,
     }: Ends,
     own: &OwnConnections,
-    places: &BTreeMap<Place, Target>,
+    places: &BTreeMap<ListenAddress, Target>,
 ) -> Result<Target, String> {
     if own.contains(client, original) {
         return Err(
@@ -96,7 +96,7 @@ fn target(
     if local == original {
         return Err("the connection was not redirected, but opened to the capture listener".to_owned());
     }
-    let place = Place {
+    let place = ListenAddress {
         address: original,
         protocol: Protocol::Tcp,
     };

@@ -28,7 +28,7 @@ use super::saturation::Saturation;
 use super::tunnels::OwnTunnels;
 use super::{drills, links, tap, tcp_probes};
 use crate::metrics::Metrics;
-use crate::pools::Way;
+use crate::pools::Topology;
 
 /// Updates from the agent and the gateway.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ pub(super) struct Setup {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) admin: SocketAddr,
     /// How other clusters are reached.
-    pub(super) way: Way,
+    pub(super) way: Topology,
     /// Link timing for gateways.
     pub(super) profile: LinkProfile,
     /// Connections that this process must recognise as its own.

@@ -16,7 +16,7 @@ use tombolo_tunnel::limits::TUNNEL_AGE_MAX;
 use tombolo_tunnel::{Endpoint, TransportChoice, Tunnel};
 use tombolo_wire::local::LinkTable;
 
-use crate::pools::{Choice, Gateway, PathReport, Pools, Way};
+use crate::pools::{Choice, Gateway, PathReport, Pools, Topology};
 
 /// How long flows of a tunnel may continue after its gateway was removed from the snapshot.
 const REMOVED_GRACE: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const REMOVED_GRACE: Duration = Duration::from_secs(60);
 pub(super) struct Gateways {
     endpoint: Endpoint,
     cluster: ClusterId,
-    way: Way,
+    way: Topology,
     inner: Mutex<Inner>,
     /// Notified when a path changes its state.
     changes: watch::Sender<()>,
@@ -53,7 +53,7 @@ type Dialled = watch::Receiver<Option<Result<Tunnel, Arc<str>>>>;
 impl Gateways {
     pub(super) fn new(
         endpoint: Endpoint,
-        (cluster, way): (ClusterId, Way),
+        (cluster, way): (ClusterId, Topology),
         profile: LinkProfile,
         seams: Seams,
     ) -> Arc<Self> {
@@ -102,7 +102,7 @@ impl Gateways {
         for (gateway, slot) in gone {
             match slot {
                 // It reports its links for as long as its process runs. QUIC would notice its end much later.
-                Slot::Open(tunnel) if self.way == Way::Local && gateway.cluster == self.cluster => {
+                Slot::Open(tunnel) if self.way == Topology::Local && gateway.cluster == self.cluster => {
                     tunnel.close("the gateway on this machine has stopped");
                 }
                 Slot::Open(tunnel) => {

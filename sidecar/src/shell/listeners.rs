@@ -8,7 +8,7 @@ use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
 use tombolo_wire::local::SnapshotFeed;
 
 use crate::config::Mirror;
-use crate::listeners::{Wanted, wanted};
+use crate::listeners::{ListenerPlan, wanted};
 use crate::metrics::Metrics;
 
 /// The task that owns the listeners.
@@ -56,7 +56,7 @@ impl ListenerTask {
 }
 
 /// Warns about services without a listener, when their number changes.
-fn warn(wanted: &Wanted, warned: &mut (usize, usize)) {
+fn warn(wanted: &ListenerPlan, warned: &mut (usize, usize)) {
     let (outside, too_many) = (wanted.outside, wanted.too_many);
     match (outside, too_many) {
         same if same == *warned => {}

@@ -30,7 +30,7 @@ use self::outbound::Destinations;
 use super::core::{Core, Feeds, Setup, listen};
 use super::run::Error;
 use crate::pod::{PodConfig, labels};
-use crate::pools::Way;
+use crate::pools::Topology;
 
 /// Kubernetes 1.35 and later copies this label from the node to the pod (KEP-4742).
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -110,7 +110,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         workload: Workload::of_pod(&config.pod, config.service_account.as_str(), &labels),
         labels,
         admin: SocketAddr::new(any, SIDECAR_ADMIN_PORT),
-        way: Way::OwnGateways {
+        way: Topology::OwnGateways {
             cluster: site.cluster.clone(),
             service: config.settings.mesh_service.clone(),
             addresses: gateways,

@@ -18,7 +18,7 @@ use super::capture::Capture;
 use super::core::{Core, Feeds, Setup, listen};
 use super::{listeners, tap};
 use crate::config::{Config, ConfigError, Mirror, Mode};
-use crate::pools::Way;
+use crate::pools::Topology;
 
 /// Where the leaf certificate is cached, below the data directory.
 const CACHE: &str = "leaf";
@@ -102,7 +102,7 @@ pub(super) async fn serve(
         workload: Workload::of_account(config.section.service_account.0.as_str()),
         labels: config.section.labels.clone(),
         admin: config.section.admin,
-        way: Way::Local,
+        way: Topology::Local,
         profile: config.profile,
         own: config.section.capture.map(|_| own.clone()),
         pod: Vec::new(),

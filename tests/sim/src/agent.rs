@@ -15,7 +15,7 @@ use tombolo_discovery::drill_start::{DrillStart, DrillStartTracker};
 use tombolo_discovery::export_identities::ExportIdentities;
 use tombolo_discovery::manifest::Manifests;
 use tombolo_discovery::publish::Publisher;
-use tombolo_discovery::reconcile::{Reconciler, Restored, Setup};
+use tombolo_discovery::reconcile::{Reconciler, SavedState, Setup};
 use tombolo_discovery::renewal::Renewals;
 use tombolo_discovery::vip::{VipBook, VipRecord};
 use tombolo_discovery::watched::{Trust, WatchState};
@@ -181,15 +181,15 @@ impl Agent {
             .as_deref()
             .map(|bytes| cache::decode(&self.site.cluster, bytes));
         let restored = match cached {
-            Some(Ok(cached)) => Restored {
+            Some(Ok(cached)) => SavedState {
                 identities: identities.unwrap_or_default(),
                 watch: WatchState::restored(cached.watched, cached.confirmed_unix_ms),
                 local: cached.local,
                 proven: cached.proven,
             },
-            _ => Restored {
+            _ => SavedState {
                 identities: identities.unwrap_or_default(),
-                ..Restored::default()
+                ..SavedState::default()
             },
         };
         let (incarnation, revision) = restored.watch.resume_from();

@@ -10,12 +10,12 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey};
-use tombolo_traffic::budget::Spent;
+use tombolo_traffic::budget::BudgetCounter;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Action, Backend, Budget, Retry};
 use tombolo_traffic::object::{Kind, Object};
 use tombolo_traffic::policies::{Frontend, RouteTable};
-use tombolo_traffic::retry::{self, Again, Facts, Outcome};
+use tombolo_traffic::retry::{self, Facts, Outcome, RetryReason};
 use tombolo_traffic::{Policies, Request, Verdict, decide};
 
 /// Requests of a run.
@@ -228,7 +228,7 @@ struct Run {
     /// Places that are down. The others are ready.
     states: BTreeMap<Place, ()>,
     now: Instant,
-    spent: BTreeMap<ServiceKey, Spent>,
+    spent: BTreeMap<ServiceKey, BudgetCounter>,
     /// Requests and wanted retries of each service: when, and whether it was a retry.
     wanted: BTreeMap<ServiceKey, Vec<(Instant, bool)>>,
     /// How often each backend was chosen in each situation.
@@ -303,7 +303,7 @@ impl Run {
         let spent = self
             .spent
             .entry(service.clone())
-            .or_insert_with(|| Spent::new(now));
+            .or_insert_with(|| BudgetCounter::new(now));
         let log = self.wanted.entry(service.clone()).or_default();
         spent.request();
         log.push((now, false));
@@ -319,9 +319,9 @@ impl Run {
             };
             match retry::again(policy, facts, outcome) {
                 None => break,
-                Some(Again::Harmless) => {}
-                Some(Again::Wanted) if !spent.retry(budget, now) => break,
-                Some(Again::Wanted) => {
+                Some(RetryReason::Harmless) => {}
+                Some(RetryReason::Wanted) if !spent.retry(budget, now) => break,
+                Some(RetryReason::Wanted) => {
                     log.push((now, true));
                     self.summary.retries += 1;
                 }

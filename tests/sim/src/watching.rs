@@ -4,7 +4,7 @@
 use prost::Message as _;
 use tombolo_broker::state::{EntryKey, State};
 use tombolo_broker::watch_events::{self, EntryValue, all_keys, member_entry};
-use tombolo_broker::watch_log::{Missed, WatchLog};
+use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::{ClusterId, Lease};
 use tombolo_wire::v1;
 use tombolo_wire::v1::watch_event::Event;
@@ -42,15 +42,15 @@ pub fn next_events(
     let missed = if incarnation == state.incarnation {
         watch_events::missed_changes(state, changes, revision, watcher.is_new)
     } else {
-        Missed::Compacted
+        CatchUp::Compacted
     };
     let events = match missed {
-        Missed::Changes(mut keys) => {
+        CatchUp::Changes(mut keys) => {
             keys.extend(uncommitted.cloned().map(EntryKey::Member));
             let changed = keys.iter().map(|key| render(state, key, uncommitted));
             changed.chain([Event::Progress(progress)]).collect::<Vec<_>>()
         }
-        Missed::Compacted => {
+        CatchUp::Compacted => {
             let init = Event::Init(v1::WatchInit { incarnation: at.0 });
             let all = all_keys(state);
             let entries = all.iter().map(|key| render(state, key, uncommitted));

@@ -17,9 +17,9 @@ pub enum Preview<'r> {
 
 /// A request of which only the method is known.
 #[derive(Debug)]
-struct Recorded<'a>(&'a str);
+struct RecordedRequest<'a>(&'a str);
 
-impl Request for Recorded<'_> {
+impl Request for RecordedRequest<'_> {
     fn method(&self) -> &str {
         self.0
     }
@@ -44,7 +44,7 @@ impl Request for Recorded<'_> {
 /// Judges the calls of `caller` to `port`. `method` is None for connections without HTTP.
 #[must_use]
 pub fn preview<'r>(rules: &'r Rules, caller: &Caller, port: u16, method: Option<&str>) -> Preview<'r> {
-    let request = method.map(Recorded);
+    let request = method.map(RecordedRequest);
     let unknown = std::net::Ipv4Addr::UNSPECIFIED;
     let call = Call {
         from: unknown.into(),

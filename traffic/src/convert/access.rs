@@ -4,9 +4,9 @@ mod callers;
 
 use serde_json::{Value, json};
 
-use super::{Converted, Input, Source, items};
+use super::{Conversion, Input, Source, items};
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     let servers: Vec<Source<'_>> = input.of_linkerd("Server").collect();
     let notes = &mut converted.notes;
     let authorizations = input

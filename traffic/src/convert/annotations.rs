@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::{Converted, Input, Source, duration};
+use super::{Conversion, Input, Source, duration};
 
 const PREFIXES: [&str; 3] = ["retry.linkerd.io/", "timeout.linkerd.io/", "balancer.linkerd.io/"];
 
@@ -17,7 +17,7 @@ pub(super) struct Annotations<'a> {
     remaining: BTreeMap<&'a str, &'a str>,
 }
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("Service") {
         let mut annotations = Annotations::of(source);
         if annotations.is_empty() {

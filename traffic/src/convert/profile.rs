@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Converted, Input, NO_PORTS, Source, backends, duration, http_route, items, name_for};
+use super::{Conversion, Input, NO_PORTS, Source, backends, duration, http_route, items, name_for};
 
 /// Linkerd retries as long as its budget allows. HTTPRoutes need a number.
 const ATTEMPTS: u32 = 3;
@@ -10,7 +10,7 @@ const ATTEMPTS: u32 = 3;
 /// Responses that Linkerd counts as failures where a profile says nothing else.
 const FAILURES: [u16; 4] = [500, 502, 503, 504];
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("ServiceProfile") {
         // The name of a profile is the host name of its service.
         let Some(service) = source.service(source.name).filter(|_| source.name.contains('.')) else {

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use tombolo_clusterset::ServiceKey;
 
 use super::annotations::{Annotations, is_of_linkerd};
-use super::{Converted, Input, LINKERD, NO_PORTS, Source, duration, items};
+use super::{Conversion, Input, LINKERD, NO_PORTS, Source, duration, items};
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("HTTPRoute") {
         let mut annotations = Annotations::of(source);
         let parents = || items(&source.spec()["parentRefs"]);
@@ -78,7 +78,7 @@ fn with_parents_as_backends(
     source: &Source<'_>,
     (parents, rules): (&[&Value], &[Value]),
     is_name_free: bool,
-    converted: &mut Converted,
+    converted: &mut Conversion,
 ) {
     let mut targets = Vec::new();
     for parent in parents {

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Converted, Input, NO_PORTS, Source, backends, http_route, items, name_for};
+use super::{Conversion, Input, NO_PORTS, Source, backends, http_route, items, name_for};
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("TrafficSplit") {
         let spec = &source.document["spec"];
         let Some(service) = spec["service"].as_str().and_then(|host| source.service(host)) else {
@@ -41,7 +41,7 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
 }
 
 /// The conditions of all route groups that a split names. One of them must hold.
-fn matches(input: &Input<'_>, split: &Source<'_>, converted: &mut Converted) -> Vec<Value> {
+fn matches(input: &Input<'_>, split: &Source<'_>, converted: &mut Conversion) -> Vec<Value> {
     let mut all = Vec::new();
     let groups = split.document["spec"]["matches"].as_array();
     for group in groups.into_iter().flatten() {

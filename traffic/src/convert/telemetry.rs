@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Converted, Input, Source, items};
+use super::{Conversion, Input, Source, items};
 use crate::kinds::access_policy::ROOT_NAMESPACE;
 use crate::policies::ROOT_NAMESPACE as ISTIO_NAMESPACE;
 
-pub(super) fn convert(input: &Input<'_>, converted: &mut Converted) {
+pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input
         .of_kind("Telemetry")
         .filter(|source| source.group() == "telemetry.istio.io")

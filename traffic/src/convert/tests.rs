@@ -8,7 +8,7 @@ fn service() -> Value {
 
 /// Every result must be a valid object.
 #[track_caller]
-fn converted(documents: &[Value]) -> Converted {
+fn converted(documents: &[Value]) -> Conversion {
     let converted = convert(documents);
     for object in &converted.objects {
         let text = |name: &str| object[name].as_str().unwrap();
@@ -30,7 +30,7 @@ fn a_service_profile_becomes_a_route_that_still_passes_other_requests() {
             ],
             "retryBudget": { "retryRatio": 0.2, "minRetriesPerSecond": 10, "ttl": "10s" },
         } });
-    let Converted { objects, notes } = converted(&[service(), profile.clone()]);
+    let Conversion { objects, notes } = converted(&[service(), profile.clone()]);
     assert_eq!(objects.len(), 2);
     let rules = &objects[0]["spec"]["rules"];
     assert_eq!(rules[0]["timeouts"]["request"], "300ms");
@@ -57,7 +57,7 @@ fn a_traffic_split_becomes_weights() {
             "backends": [{ "service": "web-v1", "weight": "900m" }, { "service": "web-v2", "weight": "100m" }] } });
     let group = json!({ "kind": "HTTPRouteGroup", "metadata": { "name": "mobile", "namespace": "voto" },
         "spec": { "matches": [{ "name": "m", "methods": ["GET", "HEAD"], "headers": [{ "user-agent": ".*Mobile.*" }] }] } });
-    let Converted { objects, notes } = converted(&[service(), split, group]);
+    let Conversion { objects, notes } = converted(&[service(), split, group]);
     assert_eq!(notes, [""; 0]);
     let rules = &objects[0]["spec"]["rules"];
     assert_eq!(rules[0]["backendRefs"][0]["weight"], 900);
@@ -76,7 +76,7 @@ fn annotations_become_a_policy_or_fields_of_the_route() {
         "metadata": { "name": "r", "namespace": "voto", "annotations": { "timeout.linkerd.io/request": "1s" } },
         "spec": { "parentRefs": [{ "group": "", "kind": "Service", "name": "web" }],
             "rules": [{ "backendRefs": [{ "name": "web", "port": 80 }] }] } });
-    let Converted { objects, notes } = converted(&[annotated, route]);
+    let Conversion { objects, notes } = converted(&[annotated, route]);
     assert_eq!(
         objects[0]["spec"]["retries"],
         json!({ "attempts": 2, "codes": [502, 503, 504, 429], "on": ["Unavailable"] })
@@ -120,7 +120,8 @@ fn overrides_become_backends() {
     let overrides = json!([
         { "authority": "next.voto.svc.cluster.local:81", "weight": 1 }, { "authority": "old.attic.svc.cluster.local", "weight": "500m" },
     ]);
-    let Converted { objects, notes } = converted(&[service(), profile(json!({ "dstOverrides": overrides }))]);
+    let Conversion { objects, notes } =
+        converted(&[service(), profile(json!({ "dstOverrides": overrides }))]);
     assert_eq!(notes, [""; 0]);
     let expected = json!([
         { "name": "next", "port": 81, "weight": 1000 }, { "name": "old", "namespace": "attic", "port": 80, "weight": 500 },
@@ -135,7 +136,7 @@ fn a_rule_without_backends_sends_to_its_parent() {
     for version in ["policy.linkerd.io/v1beta3", "gateway.networking.k8s.io/v1"] {
         let mut route = linkerd("HTTPRoute", "r", spec.clone());
         route["apiVersion"] = version.into();
-        let Converted { objects, notes } = converted(&[service(), route]);
+        let Conversion { objects, notes } = converted(&[service(), route]);
         assert_eq!((objects.len(), notes), (1, vec![]));
         let rule = &objects[0]["spec"]["rules"][0];
         assert_eq!(rule["backendRefs"], json!([{ "name": "web", "port": 80 }]));
@@ -187,7 +188,7 @@ fn a_server_and_its_authorizations_become_an_access_policy() {
         (vec![of_network], json!([]), 1),
     ];
     for (documents, rules, noted) in table {
-        let Converted { objects, notes } = convert(&[vec![service.clone(), server()], documents].concat());
+        let Conversion { objects, notes } = convert(&[vec![service.clone(), server()], documents].concat());
         let targets = json!([{ "kind": "Service", "name": "web", "sectionName": "api" }]);
         assert_eq!(
             objects[0]["spec"],
@@ -277,7 +278,7 @@ fn telemetry_becomes_a_policy_for_access_logs() {
     for (spec, calls, noted) in table {
         let metadata = json!({ "name": "a", "namespace": "istio-system" });
         let document = json!({ "apiVersion": "telemetry.istio.io/v1", "kind": "Telemetry", "metadata": metadata, "spec": spec });
-        let Converted { objects, notes } = converted(&[document]);
+        let Conversion { objects, notes } = converted(&[document]);
         let found = objects
             .first()
             .and_then(|object| object["spec"]["accessLog"]["calls"].as_str());

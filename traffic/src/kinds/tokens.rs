@@ -14,7 +14,7 @@ use crate::mtls::Covers;
 use crate::object::{Kind, Object};
 use crate::schema::{Field, Shape, applied, ignored};
 use crate::token::fetched::url_of;
-use crate::token::{Issuer, Keys, Place, TokenPolicy};
+use crate::token::{Issuer, Keys, TokenLocation, TokenPolicy};
 
 /// The fields of `spec` of a RequestAuthentication.
 pub(crate) const FIELDS: &[Field] = &[
@@ -189,9 +189,9 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
         findings.warning(&format!("{path}.jwks"), text);
     }
     let headers = rule.from_headers.into_iter();
-    let headers =
-        headers.map(|HeaderPlace { name, prefix }| Place::Header(name.to_ascii_lowercase().into(), prefix));
-    let places = headers.chain(rule.from_params.into_iter().map(Place::Query));
+    let headers = headers
+        .map(|HeaderPlace { name, prefix }| TokenLocation::Header(name.to_ascii_lowercase().into(), prefix));
+    let places = headers.chain(rule.from_params.into_iter().map(TokenLocation::Query));
     let claims = rule.output_claim_to_headers.into_iter();
     Issuer {
         name: rule.issuer,
@@ -199,7 +199,7 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
         audiences: rule.audiences,
         keys: keys.ok(),
         places: places
-            .chain(rule.from_cookies.into_iter().map(Place::Cookie))
+            .chain(rule.from_cookies.into_iter().map(TokenLocation::Cookie))
             .collect(),
         is_forwarded: rule.forward_original_token || object.name.kind == Kind::AccessPolicy,
         payload_header: rule.output_payload_to_header,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tombolo_clusterset::snapshot::Scope::{self, Cluster, Clusterset};
 use tombolo_traffic::model::Action;
 use tombolo_traffic::policies::Frontend;
-use tombolo_traffic::retry::{Again, Facts, Outcome, again, pause};
+use tombolo_traffic::retry::{Facts, Outcome, RetryReason, again, pause};
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Kind, Object};
 
@@ -115,11 +115,14 @@ fn a_retry_follows_resets_and_timeouts_and_waits_at_least_the_backoff() {
         tries: 1,
     };
     for outcome in [Outcome::Lost, Outcome::TimedOut] {
-        assert_eq!(again(rule.retry.as_ref(), facts, outcome), Some(Again::Wanted));
+        assert_eq!(
+            again(rule.retry.as_ref(), facts, outcome),
+            Some(RetryReason::Wanted)
+        );
     }
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
-        let pause = pause(rule.retry.as_ref(), Again::Wanted, 1, &mut rng);
+        let pause = pause(rule.retry.as_ref(), RetryReason::Wanted, 1, &mut rng);
         assert!(
             (Duration::from_millis(200)..=Duration::from_millis(300)).contains(&pause),
             "{pause:?}"

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::{Full, Place};
+use tombolo_daemon::connection_limit::{ConnectionSlot, LimitError};
 use tombolo_trust::{CertificateDer, SpiffeId, TrustError, denied_in_chain, peer_identity};
 
 use super::Shared;
@@ -14,10 +14,10 @@ use crate::limits::TRUST_CHECK_EVERY;
 use crate::metrics::Direction;
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
-use crate::tunnel::{Authenticated, Greeted, Tunnel};
+use crate::tunnel::{HelloResult, PeerConnection, Tunnel};
 
 /// The tunnel's share of the limits of its identity and its cluster.
-type Places = (Place<SpiffeId>, Place<ClusterId>);
+type Places = (ConnectionSlot<SpiffeId>, ConnectionSlot<ClusterId>);
 
 /// Why an authenticated connection did not become a tunnel.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub(super) enum AdmitError {
     #[error(transparent)]
     Trust(#[from] TrustError),
     #[error("too many tunnels of {peer}: {full}")]
-    TooMany { peer: SpiffeId, full: Full },
+    TooMany { peer: SpiffeId, full: LimitError },
     #[error("shutting down")]
     Draining,
 }
@@ -37,10 +37,10 @@ impl Shared {
         self: &Arc<Self>,
         carrier: Carrier,
         direction: Direction,
-        identified: Identified,
-        greeted: Greeted,
+        identified: PeerInfo,
+        greeted: HelloResult,
     ) -> Result<Tunnel, AdmitError> {
-        let Identified {
+        let PeerInfo {
             peer,
             cluster,
             certified: _,
@@ -67,7 +67,7 @@ impl Shared {
                 drop(places);
             }
         };
-        let authenticated = Authenticated {
+        let authenticated = PeerConnection {
             id,
             carrier,
             direction,
@@ -129,14 +129,14 @@ impl Shared {
         chain: Vec<CertificateDer<'static>>,
         remote: SocketAddr,
         generation: u64,
-    ) -> Result<Identified, String> {
+    ) -> Result<PeerInfo, String> {
         let peer = peer_identity(&chain).map_err(|error| error.to_string())?;
         let cluster = peer
             .cluster()
             .cloned()
             .ok_or_else(|| format!("{peer} does not belong to a cluster"))?;
         let named = self.cut.name(remote, &cluster);
-        Ok(Identified {
+        Ok(PeerInfo {
             certified: Kind::certified(&peer),
             peer,
             cluster,
@@ -148,7 +148,7 @@ impl Shared {
 }
 
 /// The peer of a connection.
-pub(super) struct Identified {
+pub(super) struct PeerInfo {
     peer: SpiffeId,
     pub(super) cluster: ClusterId,
     /// The kind that the peer's certificate allows, whatever its hello claims.

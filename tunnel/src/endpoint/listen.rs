@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::crowd::{Place, source_of};
+use tombolo_daemon::connection_limit::{ConnectionSlot, source_of};
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener};
 use tombolo_trust::CertificateDer;
 
@@ -80,7 +80,7 @@ enum Decision {
 /// The share of the limits that a QUIC connection takes until its hello.
 struct Slot {
     _of_all: OwnedSemaphorePermit,
-    _of_source: Place<IpAddr>,
+    _of_source: ConnectionSlot<IpAddr>,
 }
 
 fn decide(shared: &Shared, incoming: &quinn::Incoming) -> Decision {
@@ -94,12 +94,12 @@ fn decide(shared: &Shared, incoming: &quinn::Incoming) -> Decision {
     if is_busy && incoming.may_retry() {
         return Decision::Validate;
     }
-    let crowd = if validated {
+    let limit = if validated {
         &shared.validated
     } else {
         &shared.unvalidated
     };
-    match crowd.admit(source) {
+    match limit.admit(source) {
         Ok(of_source) => Decision::Accept(Slot {
             _of_all: of_all,
             _of_source: of_source,

@@ -76,7 +76,7 @@ pub(super) struct Updater {
 }
 
 /// A checked answer of the agent.
-pub(super) struct Issued {
+pub(super) struct IssuedLeaf {
     identity: Identity,
     trust: TrustState,
     leaf: Leaf,
@@ -147,7 +147,7 @@ impl Updater {
     }
 
     /// Requests the first certificate until the agent issues one.
-    pub(super) async fn issue_until_done(&self) -> Issued {
+    pub(super) async fn issue_until_done(&self) -> IssuedLeaf {
         let mut backoff = Backoff::default();
         let mut rng = self.seams.entropy.rng();
         loop {
@@ -163,7 +163,7 @@ impl Updater {
     }
 
     /// Requests a certificate for a new key from the agent.
-    async fn issue(&self) -> Result<Issued, LocalIdentityError> {
+    async fn issue(&self) -> Result<IssuedLeaf, LocalIdentityError> {
         let agent = self.config.agent.to_string();
         let unusable = |reason: String| LocalIdentityError::Answer {
             agent: agent.clone(),
@@ -212,7 +212,7 @@ impl Updater {
             .filter_map(|key| <[u8; 32]>::try_from(key.as_ref()).ok());
         let trust = trust_state(&bundle.trust_domain, roots, denied, bundle.revision).map_err(unusable)?;
         let leaf = Leaf { chain, key };
-        Ok(Issued {
+        Ok(IssuedLeaf {
             identity,
             trust,
             leaf,
@@ -233,8 +233,8 @@ impl Updater {
     }
 
     /// Accepts an issued certificate and marks it to be saved.
-    pub(super) fn accept(&self, issued: Issued) -> (Identity, TrustState) {
-        let Issued {
+    pub(super) fn accept(&self, issued: IssuedLeaf) -> (Identity, TrustState) {
+        let IssuedLeaf {
             identity,
             trust,
             leaf,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::flow::Flow;
-use crate::stall::{Stalled, StalledFlow};
+use crate::stall::{StalledFlow, StalledFlows};
 use crate::tunnel::Inner;
 
 /// The stalled flows of one tunnel or of all tunnels, by their owner.
@@ -22,7 +22,7 @@ pub(crate) struct Stalls<K> {
 
 #[derive(Debug)]
 struct State<K> {
-    stalled: Stalled<K>,
+    stalled: StalledFlows<K>,
     resets: BTreeMap<StalledFlow, CancellationToken>,
 }
 
@@ -33,7 +33,7 @@ impl<K: Ord + Clone> Stalls<K> {
         Self {
             after,
             state: Mutex::new(State {
-                stalled: Stalled::new(max),
+                stalled: StalledFlows::new(max),
                 resets: BTreeMap::new(),
             }),
         }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::on_both_transports;
 use super::site::{Pair, Site, World, choice, loopback};
 use crate::limits::Limits;
-use crate::{Drained, OpenError, Transport, TransportChoice, TunnelEvent};
+use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
 on_both_transports!(
     pings_measure_the_round_trip_time,
@@ -161,7 +161,7 @@ async fn a_drain_waits_for_flows(transport: Transport) {
     flow.read_to_end(&mut received).await.unwrap();
     assert_eq!(received, b"last bytes");
     drop(flow);
-    assert_eq!(drain.await.unwrap(), Drained { ended: 1, reset: 0 });
+    assert_eq!(drain.await.unwrap(), DrainSummary { ended: 1, reset: 0 });
     pair.tunnel.closed().await;
     let refused = pair.tunnel.open(&pair.west.header("echo", 1)).await.unwrap_err();
     assert!(
@@ -187,7 +187,7 @@ async fn a_drain_resets_the_remaining_flows(transport: Transport) {
         .endpoint
         .drain(Instant::now() + Duration::from_millis(300))
         .await;
-    assert_eq!(drained, Drained { ended: 0, reset: 1 });
+    assert_eq!(drained, DrainSummary { ended: 0, reset: 1 });
     assert!(flow.read(&mut [0]).await.is_err());
     pair.tunnel.closed().await;
 }

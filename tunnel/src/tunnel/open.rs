@@ -9,7 +9,7 @@ use tombolo_clusterset::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
 use super::{Tunnel, udp_share};
-use crate::flow::{Flow, Running};
+use crate::flow::{Flow, FlowGuard};
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::STREAM_WAIT;
 use crate::metrics::Direction;
@@ -146,7 +146,7 @@ impl Tunnel {
         }
         self.check_usable()?;
         let frame = frame::encode(&wire).map_err(|_| HeaderError::TooLong { len })?;
-        let count = || Running::new(Arc::clone(&self.0), Direction::Outbound);
+        let count = || FlowGuard::new(Arc::clone(&self.0), Direction::Outbound);
         let flow = |stream, running| Flow {
             stream,
             running,

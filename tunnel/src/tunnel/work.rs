@@ -14,7 +14,7 @@ use tombolo_wire::{frame, v1};
 use super::{Command, Tunnel, TunnelEvent, allowed_flows};
 use crate::control::{Action, Control, ControlError, Hello, Kind};
 use crate::endpoint::Accept;
-use crate::flow::{Flow, IncomingFlow, Running, refuse};
+use crate::flow::{Flow, FlowGuard, IncomingFlow, refuse};
 use crate::header::{FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::{AGE_GRACE, CONTROL_QUEUE};
 use crate::metrics::{Direction, Transport};
@@ -32,7 +32,7 @@ const CONTROL_MAX: usize = 1024;
 const CONTROL_AUTHORITY: &str = "control.tombolo.internal:0";
 
 /// The control stream after both hellos.
-pub(crate) struct Greeted {
+pub(crate) struct HelloResult {
     pub(super) control: Control,
     pub(super) send: SendHalf,
     pub(super) recv: RecvHalf,
@@ -70,7 +70,7 @@ pub(crate) async fn greet(
     own: &Hello,
     cluster: &ClusterId,
     certified: Kind,
-) -> Result<Greeted, HelloError> {
+) -> Result<HelloResult, HelloError> {
     let (mut send, mut recv) = match direction {
         Direction::Outbound => carrier.open(CONTROL_AUTHORITY).await?,
         Direction::Inbound => carrier.accept().await.ok_or(HelloError::NoControlStream)?,
@@ -82,7 +82,7 @@ pub(crate) async fn greet(
     match control.handle(Instant::now(), received)? {
         Some(Action::Established { version, peer }) => {
             tracing::debug!(%cluster, version, role = peer.kind.as_str(), "hello");
-            Ok(Greeted {
+            Ok(HelloResult {
                 control,
                 send,
                 recv,
@@ -226,7 +226,7 @@ impl Tunnel {
         while let Some((send, recv)) = self.0.carrier.accept().await {
             let flow = Flow {
                 stream: FlowStream::Shared(send, recv),
-                running: Running::new(Arc::clone(&self.0), Direction::Inbound),
+                running: FlowGuard::new(Arc::clone(&self.0), Direction::Inbound),
                 client: Ipv4Addr::UNSPECIFIED.into(),
             };
             let (tunnel, handler) = (self.clone(), Arc::clone(&handler));
@@ -253,7 +253,7 @@ impl Tunnel {
         }
         let flow = Flow {
             stream,
-            running: Running::new(Arc::clone(&self.0), Direction::Inbound),
+            running: FlowGuard::new(Arc::clone(&self.0), Direction::Inbound),
             client: Ipv4Addr::UNSPECIFIED.into(),
         };
         self.answer(flow, header, handler).await;

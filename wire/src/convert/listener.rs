@@ -1,12 +1,12 @@
 //! Conversions of the gateway's listeners.
 
-use tombolo_clusterset::places::{Bound, BoundPlaces, Place, Target};
+use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState, Target};
 
 use super::snapshot::{endpoint_fields, optional_endpoint, socket_address};
 use super::{InvalidField, known_value, port, service_key};
 use crate::v1;
 
-impl TryFrom<&v1::Listener> for (Place, Bound) {
+impl TryFrom<&v1::Listener> for (ListenAddress, ListenerState) {
     type Error = InvalidField;
     fn try_from(listener: &v1::Listener) -> Result<Self, InvalidField> {
         let target = Target {
@@ -14,7 +14,7 @@ impl TryFrom<&v1::Listener> for (Place, Bound) {
             port: port("port", listener.port)?,
             endpoint: optional_endpoint("endpoint", &listener.cluster, &listener.endpoint)?,
         };
-        let bound = Bound {
+        let bound = ListenerState {
             target,
             serves: listener.serves,
         };
@@ -22,22 +22,22 @@ impl TryFrom<&v1::Listener> for (Place, Bound) {
     }
 }
 
-impl TryFrom<&v1::ListenerPlace> for Place {
+impl TryFrom<&v1::ListenerPlace> for ListenAddress {
     type Error = InvalidField;
     fn try_from(place: &v1::ListenerPlace) -> Result<Self, InvalidField> {
         self::place(&place.address, place.protocol)
     }
 }
 
-fn place(address: &str, protocol: i32) -> Result<Place, InvalidField> {
-    Ok(Place {
+fn place(address: &str, protocol: i32) -> Result<ListenAddress, InvalidField> {
+    Ok(ListenAddress {
         address: socket_address("address", address)?,
         protocol: known_value::<v1::Protocol, _>("protocol", protocol)?,
     })
 }
 
-impl From<(&Place, &Bound)> for v1::Listener {
-    fn from((place, bound): (&Place, &Bound)) -> Self {
+impl From<(&ListenAddress, &ListenerState)> for v1::Listener {
+    fn from((place, bound): (&ListenAddress, &ListenerState)) -> Self {
         let (cluster, endpoint) = endpoint_fields(bound.target.endpoint.as_ref());
         Self {
             address: place.address.to_string(),
@@ -83,13 +83,13 @@ pub fn apply_listeners_update(
         places.clear();
     }
     for place in &update.unbound {
-        match Place::try_from(place) {
+        match ListenAddress::try_from(place) {
             Ok(place) => _ = places.remove(&place),
             Err(invalid) => reject(invalid.within("unbound")),
         }
     }
     for listener in &update.bound {
-        match <(Place, Bound)>::try_from(listener) {
+        match <(ListenAddress, ListenerState)>::try_from(listener) {
             Ok((place, bound)) => _ = places.insert(place, bound),
             Err(invalid) => reject(invalid.within("bound")),
         }
@@ -103,15 +103,15 @@ mod tests {
 
     use super::*;
 
-    fn place(text: &str) -> Place {
-        Place {
+    fn place(text: &str) -> ListenAddress {
+        ListenAddress {
             address: text.parse().unwrap(),
             protocol: Protocol::Udp,
         }
     }
 
-    fn bound(service: &str, serves: bool) -> Bound {
-        Bound {
+    fn bound(service: &str, serves: bool) -> ListenerState {
+        ListenerState {
             target: Target {
                 service: ServiceKey::parse(service).unwrap(),
                 port: 53,

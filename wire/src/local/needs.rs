@@ -31,20 +31,20 @@ pub enum Need {
 pub struct Needs {
     /// These are never forgotten.
     first: Arc<[Need]>,
-    asked: watch::Sender<Asked>,
+    asked: watch::Sender<PendingNeeds>,
     /// How many needs the current snapshot takes into account.
     answered: watch::Sender<usize>,
 }
 
 #[derive(Debug, Default)]
-struct Asked {
+struct PendingNeeds {
     /// With their order.
     needs: BTreeMap<Need, usize>,
     /// Increases when needs were forgotten. Streams of requests end then.
     generation: u64,
 }
 
-impl Asked {
+impl PendingNeeds {
     fn add(&mut self, need: Need) {
         let next = self.needs.len();
         self.needs.entry(need).or_insert(next);
@@ -57,7 +57,7 @@ impl Needs {
     pub fn always(addresses: &[IpAddr], service: Option<ServiceKey>) -> Self {
         let addresses = addresses.iter().map(|address| Need::Address(*address));
         let first: Arc<[Need]> = addresses.chain(service.map(Need::Service)).collect();
-        let mut asked = Asked::default();
+        let mut asked = PendingNeeds::default();
         first.iter().for_each(|need| asked.add(need.clone()));
         Self {
             first,
@@ -84,7 +84,7 @@ impl Needs {
         self.asked.borrow().needs.contains_key(need)
     }
 
-    fn forget_unknown(&self, asked: &mut Asked, snapshot: &Snapshot) {
+    fn forget_unknown(&self, asked: &mut PendingNeeds, snapshot: &Snapshot) {
         let is_known = |need: &Need| match need {
             Need::Address(address) => snapshot.addresses.contains_key(address),
             Need::Service(_) => true,
@@ -126,7 +126,7 @@ impl Needs {
         let generation = asked.borrow().generation;
         unfold((asked, None), move |(mut asked, sent)| async move {
             let first_unsent = sent.unwrap_or(0);
-            let is_due = |asked: &Asked| {
+            let is_due = |asked: &PendingNeeds| {
                 sent.is_none() || asked.needs.len() > first_unsent || asked.generation != generation
             };
             let (request, count) = {
@@ -141,7 +141,7 @@ impl Needs {
     }
 }
 
-fn request(asked: &Asked, first: usize) -> v1::NeedRequest {
+fn request(asked: &PendingNeeds, first: usize) -> v1::NeedRequest {
     let mut request = v1::NeedRequest {
         protocol_version: PROTOCOL_VERSION,
         ..Default::default()

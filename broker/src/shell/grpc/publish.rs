@@ -22,7 +22,7 @@ use crate::command::Reply;
 use crate::limits::{PUBLISH_BATCH_BYTES, PUBLISH_OPEN_TIMEOUT, PUBLISH_WINDOW};
 use crate::publishing::{Proposal, PublishStream, RequestEffect, description};
 use crate::shell::metrics::GaugeGuard;
-use crate::shell::raft::batcher::Committed;
+use crate::shell::raft::batcher::CommitResult;
 use crate::state::{Class, Refusal};
 use crate::stored::Outcome;
 
@@ -266,7 +266,7 @@ impl Stream {
             .any(|effect| matches!(effect, RequestEffect::LeaseRenewal));
         let renewed = is_alive && self.broker.renewals.renew(&self.cluster).await;
         let committed = match commands.is_empty() {
-            true => Committed {
+            true => CommitResult {
                 outcomes: Vec::new(),
                 index: 0,
             },

@@ -17,7 +17,7 @@ use crate::limits::WATCHER_SEND_TIMEOUT;
 use crate::send_rate::SendRate;
 use crate::shell::metrics::GaugeGuard;
 use crate::watch_events::{EntryValue, all_keys, missed_changes};
-use crate::watch_log::Missed;
+use crate::watch_log::CatchUp;
 
 /// Events that are buffered for a slow watcher. Beyond that the stream waits, and later changes of an entry are
 /// combined.
@@ -161,8 +161,8 @@ impl EventSender {
                 return None;
             }
             match missed_changes(state, changes, revision, is_first) {
-                Missed::Compacted => None,
-                Missed::Changes(keys) => {
+                CatchUp::Compacted => None,
+                CatchUp::Changes(keys) => {
                     let present = keys.iter().map(|key| EntryValue::of(state, key));
                     Some((present.collect::<Vec<_>>(), state.applied))
                 }

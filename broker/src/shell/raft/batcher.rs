@@ -17,7 +17,7 @@ use crate::stored::{Outcome, encode_batch, encoded_len, limit, refuse};
 
 /// The result of a committed and applied proposal. All its commands are in one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommitResult {
     /// Outcome of each command, in order.
     pub outcomes: Vec<Outcome>,
     /// Index of the log entry. 0 if nothing was written, because a broker of the group could not read it.
@@ -40,7 +40,7 @@ pub enum AttemptError {
 struct Proposal {
     commands: Vec<Command>,
     size: Size,
-    answer: oneshot::Sender<Result<Committed, AttemptError>>,
+    answer: oneshot::Sender<Result<CommitResult, AttemptError>>,
 }
 
 /// Accepts proposals while this broker is the leader.
@@ -67,7 +67,7 @@ impl Batcher {
     ///
     /// # Errors
     /// [`AttemptError`] says whether the proposal may have been written.
-    pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, AttemptError> {
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<CommitResult, AttemptError> {
         let size = Size::of(&commands);
         // An entry that does not fit in an append would stop the replication.
         if size.bytes > BATCH_MAX_BYTES {
@@ -133,7 +133,7 @@ async fn write_batches(
                 .for_each(|command| limit(command, format));
             if let Some(outcomes) = refuse(&proposal.commands, format) {
                 // The caller may have given up; nothing was written.
-                let _ = proposal.answer.send(Ok(Committed { outcomes, index: 0 }));
+                let _ = proposal.answer.send(Ok(CommitResult { outcomes, index: 0 }));
                 continue;
             }
             answers.push((proposal.commands.len(), proposal.answer));
@@ -158,7 +158,7 @@ async fn write_batches(
                 for (commands, answer) in answers {
                     let outcomes = outcomes.by_ref().take(commands).collect();
                     // The caller may have given up; the entry is committed anyway.
-                    let _ = answer.send(Ok(Committed { outcomes, index }));
+                    let _ = answer.send(Ok(CommitResult { outcomes, index }));
                 }
             }
             Err(error) => {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tombolo_wire::v1;
 use tonic::Code;
 
-use super::batcher::{AttemptError, Batcher, Committed};
+use super::batcher::{AttemptError, Batcher, CommitResult};
 use super::reads::Reads;
 use super::state_machine::Replica;
 use super::types::{Metrics, Raft};
@@ -226,7 +226,7 @@ impl Group {
     ///
     /// # Errors
     /// [`GroupError`]. A refused command is an outcome, not an error.
-    pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, GroupError> {
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<CommitResult, GroupError> {
         let may_be_repeated = commands.iter().all(Command::may_be_repeated);
         let mut is_in_progress = false;
         let attempts = async {
@@ -264,7 +264,7 @@ impl Group {
     ///
     /// # Errors
     /// [`AttemptError`] says whether the proposal may have been written.
-    pub async fn propose_locally(&self, commands: Vec<Command>) -> Result<Committed, AttemptError> {
+    pub async fn propose_locally(&self, commands: Vec<Command>) -> Result<CommitResult, AttemptError> {
         if !self.is_leader() {
             return Err(AttemptError::NotLeader);
         }
@@ -326,14 +326,14 @@ impl Group {
         id: u64,
         address: SocketAddr,
         commands: &[Command],
-    ) -> Result<Committed, AttemptError> {
+    ) -> Result<CommitResult, AttemptError> {
         let mut commands = commands.to_vec();
         let format = self
             .peers
             .common_format(std::iter::once(id), || self.replica.format());
         commands.iter_mut().for_each(|command| limit(command, format));
         if let Some(outcomes) = refuse(&commands, format) {
-            return Ok(Committed { outcomes, index: 0 });
+            return Ok(CommitResult { outcomes, index: 0 });
         }
         let command = encode_commands(&commands);
         if command.len() > BATCH_MAX_BYTES {
@@ -346,7 +346,7 @@ impl Group {
             Outcome::decode_all(reply.outcome).map_err(|error| AttemptError::Lost(error.to_string()))?;
         // Wait, so that the next read on this broker includes this write.
         self.wait_applied(reply.log_index).await;
-        Ok(Committed {
+        Ok(CommitResult {
             outcomes,
             index: reply.log_index,
         })

@@ -9,14 +9,14 @@ use tombolo_discovery::manifest::{ManifestFile, read};
 use tombolo_install::shell::istio_objects;
 
 use super::{Findings, policies};
-use crate::operator::counting::Reached;
+use crate::operator::counting::ClusterAccess;
 
 pub(super) async fn check(
-    reached: &Reached,
+    reached: &ClusterAccess,
     namespace: Option<&Namespace>,
     findings: &mut Findings,
 ) -> Result<()> {
-    if let Reached::Kubernetes(cluster, _) = reached {
+    if let ClusterAccess::Kubernetes(cluster, _) = reached {
         check_objects(
             cluster.context(),
             &istio_objects::list(cluster, namespace).await?,

@@ -11,18 +11,18 @@ use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
 use tombolo_install::shell::owners::Owners;
 
 use super::Findings;
-use crate::operator::counting::Reached;
+use crate::operator::counting::ClusterAccess;
 use crate::operator::lagging::mark_lagging;
 
 /// Most pods or callers that one finding names.
 const NAMED_MAX: usize = 5;
 
 pub(super) async fn check(
-    reached: &Reached,
+    reached: &ClusterAccess,
     namespace: Option<&Namespace>,
     findings: &mut Findings,
 ) -> Result<()> {
-    let Reached::Kubernetes(cluster, system_namespace) = reached else {
+    let ClusterAccess::Kubernetes(cluster, system_namespace) = reached else {
         return Ok(());
     };
     let context = cluster.context();

@@ -34,13 +34,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Observations {
     pub(super) report: v1::DrillReport,
     /// The processes killed by a drill with `--real`.
-    pub(super) killed: Option<Killed>,
+    pub(super) killed: Option<KillRecord>,
     pub(super) dns: DnsObservation,
 }
 
 /// The killed processes and the time of the kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Killed {
+pub(super) struct KillRecord {
     pub(super) at_unix_us: u64,
     pub(super) processes: Vec<ProcessInfo>,
 }
@@ -152,7 +152,7 @@ async fn kill(
     connector: &BrokerConnector,
     drill: &Drill,
     started: Instant,
-) -> Result<Option<Killed>> {
+) -> Result<Option<KillRecord>> {
     if !drill.real {
         return Ok(None);
     }
@@ -172,7 +172,7 @@ async fn kill(
         Answer::Killed {
             at_unix_us,
             processes,
-        } => Ok(Some(Killed {
+        } => Ok(Some(KillRecord {
             at_unix_us,
             processes,
         })),

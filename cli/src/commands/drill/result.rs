@@ -321,7 +321,7 @@ fn steps(
 pub(super) mod tests {
     use tombolo_clusterset::DrillKind;
 
-    use super::super::observe::Killed;
+    use super::super::observe::KillRecord;
     use super::*;
 
     /// One request every 10 ms for 4 s. East serves until 1 s and after 3 s, and north in between. The first
@@ -348,7 +348,7 @@ pub(super) mod tests {
             samples: (0..400).map(sample).collect(),
             ..v1::DrillReport::default()
         };
-        let killed = killed.map(|at_unix_us| Killed {
+        let killed = killed.map(|at_unix_us| KillRecord {
             at_unix_us,
             processes: Vec::new(),
         });

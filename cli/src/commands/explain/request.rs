@@ -12,11 +12,11 @@ use crate::args::{ExplainRequest, Target};
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{print, warn};
-use crate::policies::admission::{Asked, add_access};
+use crate::policies::admission::{AccessQuery, add_access};
 use crate::policies::files::Files;
 use crate::policies::in_snapshot;
-use crate::policies::request::{Caller, Described};
-use crate::policies::verdict::{ExplainedRequest, Known, explain, text};
+use crate::policies::request::{Caller, RequestDescription};
+use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text};
 
 /// Longest line of a log, bytes.
 const LINE_MAX: u64 = 64 << 10;
@@ -42,8 +42,8 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
     };
     let headers: BTreeMap<String, String> = args.headers.into_iter().collect();
     let request = match &logged {
-        Some(entry) => Described::logged(entry, &headers, &caller)?,
-        None => Described::new(
+        Some(entry) => RequestDescription::logged(entry, &headers, &caller)?,
+        None => RequestDescription::new(
             &args.method.unwrap_or_default(),
             &args.url.unwrap_or_default(),
             &headers,
@@ -101,7 +101,7 @@ pub(crate) fn explained(
     view: Option<&View>,
     files: Option<&Files>,
     (from, caller): (&ClusterId, &Caller),
-    request: &Described,
+    request: &RequestDescription,
 ) -> Result<ExplainedRequest> {
     let observed = view.map(|view| view.of_cluster(from)).transpose()?;
     let objects = files
@@ -110,10 +110,12 @@ pub(crate) fn explained(
     let policies =
         Policies::new(&objects.unwrap_or_default(), caller.namespace.clone()).for_pod(caller.labels.clone());
     let signals = observed.map(ObservedCluster::signals);
-    let known = observed.zip(signals.as_ref()).map(|(observed, signals)| Known {
-        snapshot: &observed.snapshot,
-        signals,
-    });
+    let known = observed
+        .zip(signals.as_ref())
+        .map(|(observed, signals)| EndpointView {
+            snapshot: &observed.snapshot,
+            signals,
+        });
     let mut explained = explain(&policies, known, files, request);
     let snapshots = view
         .iter()
@@ -122,7 +124,7 @@ pub(crate) fn explained(
         .collect();
     add_access(
         &mut explained,
-        &Asked {
+        &AccessQuery {
             request,
             from,
             caller,

@@ -16,7 +16,7 @@ use tombolo_observability::workload::Workload;
 
 use crate::args::{Counted, Target};
 use crate::operator::admin;
-use crate::operator::counting::{Reached, clusters};
+use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{print, table, warn};
 use crate::up::ClusterAddresses;
 
@@ -80,16 +80,16 @@ pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
     print(target.output, "costs", &costs, text)
 }
 
-async fn sidecars(cluster: &Reached, namespace: Option<&Namespace>) -> Result<Vec<Sidecars>> {
+async fn sidecars(cluster: &ClusterAccess, namespace: Option<&Namespace>) -> Result<Vec<Sidecars>> {
     match cluster {
-        Reached::Kubernetes(cluster, _) => {
+        ClusterAccess::Kubernetes(cluster, _) => {
             let (pods, containers) = tokio::try_join!(
                 workloads::pods(cluster, namespace),
                 usage::containers(cluster, namespace)
             )?;
             Ok(by_workload(cluster.context(), &pods, &containers))
         }
-        Reached::Local { name, data_dir } => {
+        ClusterAccess::Local { name, data_dir } => {
             let all = ClusterAddresses::load(data_dir)
                 .into_iter()
                 .flat_map(|addresses| addresses.admin);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tombolo_clusterset::conditions::{ExportValidity, Publication, of_export};
-use tombolo_clusterset::merge::{Merged, merge};
+use tombolo_clusterset::merge::{MergeResult, merge};
 use tombolo_clusterset::{ClusterId, ExportRecord, ServiceKey};
 
 use super::imports::conditions;
@@ -68,7 +68,7 @@ impl Exports {
         for ((key, _), record) in &records.exports {
             by_service.entry(key).or_default().push(record);
         }
-        let merged: BTreeMap<&ServiceKey, Merged> = by_service
+        let merged: BTreeMap<&ServiceKey, MergeResult> = by_service
             .into_iter()
             .filter_map(|(key, records)| Some((key, merge(&records)?)))
             .collect();

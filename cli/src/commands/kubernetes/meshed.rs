@@ -5,7 +5,7 @@ use serde::Serialize;
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
 use tombolo_install::meshed::{Installation, MeshedPod, State, pending};
 use tombolo_install::shell::cluster::Cluster;
-use tombolo_install::shell::meshed::{Listed, Scope, list, wait};
+use tombolo_install::shell::meshed::{PodListing, Scope, list, wait};
 
 use super::progress::ProgressLines;
 use crate::args::{Meshed, Target};
@@ -90,7 +90,7 @@ pub(crate) async fn run(target: &Target, args: Meshed) -> Result<()> {
 }
 
 /// What to do if there is no mesh, or nothing in it.
-fn hint(listed: &Listed, context: &str) -> Option<String> {
+fn hint(listed: &PodListing, context: &str) -> Option<String> {
     if listed.installation == Installation::Absent {
         return Some(format!(
             "the service mesh is not installed; `tombolo join --context {context} --mesh` installs it"

@@ -54,7 +54,7 @@ pub struct Scope {
 
 /// The pods of the mesh.
 #[derive(Debug, Clone)]
-pub struct Listed {
+pub struct PodListing {
     /// What is installed.
     pub installation: Installation,
     /// The pods, by namespace and name.
@@ -67,7 +67,7 @@ pub struct Listed {
 ///
 /// # Errors
 /// If pods or namespaces cannot be read.
-pub async fn list(cluster: &Cluster, scope: &Scope) -> Result<Listed, Error> {
+pub async fn list(cluster: &Cluster, scope: &Scope) -> Result<PodListing, Error> {
     let mut reader = Reader {
         cluster,
         scope,
@@ -82,7 +82,10 @@ pub async fn list(cluster: &Cluster, scope: &Scope) -> Result<Listed, Error> {
 ///
 /// # Errors
 /// If pods or namespaces cannot be read.
-pub async fn explain_all(cluster: &Cluster, scope: &Scope) -> Result<(Listed, Vec<PodExplanation>), Error> {
+pub async fn explain_all(
+    cluster: &Cluster,
+    scope: &Scope,
+) -> Result<(PodListing, Vec<PodExplanation>), Error> {
     let mut reader = Reader {
         cluster,
         scope,
@@ -161,7 +164,7 @@ pub async fn wait(
     scope: &Scope,
     within: Duration,
     progress: &mut dyn Progress,
-) -> Result<Listed, Error> {
+) -> Result<PodListing, Error> {
     let mut reported = String::new();
     let ready = async {
         loop {
@@ -267,9 +270,9 @@ impl Reader<'_> {
         pods.map_err(|error| self.failed("list the pods", &error))
     }
 
-    async fn listed(mut self, mesh: Mesh, pods: &[PodFacts]) -> Result<Listed, Error> {
+    async fn listed(mut self, mesh: Mesh, pods: &[PodFacts]) -> Result<PodListing, Error> {
         let refused = self.refused(&mesh).await?;
-        Ok(Listed {
+        Ok(PodListing {
             pods: mesh.list(pods, &refused),
             installation: mesh.installation,
             gaps: self.gaps,

@@ -8,7 +8,7 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_discovery::manifest::{Change, PolicyManifest};
 use tombolo_traffic::{Kind, ObjectName};
 
-use super::store::{Changed, ObjectId, Store};
+use super::store::{ObjectChange, ObjectId, Store};
 use super::{Cache, Effects, WorkItem};
 use crate::desired::policy_status::PolicyState;
 use crate::observe::{self, InvalidObject};
@@ -127,7 +127,7 @@ impl Cache {
         }
     }
 
-    fn policy_changed(&self, kind: Kind, changed: &Changed<CachedPolicy>, effects: &mut Effects) {
+    fn policy_changed(&self, kind: Kind, changed: &ObjectChange<CachedPolicy>, effects: &mut Effects) {
         let now = self.policies.get(&kind).and_then(|store| store.get(&changed.id));
         effects.dirty.extend(status_item(kind, &changed.id));
         let manifest = |policy: &CachedPolicy| policy.manifest.clone();

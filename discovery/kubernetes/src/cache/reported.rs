@@ -9,7 +9,7 @@ use tombolo_clusterset::mesh::MESH_SERVICE;
 use tombolo_discovery::manifest::{Change, Manifests};
 
 use super::entries::{CachedExport, CachedService, UserSlice};
-use super::store::{Changed, ObjectId};
+use super::store::{ObjectChange, ObjectId};
 use super::{Cache, Effects, WorkItem, id_of, record_unusable};
 use crate::api::ServiceExport;
 
@@ -32,7 +32,7 @@ impl Cache {
         }
     }
 
-    fn export_changed(&self, changed: Changed<CachedExport>, effects: &mut Effects) {
+    fn export_changed(&self, changed: ObjectChange<CachedExport>, effects: &mut Effects) {
         let before = changed.before.map(|export| export.manifest);
         let now = self.exports.get(&changed.id).map(|export| &export.manifest);
         let Some(key) = now.or(before.as_ref()).map(|manifest| manifest.key.clone()) else {

@@ -60,7 +60,7 @@ struct Relist {
 
 /// An object that was added, changed or removed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Changed<T> {
+pub struct ObjectChange<T> {
     pub id: ObjectId,
     /// The previous value; None for a new object.
     pub before: Option<T>,
@@ -119,7 +119,7 @@ impl<T: PartialEq> Store<T> {
         &mut self,
         event: Event<K>,
         read: impl FnOnce(&K) -> Option<T>,
-    ) -> Vec<Changed<T>> {
+    ) -> Vec<ObjectChange<T>> {
         match event {
             Event::Init => {
                 self.delivered_version = 0;
@@ -183,7 +183,7 @@ impl<T: PartialEq> Store<T> {
         &mut self,
         object: &K,
         read: impl FnOnce(&K) -> Option<T>,
-    ) -> Option<Changed<T>> {
+    ) -> Option<ObjectChange<T>> {
         let id = ObjectId::of(object.meta());
         let version = ObjectIdentity::of(object.meta()).version_number();
         if !self.objects.contains_key(&id) && version.is_some_and(|version| version <= self.delivered_version)
@@ -197,7 +197,7 @@ impl<T: PartialEq> Store<T> {
     }
 
     /// Removes the object `id` if it has this UID. This process deleted it.
-    pub fn remove_deleted(&mut self, id: &ObjectId, uid: &str) -> Option<Changed<T>> {
+    pub fn remove_deleted(&mut self, id: &ObjectId, uid: &str) -> Option<ObjectChange<T>> {
         let (known, _) = self.objects.get(id)?;
         if known.uid == uid {
             self.remove(id.clone())
@@ -212,7 +212,7 @@ impl<T: PartialEq> Store<T> {
         object: &K,
         read: impl FnOnce(&K) -> Option<T>,
         force: bool,
-    ) -> Option<Changed<T>> {
+    ) -> Option<ObjectChange<T>> {
         let identity = ObjectIdentity::of(object.meta());
         if let Some((known, _)) = self.objects.get(&id)
             && !force
@@ -227,18 +227,18 @@ impl<T: PartialEq> Store<T> {
             *known = identity;
             let changed = *before != object;
             let before = std::mem::replace(before, object);
-            return changed.then_some(Changed {
+            return changed.then_some(ObjectChange {
                 id,
                 before: Some(before),
             });
         }
         self.objects.insert(id.clone(), (identity, object));
-        Some(Changed { id, before: None })
+        Some(ObjectChange { id, before: None })
     }
 
-    fn remove(&mut self, id: ObjectId) -> Option<Changed<T>> {
+    fn remove(&mut self, id: ObjectId) -> Option<ObjectChange<T>> {
         let (_, before) = self.objects.remove(&id)?;
-        Some(Changed {
+        Some(ObjectChange {
             id,
             before: Some(before),
         })

@@ -35,7 +35,7 @@ pub struct Job {
 /// The response of the API server to one write.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "one for each kind of write")]
-pub enum Written {
+pub enum WriteResult {
     Service(Box<Service>),
     ServiceDeleted { id: ObjectId, uid: String },
     Import(Box<ServiceImport>),
@@ -54,7 +54,7 @@ pub enum Written {
 pub struct Outcome {
     pub item: WorkItem,
     /// The attempted writes with their results, in order.
-    pub results: Vec<(Action, Result<Written, Failure>)>,
+    pub results: Vec<(Action, Result<WriteResult, Failure>)>,
     /// Whether the remaining writes were skipped because this replica stopped leading.
     pub aborted: bool,
 }
@@ -347,10 +347,10 @@ impl Reconciler {
         self.queue.done(&item, result, now, rng);
     }
 
-    fn apply_written(&mut self, item: &WorkItem, action: &Action, written: Written, now: Instant) {
+    fn apply_written(&mut self, item: &WorkItem, action: &Action, written: WriteResult, now: Instant) {
         let mut effects = Effects::default();
         match written {
-            Written::Service(service) => {
+            WriteResult::Service(service) => {
                 if let Action::ApplyService(own) | Action::ReplaceService { service: own, .. } = action {
                     if own.role == Role::Derived {
                         self.refusals.remove(&own.import);
@@ -361,10 +361,10 @@ impl Reconciler {
                 }
                 self.cache.service_written(&service, &mut effects);
             }
-            Written::ServiceDeleted { id, uid } => {
+            WriteResult::ServiceDeleted { id, uid } => {
                 self.cache.service_deleted(&id, &uid, &mut effects);
             }
-            Written::Import(import) => {
+            WriteResult::Import(import) => {
                 if let Action::ApplyImportStatus { .. } = action {
                     let status = import.status.as_ref();
                     let lacks_slices = status.is_none_or(|status| status.endpoint_slice_objects.is_none());
@@ -375,12 +375,12 @@ impl Reconciler {
                 }
                 self.cache.import_written(&import, &mut effects);
             }
-            Written::ImportDeleted { id, uid } => self.cache.import_deleted(&id, &uid, &mut effects),
-            Written::Slice(slice) => self.cache.slice_written(&slice, &mut effects),
-            Written::SliceDeleted { id, uid } => self.cache.slice_deleted(&id, &uid, &mut effects),
-            Written::Export(export) => self.cache.export_written(&export, &mut effects),
-            Written::Property(property) => self.cache.property_written(&property, &mut effects),
-            Written::Released { count, map } => {
+            WriteResult::ImportDeleted { id, uid } => self.cache.import_deleted(&id, &uid, &mut effects),
+            WriteResult::Slice(slice) => self.cache.slice_written(&slice, &mut effects),
+            WriteResult::SliceDeleted { id, uid } => self.cache.slice_deleted(&id, &uid, &mut effects),
+            WriteResult::Export(export) => self.cache.export_written(&export, &mut effects),
+            WriteResult::Property(property) => self.cache.property_written(&property, &mut effects),
+            WriteResult::Released { count, map } => {
                 if let Some(allocator) = &mut self.allocator {
                     allocator.record_stored(count);
                 }
@@ -391,8 +391,8 @@ impl Reconciler {
                 }
                 self.cache.released_written(&map, &mut effects);
             }
-            Written::Policy(kind, policy) => self.cache.policy_written(kind, &policy, &mut effects),
-            Written::SidecarSettings(map) => self.cache.sidecar_settings_written(&map, &mut effects),
+            WriteResult::Policy(kind, policy) => self.cache.policy_written(kind, &policy, &mut effects),
+            WriteResult::SidecarSettings(map) => self.cache.sidecar_settings_written(&map, &mut effects),
         }
         // This work item is reconciled again anyway. Other items must be marked dirty.
         effects.dirty.remove(item);

@@ -87,7 +87,7 @@ impl Test {
         }
     }
 
-    fn write(&mut self, action: &Action) -> Result<Written, Failure> {
+    fn write(&mut self, action: &Action) -> Result<WriteResult, Failure> {
         self.version += 1;
         let version = self.version;
         let stored = |mut object: serde_json::Value, uid: String| {
@@ -100,12 +100,12 @@ impl Test {
                 let mut object = stored(service.manifest(), "service".into());
                 object["spec"]["clusterIP"] = json!("10.96.0.1");
                 object["spec"]["clusterIPs"] = json!(["10.96.0.1"]);
-                Written::Service(serde_json::from_value(object).unwrap())
+                WriteResult::Service(serde_json::from_value(object).unwrap())
             }
             Action::ApplyImport(import) => {
                 let mut object = stored(import.manifest(), "import".into());
                 object["metadata"]["managedFields"] = managed_fields(&object);
-                Written::Import(serde_json::from_value(object).unwrap())
+                WriteResult::Import(serde_json::from_value(object).unwrap())
             }
             Action::ApplyImportStatus { key, status } => {
                 let observed = self.reconciler.cache.owned_objects(key).import.unwrap();
@@ -115,7 +115,7 @@ impl Test {
                 if self.has_old_definition {
                     object["status"]["endpointSliceObjects"] = json!(null);
                 }
-                Written::Import(serde_json::from_value(object).unwrap())
+                WriteResult::Import(serde_json::from_value(object).unwrap())
             }
             Action::ApplySlice(slice) => {
                 let uid = self.slices.get(&slice.name).map(|slice| identity(slice).uid);
@@ -124,13 +124,13 @@ impl Test {
                 let slice: ApiSlice = serde_json::from_value(object).unwrap();
                 self.slices
                     .insert(slice.metadata.name.clone().unwrap(), slice.clone());
-                Written::Slice(Box::new(slice))
+                WriteResult::Slice(Box::new(slice))
             }
             Action::DeleteInvalidSlice { id, identity: seen } => match self.slices.get(&id.name) {
                 Some(slice) if identity(slice) != *seen => return Err(Failure::Conflict),
                 _ => {
                     self.slices.remove(&id.name);
-                    Written::SliceDeleted {
+                    WriteResult::SliceDeleted {
                         id: id.clone(),
                         uid: seen.uid.clone(),
                     }
@@ -141,7 +141,7 @@ impl Test {
                     json!({"metadata": {"name": name, "labels": {MANAGED_BY: TOMBOLO}}, "spec": {"value": value}}),
                     (*name).into(),
                 );
-                Written::Property(serde_json::from_value(object).unwrap())
+                WriteResult::Property(serde_json::from_value(object).unwrap())
             }
             Action::ApplyPolicyStatus {
                 name,
@@ -155,7 +155,7 @@ impl Test {
                 policy["status"] = status.clone();
                 let policy = stored(policy, "policy".into());
                 self.policies.insert(name.clone(), policy.clone());
-                Written::Policy(name.kind, serde_json::from_value(policy).unwrap())
+                WriteResult::Policy(name.kind, serde_json::from_value(policy).unwrap())
             }
             Action::ApplySidecarSettings(settings) => {
                 let text = serde_json::to_string(settings).unwrap();
@@ -163,19 +163,21 @@ impl Test {
                     "metadata": {"name": "tombolo-sidecars", "namespace": "tombolo-system"},
                     "data": {"settings.json": text},
                 });
-                Written::SidecarSettings(serde_json::from_value(stored(object, "settings".into())).unwrap())
+                WriteResult::SidecarSettings(
+                    serde_json::from_value(stored(object, "settings".into())).unwrap(),
+                )
             }
-            Action::DeleteService { id, uid } => Written::ServiceDeleted {
+            Action::DeleteService { id, uid } => WriteResult::ServiceDeleted {
                 id: id.clone(),
                 uid: uid.clone(),
             },
-            Action::DeleteImport { key, uid } => Written::ImportDeleted {
+            Action::DeleteImport { key, uid } => WriteResult::ImportDeleted {
                 id: ObjectId::new(key.namespace.as_str(), key.name.as_str()),
                 uid: uid.clone(),
             },
             Action::DeleteSlice { id, uid } => {
                 self.slices.remove(&id.name);
-                Written::SliceDeleted {
+                WriteResult::SliceDeleted {
                     id: id.clone(),
                     uid: uid.clone(),
                 }
@@ -555,7 +557,7 @@ fn slice_deleted_by_another_job_is_written_again() {
     let identity = identity(&test.slices[&name]);
     let (id, uid) = (ObjectId::new("shop", name.as_str()), identity.uid.clone());
     test.slices.clear();
-    let deleted = Written::SliceDeleted { id: id.clone(), uid };
+    let deleted = WriteResult::SliceDeleted { id: id.clone(), uid };
     let outcome = Outcome {
         item: WorkItem::InvalidSlice(id.clone()),
         results: vec![(Action::DeleteInvalidSlice { id, identity }, Ok(deleted))],

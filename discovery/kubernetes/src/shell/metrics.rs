@@ -9,7 +9,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::failure::Failure;
 use crate::plan::Action;
-use crate::reconciler::Written;
+use crate::reconciler::WriteResult;
 
 /// Labels of the counter `writes`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -107,7 +107,7 @@ impl Metrics {
         }
     }
 
-    pub(super) fn count_write(&self, action: &Action, result: &Result<Written, Failure>) {
+    pub(super) fn count_write(&self, action: &Action, result: &Result<WriteResult, Failure>) {
         let labels = WriteLabels {
             action: action.metric_label(),
             result: result.as_ref().map_or_else(Failure::metric_label, |_| "done"),

@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::leader::{LEASE_DURATION, RENEW_DEADLINE};
 use crate::objects::ObjectIdentity;
 use crate::plan::Action;
-use crate::reconciler::Written;
+use crate::reconciler::WriteResult;
 
 /// Timeout of a write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(super) async fn execute(
     client: &Client,
     system: &Namespace,
     action: &Action,
-) -> Result<Written, Failure> {
+) -> Result<WriteResult, Failure> {
     let time_limit = match action {
         Action::ApplyService(_) | Action::ReplaceService { .. } | Action::ApplyReleasedPorts { .. } => {
             SERVICE_WRITE_TIMEOUT
@@ -53,12 +53,12 @@ pub(super) async fn execute(
     }
 }
 
-async fn request(client: &Client, system: &Namespace, action: &Action) -> Result<Written, Failure> {
+async fn request(client: &Client, system: &Namespace, action: &Action) -> Result<WriteResult, Failure> {
     match action {
         Action::ApplyService(service) => {
             let api = namespaced::<Service>(client, service.import.namespace.as_str());
             let written = apply(&api, &service.name(), &service.manifest()).await?;
-            Ok(Written::Service(Box::new(written)))
+            Ok(WriteResult::Service(Box::new(written)))
         }
         Action::ReplaceService { service, uid } => {
             let api = namespaced::<Service>(client, service.import.namespace.as_str());
@@ -69,38 +69,38 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             };
             let written = api.patch(&service.name(), &params, &patch).await;
             let written = written.map_err(|error| Failure::of(&error))?;
-            Ok(Written::Service(Box::new(written)))
+            Ok(WriteResult::Service(Box::new(written)))
         }
         Action::DeleteService { id, uid } => {
             delete::<Service>(client, id, uid, None).await?;
             let (id, uid) = (id.clone(), uid.clone());
-            Ok(Written::ServiceDeleted { id, uid })
+            Ok(WriteResult::ServiceDeleted { id, uid })
         }
         Action::ApplyImport(import) => {
             let api = namespaced::<ServiceImport>(client, import.key.namespace.as_str());
             let written = apply(&api, import.key.name.as_str(), &import.manifest()).await?;
-            Ok(Written::Import(Box::new(written)))
+            Ok(WriteResult::Import(Box::new(written)))
         }
         Action::ApplyImportStatus { key, status } => {
             let api = namespaced::<ServiceImport>(client, key.namespace.as_str());
             let written = apply_status(&api, key.name.as_str(), &status.manifest(key)).await?;
-            Ok(Written::Import(Box::new(written)))
+            Ok(WriteResult::Import(Box::new(written)))
         }
         Action::DeleteImport { key, uid } => {
             let id = ObjectId::new(key.namespace.as_str(), key.name.as_str());
             delete::<ServiceImport>(client, &id, uid, None).await?;
             let uid = uid.clone();
-            Ok(Written::ImportDeleted { id, uid })
+            Ok(WriteResult::ImportDeleted { id, uid })
         }
         Action::ApplySlice(slice) => {
             let api = namespaced::<EndpointSlice>(client, slice.namespace().as_str());
             let written = apply(&api, &slice.name, &slice.manifest()).await?;
-            Ok(Written::Slice(Box::new(written)))
+            Ok(WriteResult::Slice(Box::new(written)))
         }
         Action::DeleteSlice { id, uid } => {
             delete::<EndpointSlice>(client, id, uid, None).await?;
             let (id, uid) = (id.clone(), uid.clone());
-            Ok(Written::SliceDeleted { id, uid })
+            Ok(WriteResult::SliceDeleted { id, uid })
         }
         Action::DeleteInvalidSlice { id, identity } => {
             let ObjectIdentity {
@@ -109,7 +109,7 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             } = identity;
             delete::<EndpointSlice>(client, id, uid, Some(resource_version)).await?;
             let (id, uid) = (id.clone(), uid.clone());
-            Ok(Written::SliceDeleted { id, uid })
+            Ok(WriteResult::SliceDeleted { id, uid })
         }
         Action::ApplyExportStatus { key, conditions } => {
             let api = namespaced::<ServiceExport>(client, key.namespace.as_str());
@@ -119,7 +119,7 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
                 "status": {"conditions": conditions},
             });
             let written = apply_status(&api, key.name.as_str(), &status).await?;
-            Ok(Written::Export(Box::new(written)))
+            Ok(WriteResult::Export(Box::new(written)))
         }
         Action::ApplyProperty { name, value } => {
             let property = json!({
@@ -127,11 +127,11 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
                 "metadata": {"name": name, "labels": {MANAGED_BY: TOMBOLO}}, "spec": {"value": value},
             });
             let written = apply(&Api::<ClusterProperty>::all(client.clone()), name, &property).await?;
-            Ok(Written::Property(Box::new(written)))
+            Ok(WriteResult::Property(Box::new(written)))
         }
         Action::ApplyReleasedPorts { count, record } => {
             let written = apply_config_map(client, system, RELEASED_PORTS, &json!(record)).await?;
-            Ok(Written::Released {
+            Ok(WriteResult::Released {
                 count: *count,
                 map: Box::new(written),
             })
@@ -151,14 +151,14 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             };
             let written = api.patch_status(&name.name, &params, &Patch::Merge(patch)).await;
             let written = written.map_err(|error| Failure::of(&error))?;
-            Ok(Written::Policy(name.kind, Box::new(written)))
+            Ok(WriteResult::Policy(name.kind, Box::new(written)))
         }
         Action::ApplySidecarSettings(settings) => {
             let text =
                 serde_json::to_string(settings).map_err(|error| Failure::Rejected(error.to_string()))?;
             let data = json!({SETTINGS_KEY: text});
             let written = apply_config_map(client, system, SETTINGS_CONFIG_MAP, &data).await?;
-            Ok(Written::SidecarSettings(Box::new(written)))
+            Ok(WriteResult::SidecarSettings(Box::new(written)))
         }
     }
 }

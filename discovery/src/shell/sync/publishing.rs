@@ -18,7 +18,7 @@ use tombolo_wire::version::PROTOCOL_VERSION;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::{Ended, FromBroker, OPEN_TIMEOUT, Session, TrustAck};
+use super::{FromBroker, OPEN_TIMEOUT, Session, SessionEnd, TrustAck};
 use crate::publish::{Grant, request};
 use crate::renewal::{RenewalAction, Renewals};
 use crate::shell::metrics::gauge;
@@ -38,7 +38,7 @@ const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
 impl Session {
     /// Publishes while this agent is the leader of its cluster. A follower or superseded agent keeps its watch stream, because
     /// its cluster still needs the imports.
-    pub(super) async fn publish_while_leading(&mut self, client: SyncClient<Channel>) -> Ended {
+    pub(super) async fn publish_while_leading(&mut self, client: SyncClient<Channel>) -> SessionEnd {
         let mut leading = self.leading.clone();
         loop {
             // Wait until the objects were read: an empty full state would withdraw every export.
@@ -48,16 +48,16 @@ impl Session {
                 .await
                 .is_err()
             {
-                return Ended::Closed("publish");
+                return SessionEnd::Closed("publish");
             }
             let term = match leading.wait_for(Option::is_some).await {
                 Ok(term) => *term,
-                Err(_) => return Ended::Closed("publish"),
+                Err(_) => return SessionEnd::Closed("publish"),
             };
             let stopped = leading.wait_for(|now| *now != term);
             tokio::select! {
                 ended = self.publish_until_superseded(client.clone()) => return ended,
-                stopped = stopped => if stopped.is_err() { return Ended::Closed("publish") },
+                stopped = stopped => if stopped.is_err() { return SessionEnd::Closed("publish") },
             }
             // The new leader has a newer epoch. This agent must request a new one when it leads again.
             tracing::info!("this agent is no longer the leader of its cluster; publishing stops");
@@ -66,10 +66,10 @@ impl Session {
         }
     }
 
-    async fn publish_until_superseded(&mut self, client: SyncClient<Channel>) -> Ended {
+    async fn publish_until_superseded(&mut self, client: SyncClient<Channel>) -> SessionEnd {
         if !*self.superseded.borrow() {
             let ended = self.publish(client).await;
-            let Ended::Stream { status, .. } = &ended else {
+            let SessionEnd::Stream { status, .. } = &ended else {
                 return ended;
             };
             if !is_superseded(status) {
@@ -90,7 +90,7 @@ impl Session {
         self.until_no_publisher().await;
         tracing::warn!("the other agent has stopped; publishing again");
         self.superseded.send_replace(false);
-        Ended::Closed("publish")
+        SessionEnd::Closed("publish")
     }
 
     /// Waits until no other agent publishes for this cluster. The newer epoch may belong to an abandoned connection of this
@@ -125,8 +125,8 @@ impl Session {
         matches!(timeout(OPEN_TIMEOUT, other).await, Ok(Ok(_)))
     }
 
-    async fn publish(&mut self, mut client: SyncClient<Channel>) -> Ended {
-        let failed = |status| Ended::Stream {
+    async fn publish(&mut self, mut client: SyncClient<Channel>) -> SessionEnd {
+        let failed = |status| SessionEnd::Stream {
             stream: "publish",
             status,
         };
@@ -157,21 +157,21 @@ impl Session {
             unix_ms: now_unix_ms,
         };
         if outbox.send(request(Request::Open(open))).await.is_err() {
-            return Ended::Closed("publish");
+            return SessionEnd::Closed("publish");
         }
         let mut replies = match timeout(OPEN_TIMEOUT, client.publish(ReceiverStream::new(queue))).await {
             Ok(Ok(replies)) => replies.into_inner(),
             Ok(Err(status)) => return failed(status),
-            Err(_) => return Ended::OpenTimedOut("publish"),
+            Err(_) => return SessionEnd::OpenTimedOut("publish"),
         };
         let term = match timeout(OPEN_TIMEOUT, replies.message()).await {
             Ok(Ok(Some(v1::PublishReply {
                 reply: Some(Reply::Granted(granted)),
             }))) => self.granted(&granted),
             Ok(Ok(Some(_))) => return failed(Status::internal("the broker's first reply is not a grant")),
-            Ok(Ok(None)) => return Ended::Closed("publish"),
+            Ok(Ok(None)) => return SessionEnd::Closed("publish"),
             Ok(Err(status)) => return failed(status),
-            Err(_) => return Ended::OpenTimedOut("publish"),
+            Err(_) => return SessionEnd::OpenTimedOut("publish"),
         };
         let granted = self.seams.clock.now();
         let mut renewals = Renewals::granted(term, Duration::ZERO);
@@ -192,7 +192,7 @@ impl Session {
                         }
                         self.handle_reply(reply).await;
                     }
-                    Ok(None) => return Ended::Closed("publish"),
+                    Ok(None) => return SessionEnd::Closed("publish"),
                     Err(status) => return failed(status),
                 },
                 // The next iteration sends the changes.
@@ -206,7 +206,7 @@ impl Session {
                 () = sleep_until(granted + renewals.next()) => {
                     let now = self.seams.clock.now().duration_since(granted);
                     match renewals.due(now, self.is_silenced()) {
-                        RenewalAction::Leave => return Ended::NotRenewed(renewals.reply_timeout()),
+                        RenewalAction::Leave => return SessionEnd::NotRenewed(renewals.reply_timeout()),
                         RenewalAction::Nothing => {}
                         RenewalAction::Renew => {
                             let unix_ms = unix_ms(self.seams.clock.wall());
@@ -228,7 +228,7 @@ impl Session {
                 _ = retry_refused.tick() => self.publisher.lock().retry_refused(),
                 permit = outbox.reserve(), if !has_room => {
                     if permit.is_err() {
-                        return Ended::Closed("publish");
+                        return SessionEnd::Closed("publish");
                     }
                 }
             }
@@ -335,11 +335,11 @@ async fn send(
     outbox: &mpsc::Sender<v1::PublishRequest>,
     request: v1::PublishRequest,
     reply_timeout: Duration,
-) -> Result<(), Ended> {
+) -> Result<(), SessionEnd> {
     match timeout(reply_timeout, outbox.send(request)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Ended::Closed("publish")),
-        Err(_) => Err(Ended::NotRenewed(reply_timeout)),
+        Ok(Err(_)) => Err(SessionEnd::Closed("publish")),
+        Err(_) => Err(SessionEnd::NotRenewed(reply_timeout)),
     }
 }
 

@@ -12,7 +12,7 @@ use tombolo_wire::v1::sync_client::SyncClient;
 use tombolo_wire::version::PROTOCOL_VERSION;
 use tonic::transport::Channel;
 
-use super::{Ended, FromBroker, OPEN_TIMEOUT};
+use super::{FromBroker, OPEN_TIMEOUT, SessionEnd};
 
 /// Forwards the watch events of `broker` to the agent's loop until the stream ends.
 pub(super) async fn watch_stream(
@@ -21,17 +21,17 @@ pub(super) async fn watch_stream(
     to_agent: mpsc::Sender<FromBroker>,
     clock: Arc<dyn Clock>,
     stale_after: impl Fn() -> Duration,
-) -> Ended {
+) -> SessionEnd {
     let (resume, position) = oneshot::channel();
     if to_agent
         .send(FromBroker::Opening { broker, resume })
         .await
         .is_err()
     {
-        return Ended::WatchAbandoned;
+        return SessionEnd::WatchAbandoned;
     }
     let Ok((incarnation, revision)) = position.await else {
-        return Ended::WatchAbandoned;
+        return SessionEnd::WatchAbandoned;
     };
     let request = v1::WatchRequest {
         protocol_version: PROTOCOL_VERSION,
@@ -41,18 +41,18 @@ pub(super) async fn watch_stream(
     let mut events = match timeout(OPEN_TIMEOUT, client.watch(request)).await {
         Ok(Ok(events)) => events.into_inner(),
         Ok(Err(status)) => {
-            return Ended::Stream {
+            return SessionEnd::Stream {
                 stream: "watch",
                 status,
             };
         }
-        Err(_) => return Ended::OpenTimedOut("watch"),
+        Err(_) => return SessionEnd::OpenTimedOut("watch"),
     };
     let mut stale_since = None;
     loop {
         let next = tokio::select! {
             next = events.message() => next,
-            () = stale(stale_since, &stale_after) => return Ended::Stale(stale_after()),
+            () = stale(stale_since, &stale_after) => return SessionEnd::Stale(stale_after()),
         };
         match next {
             Ok(Some(event)) => {
@@ -62,12 +62,12 @@ pub(super) async fn watch_stream(
                     None => {}
                 }
                 if to_agent.send(FromBroker::Event(Box::new(event))).await.is_err() {
-                    return Ended::WatchAbandoned;
+                    return SessionEnd::WatchAbandoned;
                 }
             }
-            Ok(None) => return Ended::Closed("watch"),
+            Ok(None) => return SessionEnd::Closed("watch"),
             Err(status) => {
-                return Ended::Stream {
+                return SessionEnd::Stream {
                     stream: "watch",
                     status,
                 };

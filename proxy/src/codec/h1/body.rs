@@ -29,7 +29,7 @@ impl MalformedBody {
 
 /// What remains of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Remaining {
+pub(crate) enum BodyDecoder {
     Nothing,
     Bytes(u64),
     /// The next thing is the size of a chunk.
@@ -52,7 +52,7 @@ pub(crate) enum Next {
     More,
 }
 
-impl Remaining {
+impl BodyDecoder {
     /// A request without a known length has chunks. A response without chunks ends with its connection.
     pub(crate) fn new(length: Length, is_chunked: bool) -> Self {
         match length {
@@ -212,7 +212,7 @@ mod tests {
 
     /// Reads a body that arrives in pieces of `piece` bytes.
     fn read(
-        mut remaining: Remaining,
+        mut remaining: BodyDecoder,
         body: &[u8],
         piece: usize,
     ) -> Result<(Vec<u8>, usize, bool), MalformedBody> {
@@ -235,7 +235,7 @@ mod tests {
     fn chunks_and_trailers_are_read_in_any_pieces() {
         let body = b"5;a=b\r\nhello\r\nA \r\n0123456789\r\n0\r\nx-sum: 6\r\nx: y\r\n\r\n";
         for piece in 1..body.len() {
-            let (data, fields, whole) = read(Remaining::ChunkSize, body, piece).unwrap();
+            let (data, fields, whole) = read(BodyDecoder::ChunkSize, body, piece).unwrap();
             assert_eq!(
                 (data.as_slice(), fields, whole),
                 (&b"hello0123456789"[..], 2, true),
@@ -255,7 +255,7 @@ mod tests {
             b"10000000000000000\r\n",
             b"0\r\n:\r\n\r\n",
         ] {
-            assert!(read(Remaining::ChunkSize, body, 1000).is_err(), "{body:?}");
+            assert!(read(BodyDecoder::ChunkSize, body, 1000).is_err(), "{body:?}");
         }
     }
 
@@ -269,14 +269,14 @@ mod tests {
                 Encoding::Chunked.end(&mut out);
             }
             Encoding::Chunked.finish(None, &mut out);
-            let (data, _, whole) = read(Remaining::ChunkSize, &out, piece).unwrap();
+            let (data, _, whole) = read(BodyDecoder::ChunkSize, &out, piece).unwrap();
             prop_assert_eq!(data, parts.concat().into_bytes());
             prop_assert!(whole);
         }
 
         #[test]
         fn any_bytes_end(bytes in prop::collection::vec(any::<u8>(), 0..200), piece in 1usize..50) {
-            drop(read(Remaining::ChunkSize, &bytes, piece));
+            drop(read(BodyDecoder::ChunkSize, &bytes, piece));
         }
     }
 }

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tombolo_daemon::seam::net::Stream;
 
-use super::body::{Encoding, Next, Remaining};
+use super::body::{BodyDecoder, Encoding, Next};
 use super::head::{self, Connection, Malformed, Search};
 use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 
@@ -153,7 +153,7 @@ impl Reader {
     }
 
     /// The next part of a body. None at its end.
-    pub(crate) async fn frame(&mut self, remaining: &mut Remaining) -> io::Result<Option<Frame>> {
+    pub(crate) async fn frame(&mut self, remaining: &mut BodyDecoder) -> io::Result<Option<Frame>> {
         loop {
             match remaining.take(&mut self.input).map_err(io::Error::other)? {
                 Next::Frame(frame) => return Ok(Some(frame)),
@@ -164,7 +164,7 @@ impl Reader {
                 if !remaining.may_end_with_connection() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                *remaining = Remaining::Nothing;
+                *remaining = BodyDecoder::Nothing;
                 return Ok(None);
             }
         }

@@ -101,7 +101,7 @@ pub(crate) fn take_request(
     if target.len() > TARGET_MAX {
         return Err(TOO_LONG);
     }
-    let mut about = About::read(&readable, request.headers, Side::Request)?;
+    let mut about = HeaderSummary::read(&readable, request.headers, Side::Request)?;
     let block = input.split_to(length).freeze();
     let (method, target) = (block.slice(method), block.slice(target));
     let (host, upgrade) = (block.slice(about.host.clone()), about.upgrade(&block));
@@ -234,7 +234,7 @@ pub(crate) fn take_response(
     let is_old = response.version == Some(0);
     let status = response.code.unwrap_or(502);
     let reason = place(input, response.reason.unwrap_or_default().as_bytes());
-    let mut about = About::read(input, response.headers, Side::Response)?;
+    let mut about = HeaderSummary::read(input, response.headers, Side::Response)?;
     let values = response.headers.iter().map(|field| field.value);
     let folded: Vec<_> = values
         .filter(|value| value.contains(&b'\n'))
@@ -290,7 +290,7 @@ enum Side {
 
 /// What the headers say about the message and its connection. Ranges are places in the head.
 #[derive(Debug, Default)]
-struct About {
+struct HeaderSummary {
     length: Option<u64>,
     is_chunked: bool,
     closes: bool,
@@ -307,7 +307,7 @@ struct About {
     passed: Parts,
 }
 
-impl About {
+impl HeaderSummary {
     fn read(input: &[u8], fields: &[httparse::Header<'_>], side: Side) -> Result<Self, Malformed> {
         let mut about = Self {
             passed: Parts::with_capacity(fields.len()),

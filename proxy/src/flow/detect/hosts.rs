@@ -7,19 +7,19 @@ use bytes::BytesMut;
 use tombolo_traffic::Request;
 
 use crate::codec::h1::head::{HEAD_MAX, Search, take_request};
-use crate::policies::Compiled;
+use crate::policies::PolicySet;
 
 /// Decides from the first request of a connection whether this process handles its requests.
 #[derive(Debug)]
 pub(crate) struct Hosts {
-    compiled: Arc<Compiled>,
+    compiled: Arc<PolicySet>,
     called: SocketAddr,
     search: Search,
 }
 
 impl Hosts {
     /// None if no ServiceEntry concerns connections to `called`.
-    pub(crate) fn new(compiled: Arc<Compiled>, called: SocketAddr) -> Option<Self> {
+    pub(crate) fn new(compiled: Arc<PolicySet>, called: SocketAddr) -> Option<Self> {
         let is_concerned = compiled.policies.externals().has_port(called.port());
         is_concerned.then(|| Self {
             compiled,

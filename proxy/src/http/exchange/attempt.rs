@@ -13,7 +13,7 @@ use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::upload::Upload;
-use super::{After, Exchange, Retries, earlier, fault, gone};
+use super::{Exchange, NextStep, Retries, earlier, fault, gone};
 use crate::codec::body::{CopyError, copy};
 use crate::codec::message::{Length, ResponseHead};
 use crate::codec::{Version, translate};
@@ -66,7 +66,7 @@ impl<'t> Try<'t> {
         replay: &mut Replay<'_>,
         retries: &mut Retries<'_>,
         record: &mut Record<'_>,
-    ) -> Result<After, TryError> {
+    ) -> Result<NextStep, TryError> {
         if record.fault.is_some() {
             match Box::pin(fault::of_drill(self.session, exchange, record, self.until)).await {
                 Some(Outcome::TimedOut) => return Err(self.timed_out(retries)),
@@ -98,7 +98,7 @@ impl<'t> Try<'t> {
         match (transfer, lease.connection) {
             (Transfer::Upgrade, Connection::Http1(backend)) => {
                 let is_connect = exchange.head.is("CONNECT");
-                return Ok(After::Tunnel { backend, is_connect });
+                return Ok(NextStep::Tunnel { backend, is_connect });
             }
             (Transfer::Complete, Connection::Http1(connection)) if connection.can_serve_another() => {
                 let downstream = &self.session.downstream;
@@ -119,8 +119,8 @@ impl<'t> Try<'t> {
         }
         Ok(
             match transfer == Transfer::Complete && exchange.reply.keeps_alive() {
-                true => After::Continue,
-                false => After::Close,
+                true => NextStep::Continue,
+                false => NextStep::Close,
             },
         )
     }

@@ -180,8 +180,8 @@ async fn open(
         }
     }
     let open = match room(session, port, endpoints, policy.limits.connections, demand).await {
-        Room::New(open) => open,
-        Room::Used(lease) => return Ok(lease),
+        Capacity::New(open) => open,
+        Capacity::Used(lease) => return Ok(lease),
     };
     let dialled = dial(session, target, endpoints, (chosen, key), demand, open).await;
     session.downstream.has_dialled();
@@ -241,7 +241,7 @@ fn limit(limit: Option<Duration>) -> Option<Duration> {
 }
 
 /// How a request gets a connection while the number of connections is limited.
-enum Room {
+enum Capacity {
     /// It may open one.
     New(ConnectionPermit),
     /// It gets one that another request has left.
@@ -255,10 +255,10 @@ async fn room(
     endpoints: &Endpoints,
     most: Option<u32>,
     demand: Demand<'_>,
-) -> Room {
+) -> Capacity {
     loop {
         if let Some(open) = port.counts.open(most) {
-            return Room::New(open);
+            return Capacity::New(open);
         }
         let free = endpoints.iter().find_map(|one| {
             let shared = || Some(Lease::reused(one, one.pool.take_shared(demand)?));
@@ -269,7 +269,7 @@ async fn room(
                 // The next request that waits can share the connection too.
                 port.counts.freed.notify_one();
             }
-            return Room::Used(lease);
+            return Capacity::Used(lease);
         }
         // Connections that this request cannot use make room for a new one.
         if !endpoints.iter().any(|one| one.pool.close_useless(demand)) {

@@ -3,7 +3,7 @@
 use std::io;
 
 use tombolo_observability::call::Cause;
-use tombolo_traffic::retry::{Again, Outcome};
+use tombolo_traffic::retry::{Outcome, RetryReason};
 
 use crate::codec::h1::body::MalformedBody;
 use crate::upstream::connection::SendError;
@@ -24,7 +24,7 @@ pub(super) enum TryError {
 #[derive(Debug)]
 pub(super) struct Failure {
     /// Whether to try again.
-    pub(super) again: Option<Again>,
+    pub(super) again: Option<RetryReason>,
     pub(super) status: u16,
     pub(super) reason: String,
     /// The reason for metrics.
@@ -108,7 +108,7 @@ impl Failure {
         Self::new(status, Some(Cause::Injected), "a drill injects this error")
     }
 
-    pub(super) fn retried(self, again: Option<Again>) -> TryError {
+    pub(super) fn retried(self, again: Option<RetryReason>) -> TryError {
         Self { again, ..self }.into()
     }
 }

@@ -22,7 +22,7 @@ use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
 use super::requests::{ask_host, server};
 use super::site::{World, ask_admin, backend, in_time, name_of, unused_address};
-use crate::pools::Way;
+use crate::pools::Topology;
 use crate::shell::core::{Core, Feeds, Setup};
 use tombolo_test_support::fixtures::{self, cluster};
 
@@ -69,7 +69,7 @@ impl Pod {
         let setup = Setup {
             workload: tombolo_observability::workload::Workload::of_account("client"),
             labels: [("app".to_owned(), "client".to_owned())].into(),
-            way: Way::Local,
+            way: Topology::Local,
             site: ClusterSite {
                 cluster: cluster("home"),
                 locality: Locality::default(),

@@ -17,7 +17,7 @@ use tombolo_tunnel::{
 };
 
 use super::site::{Remote, Site, World, in_time, name_of, reached};
-use crate::pools::Way;
+use crate::pools::Topology;
 use crate::shell::gateways::Gateways;
 use crate::shell::tunnels::OwnTunnels;
 use tombolo_test_support::fixtures::{self, cluster, key};
@@ -71,7 +71,7 @@ impl Caller {
         let endpoint = Endpoint::bind(config, identity.clone(), Seams::host(), Arc::new(NoFlows));
         let gateways = Gateways::new(
             endpoint.await.unwrap(),
-            (cluster("home"), Way::Local),
+            (cluster("home"), Topology::Local),
             LinkProfile::LAN,
             Seams::host(),
         );

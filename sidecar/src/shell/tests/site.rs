@@ -159,7 +159,7 @@ impl Site {
                     })
                     .into_iter()
                     .collect(),
-                interest: crate::config::Wanted::default(),
+                interest: crate::config::InterestSection::default(),
                 capture: Some(SocketAddr::from(([127, 102, number, 3], 15001))),
             },
             vip_range: format!("127.100.{number}.0/24").parse().unwrap(),

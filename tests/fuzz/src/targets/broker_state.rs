@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arbitrary::Unstructured;
 use tombolo_broker::command::{Batch, Command, Reply};
-use tombolo_broker::state::{Applied, EntryKey, Refusal, State, apply};
+use tombolo_broker::state::{ApplyResult, EntryKey, Refusal, State, apply};
 use tombolo_broker::stored::{decode_batch, decode_state, encode_batch, encode_state};
-use tombolo_broker::watch_log::{Missed, WatchLog};
+use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drill::DRILL_MAX;
 use tombolo_trust::{Fingerprint, TokenId};
@@ -99,7 +99,7 @@ impl Group {
             commands: vec![command],
         };
         self.log.push(batch.clone());
-        let Applied {
+        let ApplyResult {
             mut verdicts,
             changed,
         } = apply(&mut self.state, index, batch);
@@ -205,8 +205,8 @@ impl Group {
                 .map(|(_, key)| key.clone())
                 .collect();
             match self.watch.since(revision, applied) {
-                Missed::Changes(changes) => assert_eq!(changes, missed, "since {revision}"),
-                Missed::Compacted => {
+                CatchUp::Changes(changes) => assert_eq!(changes, missed, "since {revision}"),
+                CatchUp::Compacted => {
                     let after = self
                         .history
                         .iter()

@@ -11,7 +11,7 @@ use tombolo_daemon::seam::disk::{Disk, RandomAccess};
 
 use super::OpenError;
 use super::contents::{Contents, EntryLocation, RecordError};
-use super::frame::{self, Decoded, Kind, Record};
+use super::frame::{self, DecodeResult, Kind, Record};
 use crate::shell::raft::types::RAFT_FORMAT;
 
 /// A file that has reached this size gets no more frames.
@@ -99,7 +99,7 @@ impl Writer {
             let (mut end, mut rest) = (0, &bytes[..]);
             loop {
                 match frame::decode(number, end, rest) {
-                    Decoded::Frame { records, end: next } => {
+                    DecodeResult::Frame { records, end: next } => {
                         for (record, offset) in records {
                             let applied = shared.contents.apply(&record, number, offset);
                             applied.map_err(|error| record_error(&path, &error))?;
@@ -107,8 +107,8 @@ impl Writer {
                         let len = usize::try_from(next - end).unwrap_or(usize::MAX);
                         (end, rest) = (next, &rest[len.min(rest.len())..]);
                     }
-                    Decoded::End if is_last || rest.is_empty() => break,
-                    Decoded::End | Decoded::Damage => {
+                    DecodeResult::End if is_last || rest.is_empty() => break,
+                    DecodeResult::End | DecodeResult::Damage => {
                         return Err(damaged(&path, &format!("at byte {end}")));
                     }
                 }
@@ -160,7 +160,7 @@ impl Writer {
             file.write_at(end, &frame)?;
             file.sync()?;
             // Decode the frame like after a restart, so that there is only one way to interpret a log.
-            let Decoded::Frame { records, .. } = frame::decode(number, end, &frame) else {
+            let DecodeResult::Frame { records, .. } = frame::decode(number, end, &frame) else {
                 return Err(io::Error::other("a new frame cannot be decoded"));
             };
             let mut shared = shared.write();

@@ -51,7 +51,7 @@ pub struct Record<'a> {
 
 /// Result of decoding at some offset of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Decoded<'a> {
+pub enum DecodeResult<'a> {
     /// A complete frame.
     Frame {
         /// Its records, each with the file offset of its bytes.
@@ -88,9 +88,9 @@ pub fn encode(file: u64, offset: u64, records: &[Record<'_>]) -> Vec<u8> {
 
 /// Decodes the frame at `offset` of file number `file`. `rest` is the file's content from there on.
 #[must_use]
-pub fn decode(file: u64, offset: u64, rest: &[u8]) -> Decoded<'_> {
+pub fn decode(file: u64, offset: u64, rest: &[u8]) -> DecodeResult<'_> {
     if rest.is_empty() {
-        return Decoded::End;
+        return DecodeResult::End;
     }
     let body = body_len(rest, offset);
     let frame = body.and_then(|len| {
@@ -104,8 +104,9 @@ pub fn decode(file: u64, offset: u64, rest: &[u8]) -> Decoded<'_> {
     {
         let end = offset + (HEADER + body.len()).next_multiple_of(SECTOR) as u64;
         // The checksum is valid, so unreadable records come from another build.
-        return records(body, offset + HEADER as u64)
-            .map_or(Decoded::Damage, |records| Decoded::Frame { records, end });
+        return records(body, offset + HEADER as u64).map_or(DecodeResult::Damage, |records| {
+            DecodeResult::Frame { records, end }
+        });
     }
     let is_last = match body {
         Some(len) => rest.len() <= (HEADER + len).next_multiple_of(SECTOR),
@@ -116,8 +117,8 @@ pub fn decode(file: u64, offset: u64, rest: &[u8]) -> Decoded<'_> {
         .into_iter()
         .any(|at| body_len(&rest[at..], offset + at as u64).is_some());
     match is_last && !is_followed {
-        true => Decoded::End,
-        false => Decoded::Damage,
+        true => DecodeResult::End,
+        false => DecodeResult::Damage,
     }
 }
 
@@ -198,9 +199,9 @@ mod tests {
         let (mut at, mut frames) = (0, 0);
         loop {
             match decode(FILE, at as u64, &bytes[at.min(bytes.len())..]) {
-                Decoded::Frame { end, .. } => (at, frames) = (usize::try_from(end).unwrap(), frames + 1),
-                Decoded::End => return (frames, false),
-                Decoded::Damage => return (frames, true),
+                DecodeResult::Frame { end, .. } => (at, frames) = (usize::try_from(end).unwrap(), frames + 1),
+                DecodeResult::End => return (frames, false),
+                DecodeResult::Damage => return (frames, true),
             }
         }
     }
@@ -208,7 +209,7 @@ mod tests {
     #[test]
     fn written_records_are_read_back_with_their_offsets() {
         let (bytes, begins) = written();
-        let Decoded::Frame { records, end } = decode(FILE, 0, &bytes) else {
+        let DecodeResult::Frame { records, end } = decode(FILE, 0, &bytes) else {
             panic!("no frame");
         };
         assert_eq!(end, begins[1]);
@@ -218,7 +219,7 @@ mod tests {
         assert_eq!(read(&bytes), (3, false));
         assert_eq!(
             decode(FILE + 1, 0, &bytes),
-            Decoded::Damage,
+            DecodeResult::Damage,
             "a frame is only valid in its own file"
         );
     }

@@ -1,6 +1,6 @@
 //! Skips rules that cannot hold for a call.
 //!
-//! The conditions of a rule lie all over the memory, and reading them is what takes time. A sieve is a few bytes that say which service
+//! The conditions of a rule lie all over the memory, and reading them is what takes time. A prefilter is a few bytes that say which service
 //! accounts and which paths the rule is about. It may let a call pass for which the rule does not hold, but never the reverse.
 
 use super::call::{Facts, Peer};
@@ -14,7 +14,7 @@ const ANY_ACCOUNT: u64 = u64::MAX;
 
 /// What a call needs so that one rule can hold.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sieve {
+pub(super) struct Prefilter {
     /// One [`bit`] for each service account.
     accounts: u64,
     /// The length of what all paths begin with.
@@ -23,14 +23,14 @@ pub(super) struct Sieve {
     end: u32,
 }
 
-/// A call as sieves see it.
-pub(super) struct Sifted<'f> {
+/// A call as prefilters see it.
+pub(super) struct PrefilterInput<'f> {
     account: u64,
     /// Both readings, without their letter case. None if the path cannot exclude a rule.
     path: Option<[&'f str; 2]>,
 }
 
-impl<'f> Sifted<'f> {
+impl<'f> PrefilterInput<'f> {
     pub(super) fn new(facts: &'f Facts<'_>) -> Self {
         let request = facts.call.request.filter(|_| facts.assumed.is_none());
         Self {
@@ -43,22 +43,22 @@ impl<'f> Sifted<'f> {
     }
 }
 
-impl Sieve {
+impl Prefilter {
     pub(super) fn of(rule: &Rule) -> Self {
-        let mut sieve = Self {
+        let mut prefilter = Self {
             accounts: ANY_ACCOUNT,
             length: 0,
             end: 0,
         };
         if rule.is_unreadable {
-            return sieve;
+            return prefilter;
         }
         // All conditions of `when` must hold, and all of one alternative. So each of these conditions limits the rule.
         let of_all = |conditions: &Vec<Condition>| plain(conditions).find_map(accounts);
         let each = rule.from.iter().map(|one| of_all(one).unwrap_or(ANY_ACCOUNT));
         let named = of_all(&rule.when).or_else(|| each.reduce(|all, one| all | one));
         // A rule without any account may still be unclear for a caller without an identity.
-        sieve.accounts = named.filter(|bits| *bits != 0).unwrap_or(ANY_ACCOUNT);
+        prefilter.accounts = named.filter(|bits| *bits != 0).unwrap_or(ANY_ACCOUNT);
 
         let each = rule
             .to
@@ -69,13 +69,13 @@ impl Sieve {
             .or_else(|| each.reduce(common_beginning))
             .unwrap_or_default();
         if let Ok(length) = u16::try_from(common.len()) {
-            (sieve.length, sieve.end) = (length, end(common));
+            (prefilter.length, prefilter.end) = (length, end(common));
         }
-        sieve
+        prefilter
     }
 
     /// False if the rule does not hold for the call.
-    pub(super) fn passes(&self, call: &Sifted<'_>) -> bool {
+    pub(super) fn passes(&self, call: &PrefilterInput<'_>) -> bool {
         let begins = |reading: &&str| reading.as_bytes().get(..self.length.into()).map(end) == Some(self.end);
         self.accounts & call.account != 0 && call.path.is_none_or(|path| path.iter().any(begins))
     }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     fn passes(rule: &Rule, account: &str, path: &str) -> bool {
-        Sieve::of(rule).passes(&Sifted {
+        Prefilter::of(rule).passes(&PrefilterInput {
             account: bit(account),
             path: Some([path, path]),
         })

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// A limit for concurrent connections. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Crowd<K> {
+pub struct ConnectionLimit<K> {
     max: usize,
     max_per_source: usize,
     state: Arc<Mutex<State<K>>>,
@@ -22,14 +22,14 @@ struct State<K> {
 
 /// One counted connection, until it is dropped.
 #[derive(Debug)]
-pub struct Place<K: Ord> {
+pub struct ConnectionSlot<K: Ord> {
     source: K,
     state: Arc<Mutex<State<K>>>,
 }
 
 /// A limit was reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Full {
+pub enum LimitError {
     /// The total limit.
     #[error("the limit of {max} is reached")]
     All {
@@ -44,14 +44,14 @@ pub enum Full {
     },
 }
 
-impl<K: Ord + Clone> Crowd<K> {
+impl<K: Ord + Clone> ConnectionLimit<K> {
     /// No connections yet. `max` is the total limit, `max_per_source` the limit of each source.
-    pub fn new(max: usize, max_per_source: usize) -> Crowd<K> {
+    pub fn new(max: usize, max_per_source: usize) -> ConnectionLimit<K> {
         let state = State {
             all: 0,
             by_source: BTreeMap::new(),
         };
-        Crowd {
+        ConnectionLimit {
             max,
             max_per_source,
             state: Arc::new(Mutex::new(state)),
@@ -59,21 +59,21 @@ impl<K: Ord + Clone> Crowd<K> {
     }
 
     /// Counts a new connection of `source`, or returns the limit that was reached.
-    pub fn admit(&self, source: K) -> Result<Place<K>, Full> {
+    pub fn admit(&self, source: K) -> Result<ConnectionSlot<K>, LimitError> {
         let mut state = self.state.lock();
         if state.all >= self.max {
-            return Err(Full::All { max: self.max });
+            return Err(LimitError::All { max: self.max });
         }
         let of_source = state.by_source.get(&source).copied().unwrap_or_default();
         if of_source >= self.max_per_source {
-            return Err(Full::Source {
+            return Err(LimitError::Source {
                 max: self.max_per_source,
             });
         }
         state.by_source.insert(source.clone(), of_source + 1);
         state.all += 1;
         let state = Arc::clone(&self.state);
-        Ok(Place { source, state })
+        Ok(ConnectionSlot { source, state })
     }
 
     /// Number of connections.
@@ -102,7 +102,7 @@ impl<K: Ord + Clone> Crowd<K> {
     }
 }
 
-impl<K: Ord> Drop for Place<K> {
+impl<K: Ord> Drop for ConnectionSlot<K> {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.all -= 1;
@@ -130,27 +130,27 @@ mod tests {
 
     #[test]
     fn connections_are_counted_until_they_are_dropped() {
-        let crowd = Crowd::new(3, 2);
-        let first = crowd.admit("a").unwrap();
-        let _second = crowd.admit("a").unwrap();
-        assert_eq!(crowd.admit("a").unwrap_err(), Full::Source { max: 2 });
-        let third = crowd.admit("b").unwrap();
-        assert_eq!(crowd.admit("b").unwrap_err(), Full::All { max: 3 });
-        assert_eq!((crowd.len(), crowd.len_of(&"a"), crowd.len_of(&"b")), (3, 2, 1));
-        assert!(crowd.is_crowded(&"b"));
+        let limit = ConnectionLimit::new(3, 2);
+        let first = limit.admit("a").unwrap();
+        let _second = limit.admit("a").unwrap();
+        assert_eq!(limit.admit("a").unwrap_err(), LimitError::Source { max: 2 });
+        let third = limit.admit("b").unwrap();
+        assert_eq!(limit.admit("b").unwrap_err(), LimitError::All { max: 3 });
+        assert_eq!((limit.len(), limit.len_of(&"a"), limit.len_of(&"b")), (3, 2, 1));
+        assert!(limit.is_crowded(&"b"));
         drop((first, third));
-        assert_eq!((crowd.len(), crowd.len_of(&"b")), (1, 0));
-        assert!(!crowd.is_crowded(&"a"));
-        crowd.admit("a").unwrap();
+        assert_eq!((limit.len(), limit.len_of(&"b")), (1, 0));
+        assert!(!limit.is_crowded(&"a"));
+        limit.admit("a").unwrap();
     }
 
     #[test]
     fn dropped_connections_leave_no_entries() {
-        let crowd = Crowd::new(1_000, 1);
+        let limit = ConnectionLimit::new(1_000, 1);
         for source in 0..1_000 {
-            drop(crowd.admit(source));
+            drop(limit.admit(source));
         }
-        assert!(crowd.is_empty() && crowd.state.lock().by_source.is_empty());
+        assert!(limit.is_empty() && limit.state.lock().by_source.is_empty());
     }
 
     #[test]
