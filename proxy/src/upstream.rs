@@ -6,6 +6,7 @@
 //! - Pure: [`backends`] (the endpoints of a service port in tiers), [`endpoints`] (the balancer), `load`.
 //! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts outside the clusterset.
 
+pub(crate) mod app_protocol;
 pub mod backends;
 mod connect;
 pub(crate) mod connection;

@@ -114,10 +114,10 @@ impl Policies {
         if let Some(origin) = &old.map(Origin::of) {
             self.routes.remove(origin);
             self.settings.remove(origin);
-            replace(&mut self.modes, origin, []);
-            replace(&mut self.access, origin, []);
-            replace(&mut self.tokens, origin, []);
-            replace(&mut self.telemetry, origin, []);
+            remove(&mut self.modes, origin);
+            remove(&mut self.access, origin);
+            remove(&mut self.tokens, origin);
+            remove(&mut self.telemetry, origin);
         }
         new.into_iter().for_each(|object| self.add(object, &[]));
         Some(self)
@@ -126,17 +126,17 @@ impl Policies {
     /// Translates one object. `all` has the authorizers that it may name.
     fn add(&mut self, object: &Object, all: &[&Object]) {
         let origin = &Origin::of(object);
-        replace(
+        insert(
             &mut self.access,
             origin,
             kinds::access::policy(object, all).map(Arc::new),
         );
-        replace(
+        insert(
             &mut self.tokens,
             origin,
             kinds::tokens::policy(object).map(Arc::new),
         );
-        replace(
+        insert(
             &mut self.telemetry,
             origin,
             telemetry::parts(&[object]).into_iter().map(|(_, parts)| parts),
@@ -152,7 +152,7 @@ impl Policies {
         if findings.has_problems() {
             return;
         }
-        replace(&mut self.modes, origin, modes);
+        insert(&mut self.modes, origin, modes);
         if let Some(routes) = routes {
             self.routes.insert(origin.clone(), routes);
         }
@@ -323,13 +323,17 @@ impl Origin {
     }
 }
 
-/// Replaces the parts of `origin` in `list`.
-fn replace<T: Clone>(list: &mut List<T>, origin: &Origin, parts: impl IntoIterator<Item = T>) {
-    let own =
-        list.partition_point(|(other, _)| other < origin)..list.partition_point(|(other, _)| other <= origin);
-    let mut parts = parts.into_iter().map(|part| (origin.clone(), part)).peekable();
-    if !own.is_empty() || parts.peek().is_some() {
-        Arc::make_mut(list).splice(own, parts);
+/// Adds parts of `origin` at their place in `list`.
+fn insert<T: Clone>(list: &mut List<T>, origin: &Origin, parts: impl IntoIterator<Item = T>) {
+    for part in parts {
+        let at = list.partition_point(|(other, _)| other <= origin);
+        Arc::make_mut(list).insert(at, (origin.clone(), part));
+    }
+}
+
+fn remove<T: Clone>(list: &mut List<T>, origin: &Origin) {
+    if list.binary_search_by(|(other, _)| other.cmp(origin)).is_ok() {
+        Arc::make_mut(list).retain(|(other, _)| other != origin);
     }
 }
 
@@ -360,3 +364,6 @@ fn conflicts(service: &ServiceKey, winner: &Origin, losers: &[&Origin]) -> Vec<C
     });
     losers.collect()
 }
+
+#[cfg(test)]
+mod tests;

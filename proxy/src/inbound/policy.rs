@@ -15,10 +15,10 @@ use super::Application;
 use super::rate::Limiter;
 use crate::callee::PortId;
 use crate::codec::message::RequestHead;
-use crate::flow::detect::{AppProtocol, app_protocol};
 use crate::http::answer::{self, LocalResponse};
 use crate::policies::PolicySet;
 use crate::process::Process;
+use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 
 /// The policy of the newest snapshot.
 #[derive(Debug, Default)]

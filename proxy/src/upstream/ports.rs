@@ -16,6 +16,7 @@ use tombolo_clusterset::snapshot::LocalExport;
 use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 use tombolo_traffic::model::{Balancing, HashOn};
 
+use super::app_protocol::is_http2;
 use super::backends::{self, Backends, Map, Side};
 use super::endpoints::Choice;
 use super::health::Members;
@@ -23,7 +24,6 @@ use super::port::Port;
 use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
-use crate::flow::detect::is_http2;
 use crate::policies::PolicySet;
 
 /// The service ports in use.

@@ -18,7 +18,11 @@ const TABLES: &[(&str, &str, &str)] = &[
     ("### [dns]", "dns/src/shell/run.rs", "Section"),
     ("### [sidecar]", "sidecar/src/config.rs", "Section"),
     ("### [[sidecar.inbound]]", "sidecar/src/config.rs", "Inbound"),
-    ("### [sidecar.interest]", "sidecar/src/config.rs", "Wanted"),
+    (
+        "### [sidecar.interest]",
+        "sidecar/src/config.rs",
+        "InterestSection",
+    ),
     ("### [mesh]", "mesh/src/run.rs", "Section"),
     ("### [mesh.webhook]", "mesh/src/webhook.rs", "Section"),
     ("## broker.toml", "broker/src/shell/config.rs", "Config"),
