@@ -11,7 +11,7 @@ use tombolo_clusterset::Namespace;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
-use tombolo_tunnel::LocalIdentity;
+use tombolo_tunnel::{LocalIdentity, ReadAhead};
 use tombolo_wire::{frame, v1};
 
 use crate::stream::of_tls;
@@ -57,7 +57,9 @@ pub(crate) async fn to_workload(
     };
     let connector = TlsConnector::from(identity.client_tls(permit, protocols));
     // The verifier checks the SPIFFE id. It ignores this name, and the name is not sent.
-    let mut stream = connector.connect(ServerName::from(address), stream).await?;
+    let mut stream = connector
+        .connect(ServerName::from(address), ReadAhead::new(stream))
+        .await?;
     let (is_forwarded, is_shared) = negotiated(stream.get_ref().1);
     if let Some(caller) = caller.filter(|_| is_forwarded) {
         let source = caller.to_string();
@@ -108,7 +110,7 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
     });
     let acceptor =
         TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED_SHARED, FORWARDED, SHARED, ALPN]));
-    let mut stream = acceptor.accept(stream).await?;
+    let mut stream = acceptor.accept(ReadAhead::new(stream)).await?;
     let chain = stream
         .get_ref()
         .1

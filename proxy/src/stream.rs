@@ -1,7 +1,7 @@
 //! Turns TLS sessions, flows of tunnels and connections with unread bytes into a [`Stream`].
 
 use std::fmt::Debug;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,10 +10,12 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
-use tombolo_tunnel::Flow;
+use tombolo_tunnel::{Flow, ReadAhead};
 
-pub(crate) fn of_tls(session: impl Into<TlsStream<Stream>>) -> Stream {
-    layer(BytesMut::new(), session.into(), |tls| Some(tls.get_ref().0))
+pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {
+    layer(BytesMut::new(), session.into(), |tls| {
+        Some(tls.get_ref().0.get_ref())
+    })
 }
 
 /// A flow has no socket. It always resets until both directions have ended.
@@ -86,11 +88,42 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Layer<T> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
+    /// TLS hands over many records at once. Without this, each would take a system call.
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_layer_passes_several_buffers_on_in_one_write() {
+        let (near, mut far) = tokio::io::duplex(64);
+        let mut stream = layer(BytesMut::new(), near, |_| None);
+        let records = [IoSlice::new(b"one "), IoSlice::new(b"two")];
+        assert_eq!(stream.write_vectored(&records).await.unwrap(), 7);
+        let mut received = [0; 7];
+        far.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"one two");
     }
 }

@@ -60,6 +60,7 @@ pub use limits::Limits;
 pub use metrics::{Direction, Metrics, Transport};
 pub use reply::Refusal;
 pub use shell::gathered::Gathered;
+pub use shell::read_ahead::ReadAhead;
 pub use silence::{Silence, Speaker};
 pub use tunnel::{OpenError, Tunnel, TunnelEvent};
 pub use udp::{UdpFlow, UdpReceiver, UdpSender};

@@ -14,14 +14,15 @@ use crate::pieces::{Pieces, poll_piece};
 
 /// A connection with a read buffer. The buffer exists only while it holds bytes.
 #[derive(Debug)]
-pub(crate) struct ReadAhead<T> {
+pub struct ReadAhead<T> {
     inner: T,
     buffered: Bytes,
     pieces: Pieces,
 }
 
 impl<T> ReadAhead<T> {
-    pub(crate) fn new(inner: T) -> Self {
+    /// Reads `inner` ahead.
+    pub fn new(inner: T) -> Self {
         Self {
             inner,
             buffered: Bytes::new(),
@@ -29,7 +30,8 @@ impl<T> ReadAhead<T> {
         }
     }
 
-    pub(crate) fn get_ref(&self) -> &T {
+    /// The connection.
+    pub fn get_ref(&self) -> &T {
         &self.inner
     }
 

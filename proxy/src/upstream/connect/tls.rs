@@ -11,6 +11,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tombolo_daemon::seam::net::Stream;
+use tombolo_tunnel::ReadAhead;
 
 use crate::stream::of_tls;
 
@@ -33,7 +34,7 @@ impl Authorities {
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let configs = self.0.get_or_try_init(read).await?;
         let config = if http2 { &configs.http2 } else { &configs.http1 };
-        let handshake = TlsConnector::from(Arc::clone(config)).connect(name, stream);
+        let handshake = TlsConnector::from(Arc::clone(config)).connect(name, ReadAhead::new(stream));
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
