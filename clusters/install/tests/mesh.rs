@@ -144,7 +144,10 @@ async fn the_policy_replaces_the_webhook_once_kubernetes_has_it() {
     assert_eq!(test_cluster.kubectl(POLICIES).await.lines().count(), 6);
     let volumes =
         "get deployment tombolo -n tombolo-system -o jsonpath={.spec.template.spec.volumes[*].name}";
-    assert_eq!(test_cluster.kubectl(volumes).await, "config data tmp token mesh");
+    assert_eq!(
+        test_cluster.kubectl(volumes).await,
+        "config data tmp gateway-data dns-data gateway-socket dns-socket links token mesh"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
