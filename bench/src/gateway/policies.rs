@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -81,7 +81,6 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
 fn changed_route(clusterset: &Clusterset, pair: &Contender, effort: &Effort) -> Result<Row> {
     const CHANGES: u32 = 10;
     let sidecar = pair.processes.first().context("the pair has no sidecar")?;
-    let spent = || anyhow::Ok(sidecar.thread_times()?.values().sum::<Duration>());
     let route = |number| {
         let text = include_str!("route.yaml").replace("NAME", &format!("routed-{number}"));
         text.replace("PORT", "80")
@@ -89,11 +88,16 @@ fn changed_route(clusterset: &Clusterset, pair: &Contender, effort: &Effort) -> 
     let mut sets = [5_000, 50].map(|count| (0..count).map(route).collect::<String>());
     let mut turns = in_turns(&mut sets, effort.rounds, |routes| {
         clusterset.apply("before", routes)?;
-        let before = spent()?;
+        let (before, start) = (sidecar.thread_times()?, Instant::now());
         for change in 0..CHANGES {
             clusterset.apply(&format!("change {change}"), routes)?;
         }
-        Ok((spent()?.saturating_sub(before) / CHANGES).as_secs_f64() * 1e6)
+        let after = sidecar.thread_times()?;
+        // The agent needs longer to read a long file, and the sidecar's timers run meanwhile. An idle time of equal length shows their cost.
+        #[expect(clippy::disallowed_methods, reason = "the idle time is what is measured")]
+        std::thread::sleep(start.elapsed());
+        let idle = spent(&after, &sidecar.thread_times()?);
+        Ok((spent(&before, &after).saturating_sub(idle) / CHANGES).as_secs_f64() * 1e6)
     })?;
     let mut samples = || turns.pop().into_iter().flatten().collect();
     Ok(Row {
@@ -123,10 +127,7 @@ impl Turn {
         let before = (thread_times(relay)?, thread_times(sidecars)?);
         let requests = runtime.block_on(load::calls(relay.entry, CLIENTS, turn))?.count();
         let per_request = |contender, before: ThreadTimes| {
-            let spent = thread_times(contender)?
-                .into_iter()
-                .map(|(thread, time)| time.saturating_sub(before.get(&thread).copied().unwrap_or_default()));
-            anyhow::Ok(spent.sum::<Duration>().as_secs_f64() * 1e6 / requests as f64)
+            anyhow::Ok(spent(&before, &thread_times(contender)?).as_secs_f64() * 1e6 / requests as f64)
         };
         Ok(Self {
             relay_us: per_request(relay, before.0)?,
@@ -136,6 +137,15 @@ impl Turn {
 }
 
 type ThreadTimes = BTreeMap<PathBuf, Duration>;
+
+/// The time between two readings. A thread that has ended in between does not lower it.
+fn spent(before: &ThreadTimes, after: &ThreadTimes) -> Duration {
+    let earlier = |thread| before.get(thread).copied().unwrap_or_default();
+    after
+        .iter()
+        .map(|(thread, time)| time.saturating_sub(earlier(thread)))
+        .sum()
+}
 
 fn thread_times(contender: &Contender) -> Result<ThreadTimes> {
     let mut times = ThreadTimes::new();
