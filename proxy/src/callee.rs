@@ -9,7 +9,7 @@ use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 
-/// Stands for the service of an address without one.
+/// The placeholder name for an address that belongs to no service.
 #[expect(clippy::expect_used, reason = "the text is a valid name")]
 pub(crate) static UNKNOWN: LazyLock<ServiceKey> =
     LazyLock::new(|| ServiceKey::parse("default/unknown").expect("a valid name"));

@@ -29,7 +29,7 @@ impl Entry<'_> {
         Ok(Reply::Done)
     }
 
-    /// `by` must still have access, so that two operators cannot revoke each other and leave nobody.
+    /// The operator `by` revokes `name`. A revoked operator cannot revoke others, so at least one operator keeps access.
     pub(super) fn revoke_operator(&mut self, name: OperatorName, by: OperatorName) -> Verdict {
         let operators = &mut self.state.operators;
         if operators.get(&by) == Some(&Standing::Revoked) {

@@ -28,7 +28,8 @@ pub(crate) fn request_to_http1(head: &mut RequestHead) {
     }
 }
 
-/// Prepares the response of an HTTP/2 server for an HTTP/1 client, which must be told that there is no body (RFC 9112 §6.3).
+/// Converts an HTTP/2 response for an HTTP/1 client. An empty body needs `content-length: 0`, except after HEAD or with status
+/// 204 or 304 (RFC 9112 §6.3).
 pub(crate) fn response_to_http1(request: &RequestHead, response: &mut ResponseHead) {
     match request.is("HEAD") || matches!(response.status, 204 | 304) {
         true => response.length = Length::Empty,

@@ -23,7 +23,7 @@ use crate::stream::rewound;
 use crate::telemetry::FlowError;
 use crate::upstream::Backend;
 
-/// How long a server that speaks first waits for a client that says nothing. A client that speaks first does so at once.
+/// How long protocol detection waits for the client's first bytes. Protocols in which the server sends first are delayed by this time.
 pub(crate) const SILENCE: Duration = Duration::from_millis(10);
 
 /// How long to wait for the first bytes of a busy client if the server is unlikely to speak first, or has refused the connection.

@@ -67,7 +67,8 @@ pub(crate) struct View<'v> {
 }
 
 impl Upstream {
-    /// The attempts of a flow to the port `id`, or to one `endpoint` of it. `key` stands for the client in session affinity.
+    /// Lists the endpoints that a flow to the port `id` tries, in order. If `endpoint` is given, only that one is tried.
+    /// `key` is the client's address for session affinity.
     pub(crate) fn attempts(
         &self,
         view: View<'_>,

@@ -45,7 +45,7 @@ impl Map {
 }
 
 impl Backends {
-    /// The backends in the order of `rules`. Endpoints in trouble remain last. None if the rules say nothing about this caller.
+    /// Sorts the backends by the locality `rules`. Unhealthy endpoints stay last. Returns None if no rule applies to this caller.
     pub(crate) fn arranged(&self, rules: &Localities) -> Option<Self> {
         let map = self.map.as_ref().filter(|map| rules.concern(&map.caller))?;
         let groups = |tiers: &[&Tier]| {

@@ -83,7 +83,7 @@ impl Stage {
         self.command(words).output().expect("the binary runs")
     }
 
-    /// The JSON of a command, whatever its exit code is.
+    /// Runs a command and parses its JSON output. The exit code is ignored.
     fn json(&self, words: &[&str]) -> Result<Value, String> {
         let output = self.tombolo(&[words, &["-o=json"]].concat());
         serde_json::from_slice(&output.stdout).map_err(|_| format!("{output:?}"))
