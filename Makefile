@@ -182,7 +182,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars node-agent outage production access flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -248,7 +248,7 @@ mesh-conformance: programs release ## Gateway API's own suite for service meshes
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -261,6 +261,10 @@ node-agent: programs release ## Pods of a restricted namespace get their rules f
 .PHONY: outage
 outage: programs release ## Pods with sidecars work for ten minutes without agents and brokers; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture outage::
+
+.PHONY: drains
+drains: programs release ## A drain, the end of a spot node, and the failover of a Service's own name, under traffic in real clusters; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::
 
 .PHONY: production
 production: programs release ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use tombolo_clusterset::drain::{Schedule, StepTally};
+use tombolo_clusterset::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
 
@@ -91,6 +93,19 @@ pub struct Join {
     pub replace: bool,
     /// The certificate that the cluster gets.
     pub issued: Issued,
+}
+
+/// An operator's change to the settings of a cluster. None leaves a value as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterChange {
+    /// The new weight.
+    pub weight: Option<u16>,
+    /// The new cost, or none.
+    pub cost: Option<Option<Cost>>,
+    /// New and changed labels.
+    pub labels: ClusterLabels,
+    /// Names of labels to remove.
+    pub removed_labels: BTreeSet<String>,
 }
 
 /// Position of a write among all writes that a cluster publishes. Later writes have greater positions.
@@ -231,6 +246,30 @@ pub enum Command {
         drill: DrillId,
         report: Bytes,
     },
+    /// Changes the accepted share of a cluster step by step, down or up.
+    StartDrain {
+        cluster: ClusterId,
+        schedule: Schedule,
+        force: bool,
+    },
+    /// The cluster accepts all calls at once.
+    CancelDrain {
+        cluster: ClusterId,
+    },
+    /// `cluster` has counted these calls. A repeated report counts twice, which hardly changes a ratio.
+    ReportDrain {
+        cluster: ClusterId,
+        report: Box<StepTally>,
+    },
+    SetCluster {
+        cluster: ClusterId,
+        change: ClusterChange,
+    },
+    /// None for `label` ends the confinement.
+    Confine {
+        namespace: Namespace,
+        label: Option<String>,
+    },
     /// Advances the replicated clock and removes expired items.
     Tick,
 }
@@ -248,6 +287,7 @@ impl Command {
                 | Self::Leave { .. }
                 | Self::Rotate { .. }
                 | Self::RevokeToken { .. }
+                | Self::StartDrain { .. }
                 | Self::StartDrill { .. }
         )
     }

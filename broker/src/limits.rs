@@ -26,6 +26,8 @@ pub const TOKEN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 pub const GRANTS_MAX: usize = 20_000;
 /// Reserved namespaces: as many as there can be services.
 pub const RESERVATIONS_MAX: usize = 10_000;
+/// Confined namespaces. Each new watch stream gets all of them.
+pub const CONFINEMENTS_MAX: usize = 2_000;
 /// Operators that can be created, revoked ones included: those of a large team over many years.
 pub const OPERATORS_MAX: usize = 5_000;
 /// Gateways one member may advertise.

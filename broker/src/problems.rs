@@ -1,7 +1,7 @@
 //! Problems that members report with their lease renewals, for `tombolo status`. Each broker keeps only those of the members that
 //! publish to it, and only in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::ClusterId;
 use tombolo_wire::v1;
@@ -12,13 +12,15 @@ use crate::limits::{PROBLEM_TEXT_MAX_BYTES, PROBLEMS_MAX};
 #[derive(Debug, Default)]
 pub struct ReportedProblems {
     members: BTreeMap<ClusterId, Vec<v1::ClusterProblem>>,
+    /// Members whose agent does not follow drains.
+    outdated: BTreeSet<ClusterId>,
 }
 
 impl ReportedProblems {
     /// Replaces the problems of `member`. Further and longer ones than allowed are cut.
     pub fn report(&mut self, member: &ClusterId, problems: &[v1::ClusterProblem]) {
         if problems.is_empty() {
-            self.forget(member);
+            self.members.remove(member);
             return;
         }
         let kept = problems
@@ -35,6 +37,21 @@ impl ReportedProblems {
     /// The member no longer publishes to this broker.
     pub fn forget(&mut self, member: &ClusterId) {
         self.members.remove(member);
+        self.outdated.remove(member);
+    }
+
+    /// Notes whether the agent of `member` is too old to follow drains.
+    pub fn set_outdated(&mut self, member: &ClusterId, is_outdated: bool) {
+        match is_outdated {
+            true => self.outdated.insert(member.clone()),
+            false => self.outdated.remove(member),
+        };
+    }
+
+    /// The members that are too old to follow drains.
+    #[must_use]
+    pub fn outdated(&self) -> Vec<String> {
+        self.outdated.iter().map(ToString::to_string).collect()
     }
 
     /// All problems, for a reply to an operator.

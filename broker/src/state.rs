@@ -5,18 +5,21 @@
 //! Each topic has its own module. Changes are collected as [`EntryKey`]s for the watch log.
 
 mod brokers;
+mod drains;
 mod drills;
 mod exports;
 mod grants;
 mod members;
 mod operators;
 pub mod refusal;
+mod residency;
 mod tokens;
 mod trust;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tombolo_clusterset::drain::Drain;
 use tombolo_clusterset::policy::Grants;
 use tombolo_clusterset::{ClusterId, DrillId, Label, Namespace, ServiceKey};
 use tombolo_trust::{OperatorName, TokenId};
@@ -46,6 +49,8 @@ pub enum EntryKey {
     Grant(ServiceKey, ClusterId),
     /// The clusters that may export from a namespace.
     Reservation(Namespace),
+    /// The label by which a namespace is confined.
+    Confinement(Namespace),
     /// Roots and denied keys.
     Trust,
     /// A running drill.
@@ -78,8 +83,12 @@ pub struct State {
     pub bytes: usize,
     /// Join tokens, hashed.
     pub tokens: BTreeMap<TokenId, TokenRecord>,
-    /// Grants and reservations.
+    /// Explicit grants, and reservations. See [`State::may_import`].
     pub grants: Grants,
+    /// The label by which each namespace is confined.
+    pub confined: BTreeMap<Namespace, String>,
+    /// The last drain of each member. At most one runs.
+    pub drains: BTreeMap<ClusterId, Drain>,
     /// Roots and denied keys; None until the clusterset is created.
     pub trust: Option<Trust>,
     /// The running drill and the finished ones.
@@ -125,6 +134,7 @@ pub fn apply(state: &mut State, index: u64, batch: Batch) -> ApplyResult {
         .into_iter()
         .map(|command| entry.decide(command))
         .collect();
+    entry.continue_drain();
     ApplyResult {
         verdicts,
         changed: entry.changed.into_iter().collect(),
@@ -203,6 +213,15 @@ impl Entry<'_> {
                 drill,
                 report,
             } => self.report_drill(&cluster, drill, report),
+            Command::StartDrain {
+                cluster,
+                schedule,
+                force,
+            } => self.start_drain(cluster, schedule, force),
+            Command::CancelDrain { cluster } => self.cancel_drain(&cluster),
+            Command::ReportDrain { cluster, report } => self.report_drain(cluster, &report),
+            Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
+            Command::Confine { namespace, label } => self.confine(namespace, label),
             Command::Tick => Ok(Reply::Done),
         }
     }
@@ -251,10 +270,15 @@ impl State {
             .iter()
             .flat_map(|trust| trust.denied.iter().map(|key| key.until_ms));
         let tokens = self.tokens.values().map(TokenRecord::deletion_ms);
-        drill.into_iter().chain(denied).chain(tokens).min()
+        drill
+            .into_iter()
+            .chain(self.next_drain_step_ms())
+            .chain(denied)
+            .chain(tokens)
+            .min()
     }
 
-    /// Starts a new incarnation after a restore: all tokens are void, no drill runs, every member must open its publish
+    /// Starts a new incarnation after a restore: all tokens are void, no drill or drain runs, every member must open its publish
     /// stream again, and all leases are unknown.
     ///
     /// `now` is in seconds since the Unix epoch. It makes the incarnation unique, so that two restores of one back-up differ.
@@ -262,6 +286,7 @@ impl State {
         self.incarnation = now.max(self.incarnation + 1);
         self.tokens.clear();
         self.drills.running = None;
+        self.roll_back_restored_drain();
         // The group starts again with one broker. All other ids are retired.
         self.brokers.restart(broker, addresses);
         // Epochs granted after the back-up are unknown here. The incarnation is a Unix time in seconds, which is

@@ -10,6 +10,7 @@ mod messages;
 mod outcome;
 mod records;
 mod state;
+mod steering;
 
 use tombolo_wire::convert::InvalidField;
 

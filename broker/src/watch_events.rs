@@ -38,22 +38,27 @@ impl EntryValue {
                 Some(member) => Self::other(member_entry(member)),
                 None => Self::Deleted(Key::Member(cluster.to_string())),
             },
-            EntryKey::Grant(service, exporter) => {
-                match state.grants.by_export.get(&(service.clone(), exporter.clone())) {
-                    Some(importers) => Self::other(Entry::Grant(v1::Grant {
-                        key: Some(service.into()),
-                        exporter: exporter.to_string(),
-                        importers: importers.iter().map(ToString::to_string).collect(),
-                    })),
-                    None => Self::Deleted(Key::Grant(export_key(service, exporter))),
-                }
-            }
+            EntryKey::Grant(service, exporter) => match state.importers(service, exporter) {
+                Some(importers) => Self::other(Entry::Grant(v1::Grant {
+                    key: Some(service.into()),
+                    exporter: exporter.to_string(),
+                    importers: importers.iter().map(ToString::to_string).collect(),
+                })),
+                None => Self::Deleted(Key::Grant(export_key(service, exporter))),
+            },
             EntryKey::Reservation(namespace) => match state.grants.reserved.get(namespace) {
                 Some(clusters) => Self::other(Entry::Reservation(v1::Reservation {
                     namespace: namespace.to_string(),
                     clusters: clusters.iter().map(ToString::to_string).collect(),
                 })),
                 None => Self::Deleted(Key::Reservation(namespace.to_string())),
+            },
+            EntryKey::Confinement(namespace) => match state.confined.get(namespace) {
+                Some(label) => Self::other(Entry::Confinement(v1::Confinement {
+                    namespace: namespace.to_string(),
+                    label: label.clone(),
+                })),
+                None => Self::Deleted(Key::Confinement(namespace.to_string())),
             },
             EntryKey::Trust => {
                 Self::other(Entry::Trust(state.trust.as_ref().map(bundle).unwrap_or_default()))
@@ -117,14 +122,17 @@ fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
     }
 }
 
-/// The changes that a watcher at `revision` does not have yet. A new stream always gets two entries: the running
-/// drill, which clients do not cache, and the broker list, because the client may have it from a broker of an older
-/// release.
+/// The changes that a watcher at `revision` does not have yet. A new stream always gets the running drill, which clients
+/// do not cache. It also gets what the cache may lack because an older release wrote it: the broker list, the settings of
+/// members, and confinements.
 #[must_use]
 pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
     if let (CatchUp::Changes(keys), true) = (&mut missed, is_new_stream) {
         keys.insert(EntryKey::Brokers);
+        let with_settings = state.members.values().filter(|member| member.has_settings());
+        keys.extend(with_settings.map(|member| EntryKey::Member(member.view.id.clone())));
+        keys.extend(state.confined.keys().cloned().map(EntryKey::Confinement));
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));
     }
@@ -144,6 +152,8 @@ pub fn all_keys(state: &State) -> BTreeSet<EntryKey> {
         .keys()
         .cloned()
         .map(|(key, by)| EntryKey::Grant(key, by));
+    let derived = state.grant_keys(|namespace| state.confined.contains_key(namespace));
+    let confinements = state.confined.keys().cloned().map(EntryKey::Confinement);
     let reservations = state.grants.reserved.keys().cloned().map(EntryKey::Reservation);
     let drill = state
         .drills
@@ -156,6 +166,8 @@ pub fn all_keys(state: &State) -> BTreeSet<EntryKey> {
     members
         .chain(exports)
         .chain(grants)
+        .chain(derived)
+        .chain(confinements)
         .chain(reservations)
         .chain(drill)
         .chain(singles)

@@ -2,6 +2,7 @@
 
 mod drill;
 mod kubernetes;
+mod steering;
 mod traffic;
 
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ pub(crate) use kubernetes::{
     BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, JoinKube, Leave,
     Meshed, Probe, Upgrade,
 };
+pub(crate) use steering::{Cluster, ClusterSet, Drain, Undrain};
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
 
 /// Join Kubernetes clusters into one clusterset: export a Service in one cluster, call it by name from all of
@@ -120,6 +122,13 @@ pub(crate) enum Command {
     /// Control which clusters may import an export, and which may export from a namespace
     #[command(subcommand)]
     Grant(Grant),
+    /// Move calls away from a cluster step by step; exits with 1 if failures cause a roll-back
+    Drain(Drain),
+    /// Bring the calls back to a drained cluster, or end a running drain
+    Undrain(Undrain),
+    /// Change the settings of a cluster
+    #[command(subcommand)]
+    Cluster(Cluster),
     /// Show the health of the clusterset
     Status,
     /// List clusters, exports, imports, endpoints or links, or the pods of the service mesh
@@ -498,7 +507,20 @@ pub(crate) enum Grant {
         /// The namespace
         namespace: Namespace,
     },
-    /// List grants and reserved namespaces
+    /// Keep the calls to the services of a namespace among clusters with the same value of a label
+    Confine {
+        /// The namespace
+        namespace: Namespace,
+        /// Name of a label from `cluster set`, for example jurisdiction
+        #[arg(long, value_name = "LABEL", value_parser = steering::parse_label_name)]
+        by: String,
+    },
+    /// Allow calls to the services of a namespace between all clusters again
+    Unconfine {
+        /// The namespace
+        namespace: Namespace,
+    },
+    /// List grants, and reserved and confined namespaces
     List,
 }
 

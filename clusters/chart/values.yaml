@@ -28,6 +28,8 @@ tolerations: []
 
 # Local endpoints before those of other clusters where kube-proxy decides. false: spread evenly over all.
 localFirst: true
+# Taints and conditions that announce the end of a node. Empty: those of AWS, Karpenter, GKE and AKS.
+nodeNotices: []
 # Namespaces whose ServiceExports are refused, besides Tombolo's own.
 deniedNamespaces: [kube-system, kube-public, kube-node-lease, default]
 # IP:PORT of brokers that agents try besides those that they last heard of: when all brokers have moved.

@@ -6,10 +6,11 @@ use crate::export::{ExportRecord, ServicePort};
 use crate::locality::Locality;
 use crate::merge::{MergeResult, by_precedence, merge};
 use crate::name::{ClusterId, ServiceKey};
-use crate::policy::LossPolicy;
+use crate::policy::{LossPolicy, prefers_cheapest};
 use crate::reachability::{Lease, Link, Verdict, WITHDRAW_GRACE};
 use crate::select::{Plan, Signals, plan, verdict_over};
 use crate::snapshot::{Import, Snapshot};
+use crate::steering::{DEFAULT_WEIGHT, Steering};
 
 /// What to explain.
 #[derive(Debug, Clone)]
@@ -126,12 +127,29 @@ pub struct ClusterExplanation {
     pub verdict: Verdict,
     /// Whether a drill makes it unavailable.
     pub hidden_by_drill: bool,
+    /// Its accepted share and weight, and its cost if the service prefers the cheapest cluster.
+    pub steering: Steering,
 }
 
 impl ClusterExplanation {
     /// The verdict and the values it is based on, for example `last resort: lease alive, link down, policy degrade`.
     #[must_use]
     pub fn why(&self) -> String {
+        let Steering { weight, cost, .. } = self.steering;
+        let notes = [
+            self.steering.drain_text(),
+            cost.map(|cost| format!("cost {cost}")),
+            (weight != DEFAULT_WEIGHT).then(|| format!("weight {weight}")),
+        ];
+        let parts: Vec<String> = [Some(self.reachability())]
+            .into_iter()
+            .chain(notes)
+            .flatten()
+            .collect();
+        parts.join("; ")
+    }
+
+    fn reachability(&self) -> String {
         if self.own {
             return "use: this cluster itself".to_owned();
         }
@@ -257,6 +275,10 @@ fn explain_clusters(
             lease: snapshot.lease(id),
             link: signals.link(id),
             loss_policy: imported.loss_policy,
+            steering: Steering {
+                cost: imported.steering.cost.filter(|_| prefers_cheapest(&import.spec)),
+                ..imported.steering
+            },
             verdict: verdict_over(snapshot, id, imported, signals),
             hidden_by_drill: signals.hidden.contains(id),
         })

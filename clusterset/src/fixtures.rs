@@ -112,6 +112,7 @@ impl World {
             spec: spec(&[("http", 80)]),
             ips: Vec::new(),
             clusters: BTreeMap::new(),
+            has_detour: false,
         };
         let mut snapshot = Snapshot::empty(id("home"));
         snapshot.fresh = true;
@@ -134,6 +135,8 @@ impl World {
             gateways: Vec::new(),
             network_gateways: Vec::new(),
             lease: Lease::Alive,
+            labels: Default::default(),
+            steering: Default::default(),
         };
         self.snapshot.clusters.insert(id(cluster), view);
         self
@@ -146,6 +149,7 @@ impl World {
             slices: vec![slice(&[("http", 8080)], endpoints)],
             loss_policy: LossPolicy::default(),
             stand_ins: BTreeMap::new(),
+            steering: Default::default(),
         };
         self.import.clusters.insert(id(cluster), imported);
         self

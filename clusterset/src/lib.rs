@@ -7,7 +7,7 @@
 //!
 //! The way of a new flow: [`link`] turns pings into a state and [`health`] outcomes into ejections; [`reachability`] joins
 //! link and lease into a verdict, [`verdicts`] does so for every member; [`select`] orders what [`snapshot`] holds; at the other end [`local`] picks the endpoint.
-//! [`explain`] tells all of it, and [`drill`] proves it.
+//! [`explain`] tells all of it, and [`drill`] proves it. Operators move flows with [`steering`] and [`drain`].
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 #![cfg_attr(
@@ -20,6 +20,7 @@ pub mod calls;
 pub mod conditions;
 pub mod confirmation;
 pub mod dispatch;
+pub mod drain;
 pub mod drill;
 pub mod edges;
 pub mod endpoint;
@@ -41,6 +42,7 @@ pub mod policy;
 pub mod reachability;
 pub mod select;
 pub mod snapshot;
+pub mod steering;
 pub mod turns;
 pub mod unserved;
 pub mod verdicts;
@@ -55,4 +57,5 @@ pub use name::{ClusterId, Label, NameError, Namespace, ServiceKey, ServiceName};
 pub use policy::LossPolicy;
 pub use reachability::{Lease, Link, LinkState, Verdict};
 pub use snapshot::{ClusterView, Import, ImportedCluster, Snapshot, Version};
+pub use steering::Steering;
 pub use verdicts::{VerdictTracker, Verdicts};

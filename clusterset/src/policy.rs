@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::export::ServiceSpec;
 use crate::mesh::{EXCLUDE_INBOUND_PORTS, SIDECAR_LABEL};
-use crate::name::{ClusterId, Namespace, ServiceKey};
+use crate::name::{ClusterId, Namespace, ServiceKey, excerpt};
 use crate::snapshot::Snapshot;
 
 /// The annotation in a ServiceExport's `exportedAnnotations` that declares that every endpoint of the export has a sidecar that
@@ -15,16 +15,96 @@ pub const MTLS_ANNOTATION: &str = "tombolo.io/mtls";
 /// The value of [`MTLS_ANNOTATION`] that enables mTLS. All others are ignored.
 pub const MTLS_REQUIRED: &str = "required";
 
-/// The annotation in a ServiceExport's `exportedAnnotations` that says when clients use other clusters: [`LOCAL_FIRST`] or `spread`.
+/// The annotation in a ServiceExport's `exportedAnnotations` that says when clients use other clusters: [`LOCAL_FIRST`], [`SPREAD`] or
+/// [`CHEAPEST`].
 pub const LOCALITY_ANNOTATION: &str = "tombolo.io/locality";
 
 /// The value of [`LOCALITY_ANNOTATION`] with which clients use other clusters only if no endpoint of their own can serve them.
 pub const LOCAL_FIRST: &str = "local-first";
 
+/// The value of [`LOCALITY_ANNOTATION`] with which kube-proxy uses the endpoints of all clusters alike.
+pub const SPREAD: &str = "spread";
+
+/// The value of [`LOCALITY_ANNOTATION`] with which clients prefer the cluster with the lowest cost, even to their own.
+pub const CHEAPEST: &str = "cheapest";
+
+/// The annotation in `exportedAnnotations` with the number of ready endpoints that a cluster needs for all its calls.
+pub const MIN_READY_ANNOTATION: &str = "tombolo.io/min-ready";
+
+/// The annotation in `exportedAnnotations` that excludes a service from drains with the value `false`.
+pub const DRAIN_ANNOTATION: &str = "tombolo.io/drain";
+
+/// The annotation of a Service whose own name fails over to other clusters. Its value is [`FAILOVER_CLUSTERSET`].
+pub const FAILOVER_ANNOTATION: &str = "tombolo.io/failover";
+
+/// The only value of [`FAILOVER_ANNOTATION`].
+pub const FAILOVER_CLUSTERSET: &str = "clusterset";
+
+/// Highest value of [`MIN_READY_ANNOTATION`]: all endpoints that a clusterset can have.
+const MIN_READY_MAX: usize = 250_000;
+
+fn has_annotation(spec: &ServiceSpec, name: &str, value: &str) -> bool {
+    spec.annotations.get(name).is_some_and(|found| found == value)
+}
+
 /// Whether the service itself asks for [`LOCAL_FIRST`].
-pub(crate) fn is_local_first(spec: &ServiceSpec) -> bool {
-    let locality = spec.annotations.get(LOCALITY_ANNOTATION);
-    locality.is_some_and(|value| value == LOCAL_FIRST)
+#[must_use]
+pub fn is_local_first(spec: &ServiceSpec) -> bool {
+    has_annotation(spec, LOCALITY_ANNOTATION, LOCAL_FIRST)
+}
+
+/// Whether kube-proxy prefers local endpoints of the service. `default` is the setting of the cluster.
+#[must_use]
+pub fn kube_proxy_prefers_local(spec: &ServiceSpec, default: bool) -> bool {
+    is_local_first(spec) || (default && !has_annotation(spec, LOCALITY_ANNOTATION, SPREAD))
+}
+
+/// Whether the service asks for [`CHEAPEST`].
+#[must_use]
+pub fn prefers_cheapest(spec: &ServiceSpec) -> bool {
+    has_annotation(spec, LOCALITY_ANNOTATION, CHEAPEST)
+}
+
+/// Whether a drain of the exporting cluster moves the calls to this export.
+#[must_use]
+pub fn follows_drains(spec: &ServiceSpec) -> bool {
+    !has_annotation(spec, DRAIN_ANNOTATION, "false")
+}
+
+/// The value of [`MIN_READY_ANNOTATION`], if it is valid.
+pub(crate) fn min_ready(spec: &ServiceSpec) -> Option<usize> {
+    parse_min_ready(spec.annotations.get(MIN_READY_ANNOTATION)?)
+}
+
+fn parse_min_ready(text: &str) -> Option<usize> {
+    text.parse()
+        .ok()
+        .filter(|count| (1..=MIN_READY_MAX).contains(count))
+}
+
+/// Why one of the exported annotations that move calls has no effect, and what to do.
+#[must_use]
+pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(String, &'static str)> {
+    exported.iter().find_map(|(name, value)| {
+        let expected = match name.as_str() {
+            LOCALITY_ANNOTATION if ![LOCAL_FIRST, SPREAD, CHEAPEST].contains(&value.as_str()) => {
+                "use local-first, spread or cheapest"
+            }
+            MIN_READY_ANNOTATION if parse_min_ready(value).is_none() => {
+                "use a number of endpoints, such as \"10\""
+            }
+            DRAIN_ANNOTATION if !["true", "false"].contains(&value.as_str()) => "use \"true\" or \"false\"",
+            FAILOVER_ANNOTATION => "put it into the annotations of the Service",
+            _ => return None,
+        };
+        Some((
+            format!(
+                "the exported annotation {name}: '{}' has no effect",
+                excerpt(value)
+            ),
+            expected,
+        ))
+    })
 }
 
 /// The annotation of a ServiceExport that sets its [`LossPolicy`].
@@ -108,9 +188,19 @@ pub struct Grants {
     pub by_export: BTreeMap<(ServiceKey, ClusterId), BTreeSet<ClusterId>>,
     /// Clusters that may export, by namespace. Without an entry, all may.
     pub reserved: BTreeMap<Namespace, BTreeSet<ClusterId>>,
+    /// The label by which each namespace is confined. Brokers derive a grant for every export from it.
+    pub confined: BTreeMap<Namespace, String>,
 }
 
 impl Grants {
+    /// The clusters that may use the export of `key` by `exporter`. None: all. In a confined namespace, none may before the
+    /// brokers have admitted the export and derived its grant.
+    #[must_use]
+    pub fn importers(&self, key: &ServiceKey, exporter: &ClusterId) -> Option<BTreeSet<ClusterId>> {
+        let granted = self.by_export.get(&(key.clone(), exporter.clone())).cloned();
+        granted.or_else(|| self.confined.contains_key(&key.namespace).then(BTreeSet::new))
+    }
+
     /// Whether `importer` may use the export of `key` by `exporter`.
     #[must_use]
     pub fn may_import(&self, key: &ServiceKey, exporter: &ClusterId, importer: &ClusterId) -> bool {

@@ -7,14 +7,16 @@
 //! 1. the client's node, its zone, its region, the rest of its cluster. The service decides which of these count (`locality`)
 //! 2. other clusters by measured round trip time; each is one tier, because its own gateway chooses inside it
 //!    ([`crate::local`])
-//! 3. clusters under [`Verdict::LastResort`]
-//! 4. endpoints that terminate but still serve
-//! 5. endpoints that outlier detection has ejected
+//! 3. drained clusters
+//! 4. clusters under [`Verdict::LastResort`]
+//! 5. endpoints that terminate but still serve
+//! 6. endpoints that outlier detection has ejected
 //!
-//! A cluster takes as many flows as it can, and passes the rest to the next one. It can take fewer if endpoints are ejected
-//! (`spill`), or if most of them are not ready (`readiness`). The share of the own cluster is then divided among its tiers.
-//! Tiers 3 to 5 take no spill: they serve only when no better endpoint is left.
+//! A cluster takes as many flows as it can, and passes the rest on (`clusters`). It can take fewer if endpoints are ejected
+//! (`spill`), if most of them are not ready (`readiness`), or during a drain. The share of the own cluster is then divided among its
+//! tiers. Tiers 3 to 6 take no spill: they serve only when no better endpoint is left.
 
+mod clusters;
 mod draw;
 mod locality;
 mod order;
@@ -31,7 +33,7 @@ use crate::endpoint::{Endpoint, IpFamily, Readiness};
 use crate::export::ServicePort;
 use crate::locality::Locality;
 use crate::name::ClusterId;
-use crate::policy::is_local_first;
+use crate::policy::{is_local_first, min_ready};
 use crate::reachability::{Link, Verdict};
 use crate::snapshot::{Import, ImportedCluster, Scope, Snapshot};
 
@@ -39,9 +41,10 @@ pub use draw::{Draw, Located, draw, first_tier};
 pub(crate) use locality::Preference;
 pub use order::rtt_grains;
 pub(crate) use order::{nearest_first, verdict_over};
+use pools::Exporter;
 pub(crate) use pools::Pools;
 use readiness::Counts;
-pub use readiness::usually_ready;
+pub use readiness::{is_short_of_endpoints, usually_ready};
 
 /// The shares of a plan add up to this.
 pub const SHARE_ALL: u32 = 10_000;
@@ -93,6 +96,8 @@ pub enum Rank {
     /// Another cluster, by measured round trip time: 0 is the nearest. The number of a cluster without a healthy endpoint is
     /// missing.
     Remote(u16),
+    /// A cluster that accepts no flows because of a drain. It may be the own one.
+    Drained(u16),
     /// Another cluster under [`crate::Verdict::LastResort`].
     LastResort(u16),
     /// Endpoints that terminate but still serve.
@@ -200,34 +205,43 @@ pub fn plan_in(
     let only_node = locality::only_node(&import.spec, from);
     let mut left_out = Vec::new();
     let mut pools = Pools::new(preference, is_local_first(&import.spec));
+    let min_ready = min_ready(&import.spec);
     for order::RankedExporter {
         id,
         imported,
-        position,
+        rank,
+        group,
         verdict,
     } in order::clusters(snapshot, import, from, signals)
     {
         let own = id == &snapshot.cluster;
+        let endpoints = each_once(imported.endpoints(port, family));
+        let counts = Counts::of(endpoints.values().copied());
+        let usually_ready = signals.usually_ready.filter(|_| own);
+        if group == 0 && !signals.hidden.contains(id) {
+            pools.demand = counts.demand(usually_ready, min_ready);
+        }
         let elsewhere = (only_node.is_some() && !own).then_some(LeftOut::OtherNode);
         if let Some(reason) = whole_cluster(id, imported, port, verdict, signals).or(elsewhere) {
             left_out.push((id.clone(), None, reason));
             continue;
         }
-        let endpoints = each_once(imported.endpoints(port, family));
-        let counts = Counts::of(endpoints.values().copied());
-        match (own, verdict) {
-            (true, _) => pools.limit(Rank::Cluster, counts.capacity(signals.usually_ready)),
-            (false, Verdict::Use) => pools.limit(Rank::Remote(position), counts.capacity(None)),
-            (false, _) => {}
-        }
+        let exporter = Exporter {
+            group,
+            limit: match verdict {
+                Verdict::Use => counts.capacity(usually_ready, min_ready),
+                Verdict::LastResort | Verdict::Withdraw => SHARE_ALL,
+            },
+            steering: imported.steering,
+        };
+        pools.describe(rank, exporter);
         for ((address, number), endpoint) in endpoints {
-            let rank = match (endpoint.readiness, own, verdict) {
-                (Readiness::NotReady, _, _) => Err(LeftOut::NotReady),
+            let rank = match endpoint.readiness {
+                Readiness::NotReady => Err(LeftOut::NotReady),
                 _ if only_node.is_some_and(|node| node != endpoint.node) => Err(LeftOut::OtherNode),
-                (Readiness::Terminating, _, _) => Ok(Rank::Terminating),
-                (Readiness::Ready, true, _) => Ok(preference.rank(snapshot, endpoint, from)),
-                (Readiness::Ready, false, Verdict::Use) => Ok(Rank::Remote(position)),
-                (Readiness::Ready, false, _) => Ok(Rank::LastResort(position)),
+                Readiness::Terminating => Ok(Rank::Terminating),
+                Readiness::Ready if rank.is_own() => Ok(preference.rank(snapshot, endpoint, from)),
+                Readiness::Ready => Ok(rank),
             };
             let rank = match rank {
                 Ok(rank) => rank,

@@ -16,6 +16,7 @@ use crate::locality::Locality;
 use crate::name::{ClusterId, Label, ServiceKey};
 use crate::policy::LossPolicy;
 use crate::reachability::Lease;
+use crate::steering::{ClusterLabels, Steering};
 
 pub use addresses::{KnownAddress, known_addresses};
 pub use delta::{Change, Delta, Trust, WrongBase, apply, changed_entries, diff};
@@ -52,6 +53,10 @@ pub struct ClusterView {
     pub network_gateways: Vec<SocketAddr>,
     /// Its lease at the brokers.
     pub lease: Lease,
+    /// Which calls it should get.
+    pub steering: Steering,
+    /// The labels that operators have given it.
+    pub labels: ClusterLabels,
 }
 
 /// The part of one exporting cluster in an import.
@@ -68,6 +73,8 @@ pub struct ImportedCluster {
     /// The stand-in for each remote endpoint of a headless service in another network: a local address that forwards to the
     /// endpoint. Endpoints without a stand-in are reached at their own address.
     pub stand_ins: BTreeMap<IpAddr, IpAddr>,
+    /// The settings of the cluster, as far as they apply to this service.
+    pub steering: Steering,
 }
 
 /// A service port for which a gateway of this cluster can have a separate listener port: a port of an import, or of a single
@@ -95,6 +102,8 @@ pub struct Import {
     pub clusters: BTreeMap<ClusterId, ImportedCluster>,
     /// The listener ports of this cluster's gateways for this import, where they are used instead of `ips` and stand-ins.
     pub gateway_ports: BTreeMap<GatewayPort, u16>,
+    /// Whether kube-proxy sends all flows to these ports, also those for endpoints of this cluster.
+    pub has_detour: bool,
 }
 
 impl ClusterView {

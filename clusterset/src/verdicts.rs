@@ -115,6 +115,8 @@ mod tests {
             gateways: vec![],
             network_gateways: Vec::new(),
             lease,
+            labels: Default::default(),
+            steering: Default::default(),
         };
         snapshot.clusters.insert(id, view);
         snapshot

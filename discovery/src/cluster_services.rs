@@ -3,26 +3,38 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tombolo_clusterset::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION};
 use tombolo_clusterset::snapshot::{ImportedCluster, SharedMap};
-use tombolo_clusterset::{ClusterId, EndpointSlice, Import, LossPolicy, ServiceKey};
+use tombolo_clusterset::{ClusterId, EndpointSlice, Import, LossPolicy, ServiceKey, ServicePort, Steering};
 
 use crate::export_view::spec;
 use crate::manifest::{Manifests, ServiceKind, ServiceManifest};
+use crate::port_changes::translate_port_names;
 
 /// All Services that pods can call by an address of their own: a ClusterIP, or the address of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterServices(SharedMap<ServiceKey, Import>);
+pub struct ClusterServices {
+    all: SharedMap<ServiceKey, Import>,
+    /// Those whose name fails over to other clusters.
+    failing_over: BTreeSet<ServiceKey>,
+}
 
 impl ClusterServices {
-    /// The Services, by name.
+    /// The Services, by name. Those that ask for failover also have the other clusters of their import.
     #[must_use]
-    pub fn all(&self) -> &SharedMap<ServiceKey, Import> {
-        &self.0
+    pub fn with_failover(&self, imports: &SharedMap<ServiceKey, Import>) -> SharedMap<ServiceKey, Import> {
+        let mut all = self.all.clone();
+        for key in &self.failing_over {
+            if let (Some(service), Some(import)) = (self.all.get(key), imports.get(key)) {
+                all.insert(key.clone(), Arc::new(with_other_clusters(service, import)));
+            }
+        }
+        all
     }
 
     /// Reads all Services anew. Returns whether any of them has changed.
     pub fn replace(&mut self, manifests: &Manifests, cluster: &ClusterId) -> bool {
-        let known = self.0.keys().chain(manifests.services.keys());
+        let known = self.all.keys().chain(manifests.services.keys());
         let keys = known.cloned().collect();
         self.refresh(manifests, cluster, &keys)
     }
@@ -37,18 +49,49 @@ impl ClusterServices {
         let mut has_changed = false;
         for key in keys {
             let service = manifests.services.get(key).filter(|service| is_callable(service));
+            has_changed |= match service.is_some_and(ServiceManifest::fails_over) {
+                true => self.failing_over.insert(key.clone()),
+                false => self.failing_over.remove(key),
+            };
             let service = service.map(|service| of(service, manifests, cluster));
             has_changed |= match service {
-                Some(service) if self.0.get(key).is_some_and(|old| **old == service) => false,
+                Some(service) if self.all.get(key).is_some_and(|old| **old == service) => false,
                 Some(service) => {
-                    self.0.insert(key.clone(), Arc::new(service));
+                    self.all.insert(key.clone(), Arc::new(service));
                     true
                 }
-                None => self.0.remove(key).is_some(),
+                None => self.all.remove(key).is_some(),
             };
         }
         has_changed
     }
+}
+
+/// Ports match by protocol and number. The Service's own endpoints get all calls while one of them can answer.
+fn with_other_clusters(service: &Import, import: &Import) -> Import {
+    let mut service = service.clone();
+    let annotations = &mut service.spec.annotations;
+    annotations.insert(LOCALITY_ANNOTATION.to_owned(), LOCAL_FIRST.to_owned());
+    for (id, remote) in &import.clusters {
+        let ports = service.spec.ports.iter().filter(|port| remote.exposes(port));
+        let ports: Vec<ServicePort> = ports.cloned().collect();
+        service
+            .clusters
+            .entry(id.clone())
+            .or_insert_with(|| ImportedCluster {
+                slices: translate_port_names(&remote.slices, &remote.ports, &ports).into_owned(),
+                ports,
+                loss_policy: remote.loss_policy,
+                stand_ins: BTreeMap::new(),
+                // Calls to this name are no evidence for a drain.
+                steering: Steering {
+                    step: None,
+                    cost: None,
+                    ..remote.steering
+                },
+            });
+    }
+    service
 }
 
 fn is_callable(service: &ServiceManifest) -> bool {
@@ -66,6 +109,7 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
         ports: service.ports.clone(),
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
+        steering: Steering::default(),
         slices: slices.clone(),
     };
     Import {
@@ -74,6 +118,7 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
         ips: service.cluster_ips.clone(),
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),
+        has_detour: false,
     }
     .with_external_ips(&service.external_ips)
 }
@@ -110,13 +155,13 @@ mod tests {
         );
         let mut services = ClusterServices::default();
         assert!(services.replace(&of("10.96.0.1"), &here));
-        assert_eq!(services.all().keys().collect::<Vec<_>>(), [&pods, &web]);
-        let first = Arc::clone(&services.all()[&web]);
+        assert_eq!(services.all.keys().collect::<Vec<_>>(), [&pods, &web]);
+        let first = Arc::clone(&services.all[&web]);
         assert_eq!(first.ips, ["10.96.0.1".parse::<std::net::IpAddr>().unwrap()]);
         assert_eq!(first.clusters[&here].slices[0].endpoints.len(), 1);
         assert!(!services.replace(&of("10.96.0.1"), &here));
-        assert!(Arc::ptr_eq(&first, &services.all()[&web]));
+        assert!(Arc::ptr_eq(&first, &services.all[&web]));
         assert!(services.replace(&Manifests::default(), &here));
-        assert!(services.all().is_empty());
+        assert!(services.all.is_empty());
     }
 }

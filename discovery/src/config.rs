@@ -64,6 +64,8 @@ pub struct KubernetesSection {
     pub check_dns: bool,
     /// Whether policies of Istio apply. Default: false, because Istio may still use them.
     pub istio_kinds: bool,
+    /// Taints and conditions that announce the end of a node. Default: those of AWS, Karpenter, GKE and AKS.
+    pub node_notices: Vec<String>,
 }
 
 impl Default for KubernetesSection {
@@ -76,6 +78,16 @@ impl Default for KubernetesSection {
             local_first: true,
             check_dns: true,
             istio_kinds: false,
+            node_notices: [
+                "aws-node-termination-handler/spot-itn",
+                "aws-node-termination-handler/asg-lifecycle-termination",
+                "karpenter.sh/disrupted",
+                "cloud.google.com/impending-node-termination",
+                "PreemptionScheduled",
+                "VMEventScheduled",
+            ]
+            .map(str::to_owned)
+            .into(),
         }
     }
 }

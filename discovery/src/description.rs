@@ -105,6 +105,8 @@ mod tests {
             gateways: description.gateways.external.clone(),
             network_gateways: description.gateways.network.clone(),
             lease: Lease::Alive,
+            labels: Default::default(),
+            steering: Default::default(),
         };
         assert!(description.matches(&known));
         let other_place = Locality {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tombolo_clusterset::merge::Conflict;
 use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
 use tombolo_clusterset::{
-    ClusterId, ClusterView, Export, ExportRecord, Import, Lease, ServiceKey, Snapshot, Version,
+    ClusterId, ClusterView, Export, ExportRecord, Import, Lease, ServiceKey, Snapshot, Steering, Version,
 };
 use tombolo_wire::local::ClusterSite;
 
@@ -36,6 +36,8 @@ pub struct Inputs<'a> {
     /// Clusters of the same network to which a tunnel has been up. None if the gateways carry all flows between clusters, so
     /// that the shared network is not used.
     pub proven: Option<&'a BTreeSet<ClusterId>>,
+    /// Whether kube-proxy prefers local endpoints, unless a service says otherwise.
+    pub local_first: bool,
     /// Wall clock, milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
 }
@@ -47,6 +49,8 @@ pub struct ImportView {
     /// The usable imports of `services`, in the form of a snapshot.
     usable: SharedMap<ServiceKey, Import>,
     exports: SharedMap<ServiceKey, LocalExport>,
+    /// When the next stage begins, for each import whose detour is ending.
+    detours_end_ms: BTreeMap<ServiceKey, u64>,
 }
 
 impl ImportView {
@@ -84,6 +88,13 @@ impl ImportView {
                 Some(import) => drop(self.usable.insert(key.clone(), Arc::clone(import))),
                 None => drop(self.usable.remove(key)),
             }
+            match view
+                .as_ref()
+                .and_then(|view| view.state.as_ref()?.detour.ends_ms())
+            {
+                Some(at_ms) => self.detours_end_ms.insert(key.clone(), at_ms),
+                None => self.detours_end_ms.remove(key),
+            };
             if let Some(view) = view {
                 self.services.insert(key.clone(), view);
             }
@@ -102,6 +113,16 @@ impl ImportView {
         }
     }
 
+    /// The imports whose detour goes to its next stage when they are updated.
+    #[must_use]
+    pub fn ended_detours(&self, now_unix_ms: u64) -> BTreeSet<ServiceKey> {
+        let ended = self
+            .detours_end_ms
+            .iter()
+            .filter(|(_, at_ms)| **at_ms <= now_unix_ms);
+        ended.map(|(key, _)| key.clone()).collect()
+    }
+
     fn refresh_export(&mut self, inputs: Inputs<'_>, key: &ServiceKey) {
         let own = &inputs.site.cluster;
         let export = inputs
@@ -112,7 +133,6 @@ impl ImportView {
             self.exports.remove(key);
             return;
         };
-        let granted = inputs.watched.grants.by_export.get(&(key.clone(), own.clone()));
         let admitted = inputs
             .watched
             .records
@@ -123,7 +143,7 @@ impl ImportView {
             key: key.clone(),
             spec,
             slices,
-            granted: granted.cloned(),
+            granted: inputs.watched.grants.importers(key, own),
         };
         if self.exports.get(key).is_none_or(|old| **old != local) {
             self.exports.insert(key.clone(), Arc::new(local));
@@ -163,6 +183,8 @@ impl ImportView {
                 gateways: Vec::new(),
                 network_gateways: Vec::new(),
                 lease: Lease::Unknown,
+                steering: Steering::default(),
+                labels: BTreeMap::new(),
             });
         own.locality = site.locality.clone();
         own.network = site.network.clone();

@@ -31,6 +31,7 @@ pub mod cache;
 pub mod cluster_services;
 pub mod config;
 pub mod description;
+pub mod detour;
 pub mod drill_start;
 pub mod export_identities;
 pub mod export_view;

@@ -17,6 +17,7 @@ use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::{ClusterId, Import, Locality, ServiceKey, SlicePort, Snapshot, Verdicts};
 use tombolo_wire::v1;
 
+use crate::detour::Detour;
 use crate::manifest::{Change, Manifests};
 
 /// An observation of the platform.
@@ -139,6 +140,10 @@ pub struct ImportState {
     pub import: Arc<Import>,
     /// The addresses that the platform must assign.
     pub required: RequiredAddresses,
+    /// Whether kube-proxy must send all its flows to the gateway.
+    pub detour: Detour,
+    /// Whether this cluster has ready endpoints, but too few for its flows.
+    pub is_short_of_endpoints: bool,
     /// `Ready` of the ServiceImport.
     pub conditions: Vec<Condition>,
 }
@@ -152,8 +157,8 @@ pub struct RequiredAddresses {
     /// Remote endpoints of a headless service that need a local address, each with its own ports under merged names. At most
     /// [`MAX_STAND_INS`](crate::vip::MAX_STAND_INS). An endpoint that becomes unready keeps its address.
     pub stand_ins: BTreeMap<(ClusterId, IpAddr), BTreeSet<SlicePort>>,
-    /// Ports for which the gateways need a listener: each port that a cluster on another network serves; for a headless
-    /// service, each port of each endpoint in `stand_ins`.
+    /// Ports for which the gateways need a listener: each port that a cluster on another network serves; all ports
+    /// during a detour; for a headless service, each port of each endpoint in `stand_ins`.
     pub gateway_ports: BTreeSet<GatewayPort>,
 }
 

@@ -51,6 +51,7 @@ pub struct Reconciler {
     configured_locality: Locality,
     gateways: OwnGateways,
     denied: BTreeSet<Namespace>,
+    local_first: bool,
     own_trust: Trust,
     manifests: Option<Manifests>,
     identities: ExportIdentities,
@@ -88,6 +89,8 @@ pub struct Setup {
     pub gateways: Vec<SocketAddr>,
     /// Namespaces whose services are never exported.
     pub denied: BTreeSet<Namespace>,
+    /// Whether kube-proxy prefers local endpoints, unless a service says otherwise.
+    pub local_first: bool,
     /// Trust bundle of this cluster's identity. Used until the cache or a broker supplies one.
     pub own_trust: Trust,
     /// Where the addresses of imports come from.
@@ -115,6 +118,7 @@ impl Reconciler {
             site,
             gateways,
             denied,
+            local_first,
             own_trust,
             addresses,
         } = setup;
@@ -126,6 +130,7 @@ impl Reconciler {
                 network: Vec::new(),
             },
             denied,
+            local_first,
             own_trust,
             manifests: None,
             identities: restored.identities,
@@ -322,7 +327,7 @@ impl Reconciler {
     }
 
     fn mark_changes_dirty(&mut self, changes: &Changes) {
-        if changes.all || changes.members {
+        if changes.all || changes.members || changes.steering {
             self.forget_unproven();
             self.dirty = Dirty::All;
         } else if changes.services.is_empty() {

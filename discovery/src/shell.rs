@@ -4,6 +4,7 @@ pub mod agent;
 pub mod background;
 pub mod broker_channel;
 pub mod directory;
+mod drain_reports;
 pub mod identity;
 pub mod join;
 mod key_sets;

@@ -75,6 +75,8 @@ pub struct Changes {
     pub services: BTreeSet<ServiceKey>,
     /// Anything changed, for example a lease.
     pub any: bool,
+    /// The share, weight or cost of a member changed.
+    pub steering: bool,
     /// Members joined, left or moved to another network.
     pub members: bool,
     /// A drill began or ended.
@@ -108,6 +110,10 @@ impl ClustersetState {
                     .get(&view.id)
                     .is_none_or(|old| old.network != view.network);
                 changes.members |= moved;
+                changes.steering |= self
+                    .members
+                    .get(&view.id)
+                    .is_some_and(|old| old.steering != view.steering);
                 if member.has_published {
                     self.published.insert(view.id.clone());
                 } else {
@@ -136,6 +142,13 @@ impl ClustersetState {
                 let holders = clusters("reservation.clusters", &reservation.clusters)?;
                 self.grants.reserved.insert(namespace, holders);
                 changes.all = true;
+            }
+            Entry::Confinement(confinement) => {
+                let (namespace, label) = (
+                    namespace(&confinement.namespace)?,
+                    convert::label_text(&confinement.label)?,
+                );
+                changes.all |= self.grants.confined.insert(namespace, label).is_none();
             }
             Entry::Trust(bundle) => {
                 self.trust = trust(bundle)?;
@@ -190,6 +203,10 @@ impl ClustersetState {
                 self.grants.reserved.remove(&namespace(reserved)?);
                 changes.all = true;
             }
+            Key::Confinement(confined) => {
+                self.grants.confined.remove(&namespace(confined)?);
+                changes.all = true;
+            }
             Key::Drill(id) => {
                 self.drills.remove(&DrillId(*id));
                 changes.drills = true;
@@ -229,6 +246,12 @@ impl ClustersetState {
                 clusters,
             })
         });
+        let confinements = self.grants.confined.iter().map(|(namespace, label)| {
+            Entry::Confinement(v1::Confinement {
+                namespace: namespace.to_string(),
+                label: label.clone(),
+            })
+        });
         let trust = Entry::Trust(self.trust.to_bundle());
         let brokers = Entry::Brokers(v1::Brokers {
             addresses: self.brokers.clone(),
@@ -238,6 +261,7 @@ impl ClustersetState {
             .chain(records)
             .chain(grants)
             .chain(reservations)
+            .chain(confinements)
             .chain([trust, brokers]);
         all.map(|entry| v1::Entry { entry: Some(entry) }).collect()
     }

@@ -313,6 +313,11 @@ fn hosts<'a>(
         if verdict == Verdict::Withdraw {
             continue;
         }
+        // The service's name omits a drained cluster, but the names of its pods still resolve.
+        let verdict = match imported.steering.is_drained() {
+            true => Verdict::LastResort,
+            false => verdict,
+        };
         let mut hosts: BTreeMap<String, Host> = BTreeMap::new();
         for slice in &imported.slices {
             let ports: Vec<_> = imported

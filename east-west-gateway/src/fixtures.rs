@@ -78,6 +78,8 @@ pub(crate) fn view(id: &str, gateways: &[&str]) -> ClusterView {
         gateways: gateways.iter().map(|text| text.parse().unwrap()).collect(),
         network_gateways: Vec::new(),
         lease: Lease::Alive,
+        labels: Default::default(),
+        steering: Default::default(),
     }
 }
 
@@ -87,6 +89,7 @@ pub(crate) fn imported(ports: Vec<ServicePort>, slices: Vec<EndpointSlice>) -> I
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     }
 }
 
@@ -150,6 +153,7 @@ fn imports() -> Vec<Import> {
                     imported(web(), vec![slice(&both, &["10.2.0.1", "10.2.0.2", "10.2.0.3"])]),
                 ),
             ]),
+            has_detour: false,
         },
         Import {
             gateway_ports: BTreeMap::new(),
@@ -163,6 +167,7 @@ fn imports() -> Vec<Import> {
                     vec![slice(&[("http", Protocol::Tcp, 8080)], &["10.2.0.9"])],
                 ),
             )]),
+            has_detour: false,
         },
         Import {
             gateway_ports: BTreeMap::new(),
@@ -170,6 +175,7 @@ fn imports() -> Vec<Import> {
             spec: spec(ServiceType::Headless, vec![port("sql", Protocol::Tcp, 5432)]),
             ips: vec![],
             clusters: BTreeMap::from([(cluster("kind"), db)]),
+            has_detour: false,
         },
     ]
 }

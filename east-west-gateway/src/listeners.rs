@@ -182,7 +182,8 @@ impl Listeners {
         import.clusters.iter().any(|(cluster, imported)| {
             let pinned = target.endpoint.as_ref();
             pinned.is_none_or(|(only, _)| only == cluster)
-                && self.is_reached(cluster, imported.loss_policy, snapshot, links)
+                && ((import.has_detour && *cluster == snapshot.cluster)
+                    || self.is_reached(cluster, imported.loss_policy, snapshot, links))
                 && imported.endpoints(port, None).any(|(endpoint, _)| {
                     endpoint.readiness != Readiness::NotReady
                         && pinned.is_none_or(|(_, only)| *only == endpoint.address)
@@ -190,7 +191,7 @@ impl Listeners {
         })
     }
 
-    /// Whether this gateway forwards flows to `cluster`. With gateway ports it forwards to other clusters only, because
+    /// Whether this gateway forwards flows to `cluster` without a detour. With gateway ports it forwards to other clusters only, because
     /// Kubernetes itself routes to local endpoints.
     fn is_reached(
         &self,

@@ -24,6 +24,7 @@ use tombolo_wire::local::{
     AgentConnection, ClusterSite, DrillFeed, Interest, POD_REQUEST_MAX, Sidecars, SnapshotFeed,
 };
 use tombolo_wire::v1::agent_server::AgentServer;
+use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::mesh_server::MeshServer;
 
 use crate::calls::CallReports;
@@ -273,6 +274,7 @@ async fn serve_sidecars(
             .concurrency_limit_per_connection(CALLS_MAX)
             .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(AgentServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
+            .add_service(DrainReportsServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .serve_with_incoming_shutdown(&mut connections, end);
         let late = async {
             drop(is_ending.wait_for(|is_ending| *is_ending).await);

@@ -18,6 +18,7 @@ use tombolo_wire::local::{
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::Agent;
+use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tombolo_wire::v1::mesh_server::Mesh;
 use tombolo_wire::version::negotiate;
 use tonic::{Request, Response, Status, Streaming};
@@ -170,6 +171,17 @@ impl Mesh for SidecarServer {
             .lock()
             .add(source, namespace.clone(), request.into_inner(), now)?;
         Ok(Response::new(v1::ConfirmReply {}))
+    }
+}
+
+#[tonic::async_trait]
+impl DrainReports for SidecarServer {
+    async fn report(
+        &self,
+        request: Request<v1::DrainReport>,
+    ) -> Result<Response<v1::DrainReportReply>, Status> {
+        certified(&request)?;
+        self.agent.drain_client().report(request.into_inner()).await
     }
 }
 

@@ -23,7 +23,7 @@ use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
-use crate::telemetry::{Direction, End, FlowError, FlowRecord};
+use crate::telemetry::{Direction, DrainedCall, End, FlowError, FlowRecord};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
@@ -52,7 +52,8 @@ struct Opening {
 /// Where a flow goes.
 #[derive(Debug, Clone)]
 enum Destination {
-    /// An import. With `own_last`, the platform has sent the flow here because it is meant for another cluster.
+    /// An import. With `own_last`, the platform has sent the flow here because it is meant for another cluster, unless the
+    /// import has a detour.
     Import { own_last: bool },
     /// An export of this cluster.
     Export,
@@ -170,7 +171,8 @@ impl Gateway {
                 admission,
             } = *opening;
             admission?;
-            let attempts = self.route(caller, (&id, target.endpoint.as_ref()), &destination)?;
+            let attempts;
+            (attempts, record.drained) = self.route(caller, (&id, target.endpoint.as_ref()), &destination)?;
             let route = Route::new(record.info.callee.clone(), address, attempts);
             Ok((
                 permit,
@@ -202,13 +204,13 @@ impl Gateway {
         (client, source): (SocketAddr, Option<&SpiffeId>),
         (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
         destination: &Destination,
-    ) -> Result<Vec<Attempt>, FlowError> {
+    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), FlowError> {
         let side = match destination {
             Destination::Import { .. } => Side::Import,
             Destination::Export => Side::Export,
             Destination::Relay(cluster) => {
                 let (cluster, endpoint) = (cluster.clone(), endpoint.map(|(_, address)| *address));
-                return Ok(vec![Attempt::Cluster { cluster, endpoint }]);
+                return Ok((vec![Attempt::Cluster { cluster, endpoint }], None));
             }
         };
         let process = &self.upstream.process;
@@ -219,15 +221,21 @@ impl Gateway {
             policies: None,
         };
         let identity = || source.map_or_else(|| process.identity.id().to_string(), ToString::to_string);
-        let mut attempts =
+        let (mut attempts, drained) =
             self.upstream
                 .attempts(view, (id, endpoint), affinity_key(client.ip(), identity))?;
-        if let Destination::Import { own_last: true } = destination {
+        let has_detour = || {
+            snapshot
+                .imports
+                .get(&id.service)
+                .is_some_and(|import| import.has_detour)
+        };
+        if matches!(destination, Destination::Import { own_last: true }) && !has_detour() {
             attempts.sort_by_key(|attempt| attempt.cluster().is_none());
         }
         self.rules
             .keep_allowed(&self.upstream.telemetry, ((client, source), id), &mut attempts)?;
-        Ok(attempts)
+        Ok((attempts, drained))
     }
 }
 

@@ -164,7 +164,7 @@ impl Outbound {
         &self,
         (mut stream, protocol): (Stream, Protocol),
         destination: &Destination,
-        record: &FlowRecord<'_>,
+        record: &mut FlowRecord<'_>,
     ) -> Result<ControlFlow<(Stream, BackendConnection), (Stream, Version)>, FlowError> {
         let mut server_name = None;
         if self.needs_server_name(destination) {
@@ -222,9 +222,9 @@ impl Outbound {
         &self,
         destination: &Destination,
         server_name: Option<Box<str>>,
-        record: &FlowRecord<'_>,
+        record: &mut FlowRecord<'_>,
     ) -> Result<Box<Route>, NoRoute> {
-        let (process, flow) = (&self.upstream.process, &record.info);
+        let (process, client) = (&self.upstream.process, record.info.client);
         let snapshot = &process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
         let policies = process.compiler.of(snapshot);
         let attempts = match destination {
@@ -234,13 +234,16 @@ impl Outbound {
                     side: Side::Import,
                     policies: Some(&policies),
                 };
-                let id = PortId::of_target(*scope, target, flow.callee.protocol());
+                let id = PortId::of_target(*scope, target, record.info.callee.protocol());
                 if target.endpoint.is_none()
-                    && let Some(route) = self.routed(view, &id, server_name.as_deref(), flow.client)?
+                    && let Some(route) = self.routed(view, &id, server_name.as_deref(), record)?
                 {
                     return Ok(route);
                 }
-                (self.upstream).attempts(view, (&id, target.endpoint.as_ref()), self.affinity(flow.client))?
+                let attempts;
+                (attempts, record.drained) =
+                    (self.upstream).attempts(view, (&id, target.endpoint.as_ref()), self.affinity(client))?;
+                attempts
             }
             Destination::Address(address, sidecar) => {
                 let sidecar = (sidecar.clone())
@@ -249,7 +252,7 @@ impl Outbound {
                 vec![Attempt::Endpoint { address, peer }]
             }
         };
-        Ok(Box::new(Route::new(flow.callee.clone(), flow.client, attempts)))
+        Ok(Box::new(Route::new(record.info.callee.clone(), client, attempts)))
     }
 
     fn affinity(&self, client: SocketAddr) -> IpAddr {

@@ -1,5 +1,6 @@
 //! Records flows and requests for metrics, the access log, traces and the tap.
 
+mod drain;
 mod end;
 mod export;
 mod flow;
@@ -14,6 +15,8 @@ use tombolo_daemon::log_limit::LogLimit;
 use tombolo_observability::Observer;
 use tombolo_observability::report::Report;
 
+use self::drain::DrainCounts;
+pub(crate) use self::drain::{DrainedCall, DrainedService};
 pub use self::end::{End, ErrorKind, FlowError};
 pub(crate) use self::flow::FlowRecord;
 pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics};
@@ -36,6 +39,7 @@ pub(crate) struct Telemetry {
     pub(crate) observer: Arc<Observer>,
     /// The faults of a drill, with the counts for its report.
     pub(crate) faults: Faults,
+    pub(crate) drain: DrainCounts,
     /// For denied and audited calls.
     pub(crate) access_lines: LogLimit,
     /// The zone of this process, as the endpoints of its pod or node show it.
@@ -50,6 +54,7 @@ impl Telemetry {
             metrics,
             observer,
             faults: Faults::default(),
+            drain: DrainCounts::default(),
             access_lines: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
             zone: ArcSwapOption::empty(),
         }

@@ -32,7 +32,7 @@ use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_observability::Observer;
 use tombolo_tunnel::LocalIdentity;
-use tombolo_wire::local::SnapshotFeed;
+use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 
 use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
@@ -121,6 +121,11 @@ impl Upstream {
             external: External::default(),
             connector: Connector::new(settings.tunnels, settings.own),
         })
+    }
+
+    /// Sends `agent` the calls that a running drain concerns, for as long as the process runs.
+    pub async fn report_drains(self: Arc<Self>, agent: AgentConnection) {
+        self.telemetry.drain.report(&agent).await;
     }
 
     /// The ejected endpoints of all service ports.

@@ -140,6 +140,7 @@ fn import(at: u32, port: u16) -> Result<Import> {
         ips: vec![IpAddr::V4(address(at))],
         clusters: BTreeMap::new(),
         gateway_ports: BTreeMap::new(),
+        has_detour: false,
     })
 }
 

@@ -145,6 +145,7 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
             .collect(),
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     };
     #[expect(clippy::expect_used, reason = "the names are valid")]
     let name = |text: &str| {
@@ -170,5 +171,6 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
         ips: vec![cluster_ip(number)],
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),
+        has_detour: false,
     }
 }

@@ -121,6 +121,7 @@ impl Member {
             protocol_version: PROTOCOL_VERSION,
             incarnation,
             revision,
+            confinements: true,
         };
         let events = client.watch(request).await?.into_inner();
         tasks.spawn(follow(events, self.position.clone(), self.listens.clone()));
@@ -232,6 +233,7 @@ async fn renew(sender: mpsc::Sender<v1::PublishRequest>, every: Duration) -> Res
         let renewal = request_of(Request::RenewLease(v1::PublishRenewLease {
             unix_ms,
             problems: Vec::new(),
+            follows_drains: true,
         }));
         sender.send(renewal).await?;
     }

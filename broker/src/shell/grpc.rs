@@ -1,7 +1,8 @@
 //! The gRPC services. The caller's identity decides which ones it may call. Without a certificate, only
-//! `Membership.Join` is allowed. Agents may call Membership and Sync, operators may call Operator, and brokers may
+//! `Membership.Join` is allowed. Agents may call Membership, Sync and DrainReports, operators may call Operator, and brokers may
 //! call Peer.
 
+mod drains;
 mod gate;
 mod membership;
 mod operator;
@@ -23,6 +24,7 @@ use tombolo_wire::v1;
 use tombolo_wire::version::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, negotiate};
 use tonic::{Request, Status};
 
+pub use drains::DrainService;
 pub use gate::{Rule, certified};
 pub use membership::MembershipService;
 pub use operator::OperatorService;

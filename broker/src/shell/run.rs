@@ -12,6 +12,7 @@ use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_trust::{Permit, server_config, server_config_optional_client};
+use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::membership_server::MembershipServer;
 use tombolo_wire::v1::operator_server::OperatorServer;
 use tombolo_wire::v1::peer_server::PeerServer;
@@ -22,7 +23,9 @@ use super::authority::Authority;
 use super::boot::{self, BootError, BootState};
 use super::config::{Config, Timing};
 use super::connect::Peers;
-use super::grpc::{Broker, MembershipService, OperatorService, PeerService, SyncService, certified};
+use super::grpc::{
+    Broker, DrainService, MembershipService, OperatorService, PeerService, SyncService, certified,
+};
 use super::leader_tasks::LeaderTasks;
 use super::metrics::Metrics;
 use super::own_identity::OwnIdentity;
@@ -198,12 +201,14 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let membership = MembershipServer::new(MembershipService::new(Arc::clone(&broker)));
     let sync = SyncServer::new(SyncService::new(Arc::clone(&broker)));
     let operator = OperatorServer::new(OperatorService::new(Arc::clone(&broker)));
+    let drains = DrainReportsServer::new(DrainService(Arc::clone(&broker)));
     let services = server()
         .timeout(REQUEST_TIMEOUT)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .concurrency_limit_per_connection(REQUESTS_PER_CONNECTION)
         .add_service(limited!(membership, MEMBERSHIP_MESSAGE_MAX_BYTES))
         .add_service(certified(limited!(sync)))
+        .add_service(certified(limited!(drains)))
         .add_service(certified(limited!(operator)));
     let drain = shutdown.clone();
     tasks.essential("api", async move {

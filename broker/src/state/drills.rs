@@ -67,6 +67,9 @@ impl Entry<'_> {
                 running: running.drill.id,
             });
         }
+        if let Some(running) = self.state.running_drain() {
+            return Err(Refusal::DrainRunning(running.cluster.clone()));
+        }
         check_shape(&drill)?;
         for cluster in [&drill.target, &drill.from] {
             if !self.state.members.contains_key(cluster) {

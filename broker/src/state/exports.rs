@@ -130,6 +130,9 @@ impl Entry<'_> {
         if all > EXPORTS_MAX_BYTES {
             return Err(Refusal::TooManyBytes { key, bytes: all });
         }
+        if known.is_none() {
+            self.derive_grant(&key, &cluster);
+        }
         // The first acceptance of a UID fixes its precedence. A re-created export has a new UID and gets a new
         // precedence.
         let (admitted, created_ms) = match known {
@@ -193,6 +196,7 @@ impl Entry<'_> {
         if by_cluster.is_empty() {
             self.state.exports.remove(key);
         }
+        self.derive_grant(key, cluster);
     }
 }
 

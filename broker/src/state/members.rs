@@ -1,7 +1,7 @@
 //! Members: joins, certificate renewals, publish epochs, leases, removal.
 
 use bytes::Bytes;
-use tombolo_clusterset::{ClusterId, ClusterView, Lease};
+use tombolo_clusterset::{ClusterId, ClusterView, Lease, Steering};
 use tombolo_trust::{CLOCK_SKEW_MAX, Fingerprint};
 
 use super::tokens::millis;
@@ -43,6 +43,14 @@ pub struct Member {
     pub keys: Vec<IssuedKey>,
     /// The newest intermediate certificate, DER.
     pub intermediate: Bytes,
+}
+
+impl Member {
+    /// Whether an operator has changed its share, weight, cost or labels.
+    #[must_use]
+    pub fn has_settings(&self) -> bool {
+        self.view.steering != Steering::default() || !self.view.labels.is_empty()
+    }
 }
 
 /// Result of a successful join check.
@@ -115,6 +123,11 @@ impl Entry<'_> {
         let publish_epoch = replaced
             .as_ref()
             .map_or(self.state.epoch_floor, |old| old.publish_epoch + 1);
+        // A rebuilt cluster stays drained until an operator undrains it.
+        let settings = replaced
+            .as_ref()
+            .map(|old| (old.view.steering, old.view.labels.clone()));
+        let (steering, labels) = settings.unwrap_or_default();
         self.deny(&cluster, replaced.into_iter().flat_map(|old| old.keys));
         if let Some(token) = self.state.tokens.get_mut(&token) {
             token.used_by = Some(issued.key);
@@ -127,6 +140,8 @@ impl Entry<'_> {
                 gateways: description.gateways,
                 network_gateways: description.network_gateways,
                 lease: Lease::Unknown,
+                steering,
+                labels,
             },
             joined: self.index,
             trust_acked: 0,
@@ -172,7 +187,8 @@ impl Entry<'_> {
         })
     }
 
-    /// Removes a member that leaves or is evicted: its exports, its lease and the trust in its keys. Grants are kept.
+    /// Removes a member that leaves or is evicted: its exports, its lease, its settings and the trust in its keys.
+    /// Grants are kept.
     /// Otherwise a cluster that joins again would offer restricted services to every cluster.
     pub(super) fn remove_member(&mut self, cluster: &ClusterId) -> Verdict {
         let member = self
@@ -183,6 +199,10 @@ impl Entry<'_> {
         // Above the last granted epoch, so that old streams of this cluster stay refused if it joins again.
         self.state.epoch_floor = self.state.epoch_floor.max(member.publish_epoch + 1);
         self.deny(cluster, member.keys);
+        self.state.drains.remove(cluster);
+        if !member.view.labels.is_empty() {
+            self.derive_grants();
+        }
         self.changed.insert(EntryKey::Member(cluster.clone()));
         let exports = self.remove_exports(|_, exporter| exporter == cluster);
         Ok(Reply::Removed { exports })

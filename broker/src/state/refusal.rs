@@ -179,6 +179,34 @@ pub enum Refusal {
     )]
     OperatorsNeedUpgrade,
 
+    // Drains and the settings of clusters.
+    #[error(
+        "a drain of {0} is running; one drain or drill at a time: wait, or end it with `tombolo undrain {0} --now`"
+    )]
+    DrainRunning(ClusterId),
+    #[error("{0}")]
+    DrainSchedule(String),
+    #[error(
+        "calls to {} cannot leave {cluster}; `tombolo drain {cluster} --dry-run` says why, and --force drains the other services",
+        shortened_list(.services, SERVICES_NAMED)
+    )]
+    DrainLeavesCalls {
+        cluster: ClusterId,
+        services: Vec<ServiceKey>,
+    },
+    #[error("cluster {0} would have more than {most} labels; remove some with --remove-label", most = tombolo_clusterset::steering::LABELS_MAX)]
+    TooManyLabels(ClusterId),
+    #[error(
+        "no cluster has the label {0}, so no call could cross clusters; first run `tombolo cluster set CLUSTER --label {0}=VALUE`"
+    )]
+    LabelUnused(String),
+    #[error("{most} namespaces are confined, the maximum; free some with `tombolo grant unconfine`", most = limits::CONFINEMENTS_MAX)]
+    TooManyConfinements,
+    #[error(
+        "drains, confinements and the settings of clusters need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+    )]
+    SteeringNeedsUpgrade,
+
     // Drills.
     #[error("drill {id} is running; one at a time: wait, or stop it with `tombolo drill stop`", id = running.0)]
     DrillRunning { running: DrillId },
@@ -243,6 +271,7 @@ impl Refusal {
             | Self::UnknownTrustRevision { .. }
             | Self::BrokerIdZero
             | Self::OperatorRevokesItself
+            | Self::DrainSchedule(_)
             | Self::DrillTooLong(_)
             | Self::DrillTooShort
             | Self::DrillRate(_)
@@ -269,6 +298,10 @@ impl Refusal {
             | Self::RotationLags { .. }
             | Self::BrokerRetired(_)
             | Self::LastBroker(_)
+            | Self::DrainRunning(_)
+            | Self::DrainLeavesCalls { .. }
+            | Self::LabelUnused(_)
+            | Self::SteeringNeedsUpgrade
             | Self::DrillRunning { .. }
             | Self::DrillNotExported { .. }
             | Self::DrillNeedsUpgrade
@@ -282,6 +315,8 @@ impl Refusal {
             | Self::TooManyEndpoints { .. }
             | Self::TooManyBytes { .. }
             | Self::TooManyGrants
+            | Self::TooManyLabels(_)
+            | Self::TooManyConfinements
             | Self::TooManyOperators
             | Self::TooManyReservations
             | Self::TooManyBrokers => Class::Exhausted,

@@ -2,14 +2,16 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, ServiceKey};
+use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Namespace, ServiceKey};
 use tombolo_trust::TokenId;
+use tombolo_wire::v1;
 
 use super::messages::{self as stored, Body};
 use super::records::{
     load_broker, load_grant, load_operator, load_reservation, load_trust_domain, store_broker, store_grant,
     store_reservation,
 };
+use super::steering::{store_cluster_change, store_confinement};
 use super::{Corrupt, FIRST, FORMAT, array, format, required};
 use crate::command::{Batch, Command, Join, RotationStep, StreamPosition};
 
@@ -208,6 +210,22 @@ fn store(command: &Command) -> stored::Command {
             drill: drill.0,
             report: report.clone(),
         }),
+        Command::StartDrain {
+            cluster,
+            schedule,
+            force,
+        } => Body::StartDrain(v1::StartDrainRequest {
+            cluster: cluster.to_string(),
+            schedule: Some(schedule.into()),
+            force: *force,
+        }),
+        Command::CancelDrain { cluster } => Body::CancelDrain(cluster.to_string()),
+        Command::ReportDrain { cluster, report } => Body::ReportDrain(stored::ReportDrain {
+            cluster: cluster.to_string(),
+            report: Some(report.as_ref().into()),
+        }),
+        Command::SetCluster { cluster, change } => Body::SetCluster(store_cluster_change(cluster, change)),
+        Command::Confine { namespace, label } => Body::Confine(store_confinement(namespace, label.as_ref())),
         Command::Tick => Body::Tick(stored::Tick {}),
     };
     stored::Command { body: Some(body) }
@@ -360,6 +378,26 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 cluster: cluster_id(&report.cluster)?,
                 drill: DrillId(report.drill),
                 report: report.report,
+            },
+            Body::StartDrain(start) => Command::StartDrain {
+                cluster: cluster_id(&start.cluster)?,
+                schedule: required("schedule", start.schedule.as_ref())?.try_into()?,
+                force: start.force,
+            },
+            Body::CancelDrain(cluster) => Command::CancelDrain {
+                cluster: cluster_id(&cluster)?,
+            },
+            Body::ReportDrain(report) => Command::ReportDrain {
+                cluster: cluster_id(&report.cluster)?,
+                report: Box::new(required("report", report.report.as_ref())?.try_into()?),
+            },
+            Body::SetCluster(request) => Command::SetCluster {
+                cluster: cluster_id(&request.cluster)?,
+                change: (&request).try_into()?,
+            },
+            Body::Confine(confinement) => Command::Confine {
+                namespace: Namespace::parse(&confinement.namespace)?,
+                label: Some(confinement.label).filter(|label| !label.is_empty()),
             },
             Body::Tick(stored::Tick {}) => Command::Tick,
         },

@@ -7,6 +7,7 @@
 //! | 3 | positions in publish streams: `OpenStream`, `InStream`, `Member::said` |
 //! | 4 | drills of kind `http-fault` |
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
+//! | 6 | drains, settings and labels of clusters, confinements |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -35,8 +36,11 @@ const HTTP_FAULTS: u32 = 4;
 /// Adds operators that were created or revoked.
 const OPERATORS: u32 = 5;
 
+/// Adds drains, the settings and labels of clusters, and confinements.
+const STEERING: u32 = 6;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = OPERATORS;
+pub const FORMAT: u32 = STEERING;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -70,6 +74,11 @@ fn of_command(command: &Command) -> u32 {
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
         Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
+        Command::StartDrain { .. }
+        | Command::CancelDrain { .. }
+        | Command::ReportDrain { .. }
+        | Command::SetCluster { .. }
+        | Command::Confine { .. } => STEERING,
         _ => FIRST,
     }
 }
@@ -100,7 +109,15 @@ pub fn format_of_state(state: &State) -> u32 {
     let drills = running.chain(finished).map(of_drill);
     let members = state.members.values().map(of_member);
     let operators = (!state.operators.is_empty()).then_some(OPERATORS);
-    members.chain(drills).chain(operators).max().unwrap_or(FIRST)
+    let has_settings = state.members.values().any(Member::has_settings);
+    let steering =
+        (has_settings || !state.drains.is_empty() || !state.confined.is_empty()).then_some(STEERING);
+    members
+        .chain(drills)
+        .chain(operators)
+        .chain(steering)
+        .max()
+        .unwrap_or(FIRST)
 }
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
@@ -123,6 +140,7 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
     let refused = |command: &Command| {
         Outcome::from(Err(match of_command(command) {
             OPERATORS => Refusal::OperatorsNeedUpgrade,
+            STEERING => Refusal::SteeringNeedsUpgrade,
             _ => Refusal::DrillNeedsUpgrade,
         }))
     };

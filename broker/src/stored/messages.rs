@@ -18,7 +18,7 @@ pub(super) struct Batch {
 pub(super) struct Command {
     #[prost(
         oneof = "Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
     )]
     pub body: Option<Body>,
 }
@@ -79,6 +79,24 @@ pub(super) enum Body {
     AddOperator(String),
     #[prost(message, tag = "27")]
     RevokeOperator(RevokeOperator),
+    #[prost(message, tag = "28")]
+    StartDrain(v1::StartDrainRequest),
+    #[prost(string, tag = "29")]
+    CancelDrain(String),
+    #[prost(message, tag = "30")]
+    ReportDrain(ReportDrain),
+    #[prost(message, tag = "31")]
+    SetCluster(v1::SetClusterRequest),
+    #[prost(message, tag = "32")]
+    Confine(v1::Confinement),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ReportDrain {
+    #[prost(string, tag = "1")]
+    pub cluster: String,
+    #[prost(message, optional, tag = "2")]
+    pub report: Option<v1::DrainReport>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -357,6 +375,10 @@ pub(super) struct State {
     pub retired: Vec<u64>,
     #[prost(message, repeated, tag = "17")]
     pub operators: Vec<Operator>,
+    #[prost(message, repeated, tag = "18")]
+    pub drains: Vec<v1::Drain>,
+    #[prost(message, repeated, tag = "19")]
+    pub confinements: Vec<v1::Confinement>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tombolo_clusterset::{ClusterId, ClusterView, Drill, ExportRecord, Label};
+use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::{ClusterId, ClusterView, Drill, ExportRecord, Label, Namespace};
 use tombolo_trust::TokenId;
 
 use super::messages as stored;
@@ -12,6 +13,7 @@ use super::records::{
     load_broker, load_fingerprint, load_grant, load_operator, load_reservation, load_trust_domain,
     store_broker, store_grant, store_reservation,
 };
+use super::steering::store_confinement;
 use super::{Corrupt, FORMAT, array, format, required};
 use crate::command::StreamPosition;
 use crate::state::{
@@ -38,6 +40,8 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         drills,
         brokers,
         operators,
+        confined,
+        drains,
     } = state;
     let finished = |drill: &FinishedDrill| stored::FinishedDrill {
         drill: Some((&drill.drill).into()),
@@ -77,6 +81,11 @@ pub fn encode_state(state: &State) -> Vec<u8> {
             .active
             .iter()
             .map(|(id, addresses)| store_broker(*id, addresses))
+            .collect(),
+        drains: drains.values().map(Into::into).collect(),
+        confinements: confined
+            .iter()
+            .map(|(namespace, label)| store_confinement(namespace, Some(label)))
             .collect(),
         retired: brokers.retired.iter().copied().collect(),
         operators: operators
@@ -155,6 +164,15 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
             Standing::Active
         };
         state.operators.insert(load_operator(&operator.name)?, standing);
+    }
+    for drain in &stored_state.drains {
+        let drain = Drain::try_from(drain)?;
+        state.drains.insert(drain.cluster.clone(), drain);
+    }
+    for confinement in stored_state.confinements {
+        state
+            .confined
+            .insert(Namespace::parse(&confinement.namespace)?, confinement.label);
     }
     state.drills = load_drills(stored_state.running, stored_state.finished)?;
     let active = stored_state

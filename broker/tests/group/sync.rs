@@ -268,6 +268,7 @@ async fn a_silent_member_loses_its_lease_and_regains_it() {
         .send(Request::RenewLease(v1::PublishRenewLease {
             unix_ms: 0,
             problems: Vec::new(),
+            follows_drains: true,
         }))
         .await;
     assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));
@@ -287,7 +288,11 @@ async fn operators_see_the_problems_of_members_that_publish() {
         is_warning: false,
     };
     let renewal = |problems: Vec<v1::ClusterProblem>| {
-        Request::RenewLease(v1::PublishRenewLease { unix_ms: 0, problems })
+        Request::RenewLease(v1::PublishRenewLease {
+            unix_ms: 0,
+            problems,
+            follows_drains: true,
+        })
     };
     publisher.send(renewal(vec![problem.clone()])).await;
     assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));

@@ -2,12 +2,14 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod commands;
+mod drains;
 mod drills;
 mod group;
 mod joining;
 mod log;
 mod publishing;
 mod replays;
+mod residency;
 mod streams;
 
 use std::collections::BTreeSet;

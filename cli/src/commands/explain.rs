@@ -196,7 +196,7 @@ struct Port {
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Tier {
-    /// `zone`, `region`, `cluster`, `remote`, `last resort` or `terminating`.
+    /// `zone`, `region`, `cluster`, `remote`, `drained`, `last resort` or `terminating`.
     rank: &'static str,
     /// Share of new flows, 0 to 1.
     share: f64,
@@ -276,6 +276,7 @@ fn explain_service(
         .cloned()
         .collect();
     let mut findings = services::unserved_exports(records, Some(&key));
+    findings.extend(services::ineffective_annotations(records, Some(&key)));
     findings.extend(services::conditions(observed, Some(&key)));
     findings.extend(services::failed_listeners(observed.cluster.as_str(), &failed));
     findings.extend(reported(observed.cluster.as_str(), &observed.inspect.problems));
@@ -392,6 +393,7 @@ fn rank_word(rank: Rank) -> &'static str {
         Rank::Region => "region",
         Rank::Cluster => "cluster",
         Rank::Remote(_) => "remote",
+        Rank::Drained(_) => "drained",
         Rank::LastResort(_) => "last resort",
         Rank::Terminating => "terminating",
         Rank::Unhealthy => "unhealthy",

@@ -1,5 +1,7 @@
 //! `tombolo grant`: which clusters may import an export, and which may export from a namespace.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use serde::Serialize;
 use tombolo_clusterset::policy::Grants;
@@ -8,7 +10,7 @@ use tombolo_wire::v1;
 
 use crate::args::{Grant, Target};
 use crate::operator::view::{Source, View};
-use crate::operator::{BrokerConnector, status_error};
+use crate::operator::{BrokerConnector, BrokerRecords, status_error};
 use crate::output::{print, print_line, table};
 
 /// A restricted export. JSON kind `grants`.
@@ -29,11 +31,19 @@ struct Reservation {
     clusters: Vec<String>,
 }
 
+/// A namespace whose calls stay among clusters with the same label. Its exports are listed with the grants that follow.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Confinement {
+    namespace: String,
+    label: String,
+}
+
 #[derive(Debug, Serialize)]
 struct Listing {
     source: Source,
     items: Vec<Item>,
     reserved: Vec<Reservation>,
+    confined: Vec<Confinement>,
 }
 
 pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
@@ -71,6 +81,20 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
             reserve(target, &namespace, Vec::new()).await?;
             print_line(&format!("every cluster may export from {namespace}"))
         }
+        Grant::Confine { namespace, by } => {
+            confine(target, &namespace, by.clone()).await?;
+            print_line(&confined_text(
+                &View::gather(target).await?.records,
+                &namespace,
+                &by,
+            ))
+        }
+        Grant::Unconfine { namespace } => {
+            confine(target, &namespace, String::new()).await?;
+            print_line(&format!(
+                "{namespace} is not confined; explicit grants still apply"
+            ))
+        }
         Grant::List => {
             let view = View::gather(target).await?;
             if view.source.from == crate::operator::view::From::Agent {
@@ -80,6 +104,7 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
                 source: view.source,
                 items: items(&view.records.grants),
                 reserved: reserved(&view.records.grants),
+                confined: confined(&view.records.grants),
             };
             print(target.output, "grants", &listing, text)
         }
@@ -107,7 +132,49 @@ fn text(listing: &Listing) -> String {
             .map(|item| [item.namespace.clone(), item.clusters.join(",")]);
         parts.push(table(["NAMESPACE", "EXPORTERS"], rows));
     }
+    if !listing.confined.is_empty() {
+        let rows = listing
+            .confined
+            .iter()
+            .map(|item| [item.namespace.clone(), item.label.clone()]);
+        parts.push(table(["NAMESPACE", "CONFINED BY"], rows));
+    }
     parts.join("\n\n")
+}
+
+/// An empty `label` ends the confinement.
+async fn confine(target: &Target, namespace: &Namespace, label: String) -> Result<()> {
+    let mut client = BrokerConnector::from_target(target)?.connect().await?;
+    let namespace = namespace.to_string();
+    let committed = client.set_confinement(v1::Confinement { namespace, label }).await;
+    committed.map(drop).map_err(|status| status_error(&status))
+}
+
+/// The groups of clusters that the label forms.
+fn confined_text(records: &BrokerRecords, namespace: &Namespace, label: &str) -> String {
+    let mut groups: BTreeMap<Option<&String>, Vec<&str>> = BTreeMap::new();
+    for (id, member) in &records.members {
+        groups
+            .entry(member.view.labels.get(label))
+            .or_default()
+            .push(id.as_str());
+    }
+    let lines = groups.into_iter().map(|(value, clusters)| match value {
+        Some(value) => format!("\n  {label}={value}: {}", clusters.join(", ")),
+        None => format!("\n  without {label}, so each alone: {}", clusters.join(", ")),
+    });
+    format!(
+        "calls to the services of {namespace} stay within these groups:{}",
+        lines.collect::<String>()
+    )
+}
+
+fn confined(grants: &Grants) -> Vec<Confinement> {
+    let confinement = |(namespace, label): (&Namespace, &String)| Confinement {
+        namespace: namespace.to_string(),
+        label: label.clone(),
+    };
+    grants.confined.iter().map(confinement).collect()
 }
 
 /// Reserves a namespace for `clusters`. An empty list removes the reservation.

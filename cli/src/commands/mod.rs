@@ -8,8 +8,10 @@ mod bug_report;
 mod ca;
 mod capture;
 mod check;
+mod cluster;
 mod convert;
 pub(crate) mod dashboard;
+mod drain;
 mod drill;
 mod explain;
 mod get;
@@ -33,7 +35,7 @@ use anyhow::{Result, bail};
 use clap::CommandFactory;
 
 use crate::args::{
-    Access, Args, Broker, BrokerCommand, Command, Explain, ExplainCommand, Get, GetCommand, Target,
+    Access, Args, Broker, BrokerCommand, Cluster, Command, Explain, ExplainCommand, Get, GetCommand, Target,
 };
 use crate::{roles, up};
 
@@ -96,6 +98,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,
         Command::Grant(command) => grant::run(&target, command).await?,
+        Command::Drain(args) => return drain::drain(&target, args).await,
+        Command::Undrain(args) => return drain::undrain(&target, args).await,
+        Command::Cluster(Cluster::Set(args)) => cluster::set(&target, args).await?,
         Command::Status => return status::run(&target).await,
         Command::Get(args) => get(&target, args).await?,
         Command::Dashboard(args) => dashboard::run(&target, args).await?,

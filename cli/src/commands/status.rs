@@ -138,7 +138,7 @@ pub(crate) async fn run(target: &Target) -> Result<ExitCode> {
 
 /// The group status from every broker that answers. Also asks brokers that are known only from the replies of
 /// others, so that the result does not depend on which broker `--broker` names.
-async fn groups(target: &Target) -> Vec<v1::GroupStatusReply> {
+pub(super) async fn groups(target: &Target) -> Vec<v1::GroupStatusReply> {
     let Ok(connector) = BrokerConnector::from_target(target) else {
         return Vec::new();
     };
@@ -173,7 +173,7 @@ async fn query_brokers(
 }
 
 /// API addresses of all brokers in `reply`.
-fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = SocketAddr> {
+pub(super) fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = SocketAddr> {
     reply
         .brokers
         .iter()
@@ -335,6 +335,7 @@ mod tests {
             unix_ms: 0,
             removed: Vec::new(),
             problems: Vec::new(),
+            outdated_members: Vec::new(),
         }
     }
 

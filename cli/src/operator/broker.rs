@@ -249,7 +249,12 @@ async fn connect(broker: SocketAddr, identity: &Path) -> Result<Channel> {
 
 /// The error message that the broker sent.
 pub(crate) fn status_error(status: &tonic::Status) -> anyhow::Error {
-    anyhow!("{}", status.message())
+    match (status.code(), status.message()) {
+        (tonic::Code::Unimplemented, "") => {
+            anyhow!("the broker is too old for this command; upgrade the brokers first")
+        }
+        (_, message) => anyhow!("{message}"),
+    }
 }
 
 #[cfg(test)]

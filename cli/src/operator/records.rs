@@ -104,6 +104,11 @@ impl BrokerRecords {
                 let clusters = clusters("reservation.clusters", &reservation.clusters)?;
                 self.grants.reserved.insert(namespace, clusters);
             }
+            Entry::Confinement(confinement) => {
+                let namespace = Namespace::parse(&confinement.namespace)
+                    .map_err(|error| InvalidField::new("confinement.namespace", error.to_string()))?;
+                self.grants.confined.insert(namespace, confinement.label);
+            }
             Entry::Trust(trust) => self.trust = Some(trust),
             Entry::Drill(drill) => {
                 self.drill = Some(Drill::try_from(&drill).map_err(|invalid| invalid.within("drill"))?);
@@ -173,6 +178,8 @@ mod tests {
             gateways: vec!["127.0.0.1:7443".into()],
             network_gateways: Vec::new(),
             lease: v1::Lease::Alive.into(),
+            labels: Default::default(),
+            steering: Default::default(),
         };
         v1::Member {
             view: Some(view),

@@ -347,7 +347,7 @@ fn plan_of(
     let own = snapshot.clusters.get(&snapshot.cluster);
     let from = own.map_or_else(Locality::default, |view| view.locality.clone());
     let usual = plan(snapshot, import, service_port, None, &from, signals);
-    let arranged = localities.and_then(|rules| Map::new(snapshot, &usual, &from).arranged(&usual, rules));
+    let arranged = localities.and_then(|rules| Map::new(snapshot, import, &from).arranged(&usual, rules));
     Some(arranged.unwrap_or(usual))
 }
 

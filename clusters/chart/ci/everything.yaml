@@ -12,6 +12,7 @@ nodeSelector: { kubernetes.io/arch: arm64 }
 tolerations:
   - { key: dedicated, operator: Equal, value: edge, effect: NoSchedule }
 localFirst: false
+nodeNotices: [example.org/ending]
 deniedNamespaces: [kube-system, payments]
 brokers: ["192.0.2.9:7400", "[2001:db8::9]:7400"]
 gateway:

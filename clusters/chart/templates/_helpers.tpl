@@ -50,6 +50,9 @@ mesh_socket = "/var/lib/tombolo-mesh/mesh.sock"
 system_namespace = {{ .Release.Namespace | quote }}
 denied_namespaces = {{ include "tombolo.tomlArray" (append .Values.deniedNamespaces .Release.Namespace) }}
 local_first = {{ .Values.localFirst }}
+{{- with .Values.nodeNotices }}
+node_notices = {{ include "tombolo.tomlArray" . }}
+{{- end }}
 {{- if not .Values.dns.hook }}
 check_dns = false
 {{- end }}

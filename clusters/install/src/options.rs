@@ -101,6 +101,8 @@ pub struct InstallOptions {
     pub tolerations: Vec<Toleration>,
     /// Whether kube-proxy prefers local endpoints.
     pub local_first: bool,
+    /// Taints and conditions that announce the end of a node. Empty: the default of the agent.
+    pub node_notices: Vec<String>,
     /// Namespaces whose Services cannot be exported.
     pub denied_namespaces: Vec<String>,
     /// Brokers to try in addition to those known to the agent.
@@ -176,6 +178,7 @@ impl InstallOptions {
             node_selector,
             tolerations,
             local_first,
+            node_notices,
             denied_namespaces,
             brokers,
             gateway,
@@ -240,6 +243,7 @@ impl InstallOptions {
                 .map(toleration)
                 .collect::<Result<_, _>>()?,
             local_first,
+            node_notices,
             denied_namespaces,
             brokers: addresses("brokers", brokers)?,
             gateway: gateway.try_into()?,

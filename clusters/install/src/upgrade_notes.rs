@@ -37,6 +37,12 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 3, 0),
         needs_mesh: false,
+        change: "calls that fail over are spread among equally near clusters, and reach farther ones if those have too few endpoints",
+        remedy: "to send most of them to one cluster, run `tombolo cluster set CLUSTER --weight 10000`",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: false,
         change: "gateways and sidecars send a part of the calls to an import to the next cluster while most endpoints of the nearest \
                  one are not ready, or many are ejected",
         remedy: "to keep calls in the caller's cluster, add `tombolo.io/locality: local-first` to `exportedAnnotations` of each ServiceExport",

@@ -45,6 +45,7 @@ pub(crate) struct Values {
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Value>,
     pub(crate) local_first: bool,
+    pub(crate) node_notices: Vec<String>,
     pub(crate) denied_namespaces: Vec<String>,
     pub(crate) brokers: Vec<String>,
     pub(crate) gateway: GatewayValues,

@@ -61,6 +61,7 @@ pub fn draw<'a, C: Located>(tiers: &'a [Tier<C>], flow: Draw<'_>, rng: &mut impl
                 flow.own_max - counts.get(flow.cluster).unwrap_or(&0)
             }
             Rank::Remote(_) | Rank::LastResort(_) => flow.remote_max,
+            Rank::Drained(_) => flow.own_max.max(flow.remote_max),
             // These tiers can hold endpoints of several clusters.
             Rank::Terminating | Rank::Unhealthy => tier.candidates.len(),
         };

@@ -1,51 +1,77 @@
 //! In which order clusters are tried.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::Signals;
+use super::{Rank, Signals};
 use crate::locality::Locality;
 use crate::name::ClusterId;
+use crate::policy::prefers_cheapest;
 use crate::reachability::{Verdict, verdict};
 use crate::snapshot::{Import, ImportedCluster, Snapshot};
+use crate::steering::{Cost, DEFAULT_WEIGHT};
 
 /// One exporter of an import, in its place.
 pub(super) struct RankedExporter<'a> {
     pub(super) id: &'a ClusterId,
     pub(super) imported: &'a ImportedCluster,
-    /// Place among the other clusters of the same verdict, 0 the nearest.
-    pub(super) position: u16,
+    /// The rank of its ready endpoints. Those of the own cluster may have a nearer one than [`Rank::Cluster`].
+    pub(super) rank: Rank,
+    /// Its place in the order of preference. Clusters with the same one share flows.
+    pub(super) group: u16,
     pub(super) verdict: Verdict,
 }
 
-/// The exporters: the own cluster first, then by nearness, each with its verdict.
+/// The exporters in the order of [`nearest_first`], each with its verdict.
 pub(super) fn clusters<'a>(
     snapshot: &'a Snapshot,
     import: &'a Import,
     from: &Locality,
     signals: &Signals,
 ) -> Vec<RankedExporter<'a>> {
-    let (mut used, mut last) = (0u16, 0u16);
-    nearest_first(snapshot, import, from, signals)
-        .into_iter()
-        .map(|(id, imported)| {
+    let (mut used, mut drained, mut last) = (0..u16::MAX, 0..u16::MAX, 0..u16::MAX);
+    let next = |positions: &mut Range<u16>| positions.next().unwrap_or(u16::MAX);
+    let exporters = by_distance(snapshot, import, from, signals);
+    // One cluster gets the calls while all is well, so that they have one latency and one cache. Settings and losses spread them.
+    let is_spread = prefers_cheapest(&import.spec)
+        || exporters.iter().any(|(_, id, imported)| {
+            imported.steering.weight != DEFAULT_WEIGHT
+                || verdict_over(snapshot, id, imported, signals) != Verdict::Use
+        });
+    let mut ids = exporters.iter().map(|(_, id, _)| *id);
+    let alone = ids.find(|id| !is_spread && !signals.hidden.contains(*id));
+    let groups = exporters.chunk_by(|a, b| a.0 == b.0 && Some(a.1) != alone);
+    let mut ranked = Vec::new();
+    for (equals, group) in groups.zip(0..u16::MAX) {
+        for (_, id, imported) in equals {
             let verdict = verdict_over(snapshot, id, imported, signals);
-            let count = if verdict == Verdict::Use {
-                &mut used
-            } else {
-                &mut last
+            let rank = match verdict {
+                Verdict::Use if imported.steering.is_drained() => Rank::Drained(next(&mut drained)),
+                Verdict::Use if **id == snapshot.cluster => Rank::Cluster,
+                Verdict::Use => Rank::Remote(next(&mut used)),
+                Verdict::LastResort | Verdict::Withdraw => Rank::LastResort(next(&mut last)),
             };
-            let position = *count;
-            if id != &snapshot.cluster {
-                *count = count.saturating_add(1);
-            }
-            RankedExporter {
+            ranked.push(RankedExporter {
                 id,
                 imported,
-                position,
+                rank,
+                group,
                 verdict,
-            }
-        })
-        .collect()
+            });
+        }
+    }
+    ranked
+}
+
+/// What orders exporters. The first field that differs decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Distance {
+    /// The same for all clusters, unless the service prefers the cheapest one.
+    cost: Cost,
+    is_remote: bool,
+    /// [`u128::MAX`] if the round trip is not measured.
+    rtt_steps: u128,
+    is_other_region: bool,
 }
 
 /// Clusters nearer to each other than this are equally far: the jitter of a path within one region.
@@ -60,7 +86,7 @@ pub fn rtt_grains(rtt: Duration) -> u128 {
     rtt.as_micros() * GRAINS_PER_STEP / RTT_STEP.as_micros()
 }
 
-/// The exporters, the own cluster first, then by nearness.
+/// The exporters, the own cluster first, then by nearness. If the service prefers the cheapest cluster, the cost comes before both.
 ///
 /// RTT counts in steps of [`RTT_STEP`] from the nearest other exporter, so that noise between two equally distant clusters does not
 /// reorder them. A cluster without a measured RTT comes after those with one.
@@ -70,22 +96,38 @@ pub(crate) fn nearest_first<'a>(
     from: &Locality,
     signals: &Signals,
 ) -> Vec<(&'a ClusterId, &'a ImportedCluster)> {
+    let exporters = by_distance(snapshot, import, from, signals).into_iter();
+    exporters.map(|(_, id, imported)| (id, imported)).collect()
+}
+
+fn by_distance<'a>(
+    snapshot: &Snapshot,
+    import: &'a Import,
+    from: &Locality,
+    signals: &Signals,
+) -> Vec<(Distance, &'a ClusterId, &'a ImportedCluster)> {
     let home = home_region(snapshot, from);
     let grains = |id: &ClusterId| signals.link(id).rtt.map(rtt_grains);
     let others = import.clusters.keys().filter(|id| **id != snapshot.cluster);
     let nearest = others.filter_map(grains).min().unwrap_or(0);
-    let far = |id: &ClusterId| {
-        let rtt = grains(id).map(|rtt| rtt.saturating_sub(nearest) / GRAINS_PER_STEP);
+    let counts_cost = prefers_cheapest(&import.spec);
+    let with_distance = |(id, imported): (&'a ClusterId, &'a ImportedCluster)| {
         let same_region = !home.is_empty()
             && snapshot
                 .clusters
                 .get(id)
                 .is_some_and(|view| view.locality.region == home);
-        (id != &snapshot.cluster, rtt.is_none(), rtt, !same_region)
+        let distance = Distance {
+            cost: (imported.steering.cost.filter(|_| counts_cost)).unwrap_or(Cost(u64::MAX)),
+            is_remote: id != &snapshot.cluster,
+            rtt_steps: grains(id).map_or(u128::MAX, |rtt| rtt.saturating_sub(nearest) / GRAINS_PER_STEP),
+            is_other_region: !same_region,
+        };
+        (distance, id, imported)
     };
-    let mut exporters: Vec<(&ClusterId, &ImportedCluster)> = import.clusters.iter().collect();
+    let mut exporters: Vec<_> = import.clusters.iter().map(with_distance).collect();
     // The sort is stable and the map ordered: equals stay in the order of their ids.
-    exporters.sort_by_key(|(id, _)| far(id));
+    exporters.sort_by_key(|(distance, ..)| *distance);
     exporters
 }
 

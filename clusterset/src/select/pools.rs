@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::clusters::{self, Demand, Offer};
 use super::spill::{self, capacity};
 use super::{Candidate, LeftOut, Plan, Preference, Rank, SHARE_ALL, Tier};
 use crate::endpoint::{Endpoint, Protocol};
 use crate::name::ClusterId;
+use crate::steering::Steering;
 
 /// Candidates by rank, before the tiers get their shares.
 #[derive(Debug)]
@@ -14,9 +16,20 @@ pub(crate) struct Pools {
     /// The own cluster takes all flows while it has a healthy endpoint.
     is_local_first: bool,
     by_rank: BTreeMap<Rank, Pool>,
-    /// The highest share of each cluster. [`Rank::Cluster`] means the caller's cluster.
-    limits: BTreeMap<Rank, u32>,
+    /// [`Rank::Cluster`] means the caller's cluster.
+    clusters: BTreeMap<Rank, Exporter>,
+    pub(super) demand: Demand,
     ejected: Vec<Candidate>,
+}
+
+/// What decides the share of a cluster, besides the health of its endpoints.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Exporter {
+    /// See [`Offer::group`].
+    pub(super) group: u16,
+    /// Its highest share, if others can take the rest.
+    pub(super) limit: u32,
+    pub(super) steering: Steering,
 }
 
 /// Endpoints of one rank.
@@ -33,7 +46,8 @@ impl Pools {
             preference,
             is_local_first,
             by_rank: BTreeMap::new(),
-            limits: BTreeMap::new(),
+            clusters: BTreeMap::new(),
+            demand: Demand::default(),
             ejected: Vec::new(),
         }
     }
@@ -48,9 +62,8 @@ impl Pools {
         }
     }
 
-    /// The cluster with this rank takes at most `share`, if others can take the rest.
-    pub(super) fn limit(&mut self, cluster: Rank, share: u32) {
-        self.limits.insert(cluster, share);
+    pub(super) fn describe(&mut self, cluster: Rank, exporter: Exporter) {
+        self.clusters.insert(cluster, exporter);
     }
 
     pub(crate) fn into_plan(
@@ -89,19 +102,19 @@ impl Pools {
         let (own, others): (Vec<_>, Vec<_>) = self.by_rank.iter().partition(|(rank, _)| rank.is_own());
         let healthy: usize = own.iter().map(|(_, pool)| pool.healthy.len()).sum();
         let total: usize = own.iter().map(|(_, pool)| pool.total).sum();
-        let limited = |rank: Rank, capacity: u32| {
-            let limit = self.limits.get(&rank).copied().unwrap_or(SHARE_ALL);
-            (rank, capacity.min(limit))
-        };
+        let own_cluster = self.offer(Rank::Cluster, healthy, total);
         let own_cluster = match self.is_local_first && healthy > 0 {
-            true => (Rank::Cluster, SHARE_ALL),
-            false => limited(Rank::Cluster, capacity(healthy, total)),
+            true => Offer {
+                capacity: SHARE_ALL,
+                ..own_cluster
+            },
+            false => own_cluster,
         };
         let others = others
             .into_iter()
-            .map(|(rank, pool)| limited(*rank, capacity(pool.healthy.len(), pool.total)));
-        let clusters: Vec<(Rank, u32)> = [own_cluster].into_iter().chain(others).collect();
-        let mut of_clusters = spill::by_rank(&clusters).into_iter();
+            .map(|(rank, pool)| self.offer(*rank, pool.healthy.len(), pool.total));
+        let offers: Vec<Offer> = [own_cluster].into_iter().chain(others).collect();
+        let mut of_clusters = clusters::shares(&offers, self.demand).into_iter();
 
         let within: Vec<u32> = own
             .into_iter()
@@ -114,5 +127,21 @@ impl Pools {
         let mut shares = spill::divide(of_clusters.next().unwrap_or(0), &within);
         shares.extend(of_clusters);
         shares
+    }
+
+    fn offer(&self, rank: Rank, healthy: usize, total: usize) -> Offer {
+        let cluster = self.clusters.get(&rank).copied().unwrap_or(Exporter {
+            group: 0,
+            limit: SHARE_ALL,
+            steering: Steering::default(),
+        });
+        Offer {
+            rank,
+            group: cluster.group,
+            capacity: capacity(healthy, total).min(cluster.limit),
+            healthy,
+            weight: cluster.steering.weight,
+            accepted_percent: cluster.steering.accepted_percent,
+        }
     }
 }

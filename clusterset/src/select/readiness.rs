@@ -3,11 +3,14 @@
 //! Two ready endpoints of 30 are too few after an outage, but enough during a scale-up from two. So the ready endpoints are compared
 //! with the number that is usually ready, which a client learns from the service's past.
 
+use super::clusters::Demand;
 use super::spill::part;
 use super::{SHARE_ALL, each_once};
 use crate::endpoint::{Endpoint, Readiness};
 use crate::export::ServicePort;
-use crate::snapshot::{Import, Snapshot};
+use crate::name::ClusterId;
+use crate::policy::min_ready;
+use crate::snapshot::Import;
 
 /// Endpoints take at most this multiple of their usual load. A rollout that first doubles the pods then stays in the cluster.
 const OVERLOAD_MAX: u64 = 2;
@@ -22,14 +25,24 @@ const SCALE_UP_MAX: usize = 5;
 /// How many endpoints of the own cluster are usually ready at `port` of `import`. `before` is the previous result.
 #[must_use]
 pub fn usually_ready(
-    snapshot: &Snapshot,
+    own: &ClusterId,
     import: &Import,
     port: &ServicePort,
     before: Option<usize>,
 ) -> Option<usize> {
-    let own = import.clusters.get(&snapshot.cluster).into_iter();
-    let endpoints = each_once(own.flat_map(|own| own.endpoints(port, None)));
-    Counts::of(endpoints.into_values()).usual(before)
+    Counts::of_own(own, import, port).usual(before)
+}
+
+/// Whether the own cluster has ready endpoints at `port`, but too few for its flows.
+#[must_use]
+pub fn is_short_of_endpoints(
+    own: &ClusterId,
+    import: &Import,
+    port: &ServicePort,
+    usual: Option<usize>,
+) -> bool {
+    let counts = Counts::of_own(own, import, port);
+    counts.ready > 0 && counts.capacity(usual, min_ready(&import.spec)) < SHARE_ALL
 }
 
 /// The endpoints of one cluster, without those that terminate.
@@ -49,13 +62,31 @@ impl Counts {
         counts
     }
 
-    /// The share of flows that the ready endpoints can take.
-    pub(super) fn capacity(self, usually_ready: Option<usize>) -> u32 {
-        match self.usual(usually_ready).map(|usual| usual.min(self.all)) {
-            Some(usual) if usual >= ENDPOINTS_MIN => {
+    fn of_own(own: &ClusterId, import: &Import, port: &ServicePort) -> Self {
+        let own = import.clusters.get(own).into_iter();
+        Self::of(each_once(own.flat_map(|own| own.endpoints(port, None))).into_values())
+    }
+
+    /// The share of flows that the ready endpoints can take. The service may name how many it needs: `min_ready`.
+    pub(super) fn capacity(self, usually_ready: Option<usize>, min_ready: Option<usize>) -> u32 {
+        match (
+            min_ready,
+            self.usual(usually_ready).map(|usual| usual.min(self.all)),
+        ) {
+            (Some(needed), _) => part(self.ready, needed, SHARE_ALL.into()),
+            (None, Some(usual)) if usual >= ENDPOINTS_MIN => {
                 part(self.ready, usual, OVERLOAD_MAX * u64::from(SHARE_ALL))
             }
             _ => SHARE_ALL,
+        }
+    }
+
+    /// How many endpoints the flows of this cluster need.
+    pub(super) fn demand(self, usually_ready: Option<usize>, min_ready: Option<usize>) -> Demand {
+        let usual = self.usual(usually_ready).unwrap_or(self.all);
+        let usual = Some(usual).filter(|usual| *usual >= ENDPOINTS_MIN);
+        Demand {
+            endpoints: min_ready.or(usual).unwrap_or(0),
         }
     }
 
@@ -82,7 +113,7 @@ mod tests {
         for &(ready, all, expected) in steps {
             let counts = Counts { ready, all };
             usual = counts.usual(usual);
-            assert_eq!(counts.capacity(usual), expected, "{ready} of {all}");
+            assert_eq!(counts.capacity(usual, None), expected, "{ready} of {all}");
         }
     }
 
@@ -99,6 +130,13 @@ mod tests {
         check(&[(30, 30, 10_000), (0, 0, 10_000), (9, 30, 6_000)]);
         // The client has started during the outage.
         check(&[(1, 30, 666), (9, 30, 6_000)]);
+    }
+
+    #[test]
+    fn a_service_can_say_how_many_endpoints_it_needs() {
+        // Pending pods are in no slice.
+        let capacity = |ready| Counts { ready, all: ready }.capacity(None, Some(10));
+        assert_eq!([2, 9, 10, 30].map(capacity), [2_000, 9_000, 10_000, 10_000]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 use super::*;
 use crate::fixtures::{World, endpoint, id, port};
+use crate::policy::{CHEAPEST, LOCAL_FIRST, LOCALITY_ANNOTATION, MIN_READY_ANNOTATION};
 use crate::reachability::{Lease, LinkState};
+use crate::steering::{Cost, Steering};
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -598,4 +600,81 @@ proptest! {
             prop_assert!(best.rank == Rank::Zone && first.cluster == world.snapshot.cluster, "{first:?} before {best:?}");
         }
     }
+}
+
+/// Three equally near clusters with two endpoints each. `home` has `own` of them.
+fn with_equal_neighbours(own: &[&str]) -> World {
+    let mut world = World::new();
+    for (cluster, block) in [("a", 1), ("b", 2), ("c", 3)] {
+        let addresses = [1, 2].map(|host| format!("10.{block}.0.{host}"));
+        world = (world.member(cluster, "us"))
+            .serves(cluster, ready(&[&addresses[0], &addresses[1]]))
+            .link(cluster, LinkState::Up, Some(10));
+    }
+    match own {
+        [] => world,
+        own => world.serves("home", ready(own)),
+    }
+}
+
+fn steer(mut world: World, cluster: &str, change: impl Fn(&mut Steering)) -> World {
+    change(&mut world.import.clusters.get_mut(&id(cluster)).unwrap().steering);
+    world
+}
+
+/// The clusters that get flows, each with its share in percent.
+fn percentages(world: &World) -> String {
+    let tiers = planned(world, &zone("")).tiers.into_iter();
+    let used = tiers.filter(|tier| tier.share > 0);
+    let shares = used.map(|tier| format!("{} {}", tier.candidates[0].cluster, (tier.share + 50) / 100));
+    shares.collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn equally_near_clusters_share_only_calls_that_fail_over_or_have_weights() {
+    let caller = with_equal_neighbours(&[]);
+    assert_eq!(percentages(&caller), "a 100");
+    let lost = caller.clone().link("a", LinkState::Down, None);
+    assert_eq!(percentages(&lost), "b 50, c 50");
+    let weighted = steer(caller, "c", |steering| steering.weight = 200);
+    assert_eq!(percentages(&weighted), "a 25, b 25, c 50");
+    let failing = with_equal_neighbours(&["10.0.0.1"]).eject("home", "10.0.0.1");
+    assert_eq!(percentages(&failing), "a 33, b 33, c 33");
+}
+
+#[test]
+fn a_drain_moves_its_share_and_leaves_a_last_resort() {
+    let at = |percent| {
+        let world = with_equal_neighbours(&["10.0.0.1"]);
+        let mut world = steer(world, "home", |steering| steering.accepted_percent = percent);
+        let annotations = &mut world.import.spec.annotations;
+        annotations.insert(LOCALITY_ANNOTATION.into(), LOCAL_FIRST.into());
+        world
+    };
+    assert_eq!(percentages(&at(70)), "home 70, a 10, b 10, c 10");
+    assert_eq!(percentages(&at(0)), "a 33, b 33, c 33");
+    for percent in [70, 0] {
+        let cut = |world: World, cluster| world.link(cluster, LinkState::Down, None);
+        let alone = ["a", "b", "c"].into_iter().fold(at(percent), cut);
+        assert_eq!(percentages(&alone), "home 100");
+    }
+}
+
+#[test]
+fn the_cheapest_cluster_takes_what_it_can() {
+    let mut world = with_equal_neighbours(&["10.0.0.1", "10.0.0.2"]);
+    for (cluster, cost) in [("home", 3), ("b", 1), ("c", 2)] {
+        world = steer(world, cluster, |steering| steering.cost = Some(Cost(cost)));
+    }
+    assert_eq!(
+        percentages(&world),
+        "home 100",
+        "the service has not asked for it"
+    );
+    let mut annotate = |name: &str, value: &str| {
+        world.import.spec.annotations.insert(name.into(), value.into());
+        percentages(&world)
+    };
+    assert_eq!(annotate(LOCALITY_ANNOTATION, CHEAPEST), "b 100");
+    assert_eq!(annotate(MIN_READY_ANNOTATION, "5"), "home 20, b 40, c 40");
 }

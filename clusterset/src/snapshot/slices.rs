@@ -47,15 +47,18 @@ impl EndpointChanges {
         let is_same = old.key == new.key
             && old.spec == new.spec
             && old.ips == new.ips
-            && old.gateway_ports == new.gateway_ports;
+            && old.gateway_ports == new.gateway_ports
+            && old.has_detour == new.has_detour;
         if !is_same || !has_same_clusters {
             return None;
         }
         let pairs = old.clusters.iter().zip(new.clusters.values());
         let mut different = pairs.filter(|((_, old), new)| old != new);
         let ((cluster, old), new) = different.next()?;
-        let is_same =
-            old.ports == new.ports && old.loss_policy == new.loss_policy && old.stand_ins == new.stand_ins;
+        let is_same = old.ports == new.ports
+            && old.loss_policy == new.loss_policy
+            && old.stand_ins == new.stand_ins
+            && old.steering == new.steering;
         if !is_same || different.next().is_some() {
             return None;
         }

@@ -5,6 +5,7 @@ pub mod confirmations;
 mod enforcement;
 pub mod entries;
 pub mod gateways;
+mod nodes;
 mod pod_labels;
 pub mod policies;
 mod queries;
@@ -72,6 +73,8 @@ pub struct Effects {
     pub gateways: bool,
     /// Whether traffic policies have changed.
     pub policies: bool,
+    /// Whether a Service with an annotation for failover has changed.
+    pub failover: bool,
     /// Objects that are ignored because they are invalid.
     pub unusable: Vec<InvalidObject>,
 }
@@ -99,6 +102,8 @@ pub struct Cache {
     imports: Store<CachedImport>,
     namespaces: Store<CachedNamespace>,
     nodes: Store<CachedNode>,
+    /// Names of the nodes with a notice.
+    ending_nodes: BTreeSet<String>,
     /// Pods in the system namespace.
     pods: Store<CachedPod>,
     /// Labels of all pods.
@@ -138,6 +143,7 @@ impl Cache {
             imports: Store::default(),
             namespaces: Store::default(),
             nodes: Store::default(),
+            ending_nodes: BTreeSet::new(),
             pods: Store::default(),
             pod_labels: Store::default(),
             confirmations: confirmations::Confirmations::default(),
@@ -256,8 +262,13 @@ impl Cache {
             .or(now.as_ref())
             .map(|manifest| manifest.key.clone())
         {
-            if self.is_exported(&key) {
-                // The derived Service has the same selector, so it may need an update.
+            let has_failover = before
+                .iter()
+                .chain(&now)
+                .any(|manifest| manifest.failover.is_some());
+            effects.failover |= has_failover;
+            if self.is_exported(&key) || has_failover {
+                // The derived Service has the same selector, and slices for failover have the same ports.
                 effects.dirty.insert(WorkItem::Service(key.clone()));
             }
             let ports = |manifest: &Option<Box<ServiceManifest>>| {
@@ -316,6 +327,14 @@ impl Cache {
         }
         if self.initial_reported {
             self.relabel_unnamed(&changed.id, [before, now], effects);
+        }
+        for service in before.iter().chain(&now).map(|slice| &slice.manifest.service) {
+            if self
+                .user_service(service)
+                .is_some_and(ServiceManifest::fails_over)
+            {
+                effects.dirty.insert(WorkItem::Service(service.clone()));
+            }
         }
         let service_now = now.map(|now| &now.manifest.service);
         if let Some(before) = before.map(|before| &before.manifest.service)

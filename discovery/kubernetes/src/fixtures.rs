@@ -108,6 +108,7 @@ pub(crate) fn import(ports: &[ServicePort]) -> Import {
         ips: Vec::new(),
         clusters: BTreeMap::new(),
         gateway_ports: BTreeMap::new(),
+        has_detour: false,
     }
 }
 
@@ -122,6 +123,7 @@ pub(crate) fn serve(import: &mut Import, cluster: &str, slices: Vec<EndpointSlic
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     };
     import.clusters.insert(id(cluster), imported);
 }
@@ -139,6 +141,8 @@ pub(crate) fn snapshot(others: &[(&str, &str)]) -> Snapshot {
             gateways: Vec::new(),
             network_gateways: Vec::new(),
             lease: Lease::Alive,
+            labels: Default::default(),
+            steering: Default::default(),
         };
         snapshot.clusters.insert(id(name), view);
     }
@@ -201,6 +205,8 @@ pub(crate) fn state(import: Import, snapshot: &Snapshot) -> Arc<ImportState> {
         import: Arc::new(import),
         required,
         conditions: Vec::new(),
+        detour: Default::default(),
+        is_short_of_endpoints: false,
     })
 }
 

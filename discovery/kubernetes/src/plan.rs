@@ -29,6 +29,7 @@ use tombolo_traffic::ObjectName;
 use crate::cache::OwnObjects;
 use crate::cache::entries::CachedExport;
 use crate::cache::store::ObjectId;
+use crate::desired::failover::FailoverService;
 use crate::desired::port_names::PortNames;
 use crate::desired::service::{NoServiceReason, derived, families, selected_pods, stand_in};
 use crate::desired::{self, ClusterSettings, OwnPod, ServedPorts};
@@ -173,6 +174,8 @@ pub struct PlanInput<'a> {
     pub export: Option<&'a CachedExport>,
     /// The pods that the Service with this name selects.
     pub service_pods: Option<&'a SelectedPods>,
+    /// The Service with this name, if its name fails over to other clusters.
+    pub failover: Option<FailoverService<'a>>,
     /// Whether the namespace exists and is not terminating.
     pub namespace_active: bool,
     /// Whether the cluster is leaving the clusterset.
@@ -345,7 +348,7 @@ fn plan_services(
     let pods = selected_pods(
         import,
         &input.view.snapshot.cluster,
-        input.service_pods,
+        input.service_pods.filter(|_| !slices::uses_detour(input, state)),
         selected_before,
     );
     let port_names = port_names(import, observed);

@@ -69,6 +69,8 @@ pub struct ReconcilerConfig {
     pub local_first: bool,
     /// Whether policies of Istio apply.
     pub istio_kinds: bool,
+    /// Taints and conditions that announce the end of a node.
+    pub node_notices: Vec<String>,
     /// The pod of this process.
     pub pod: OwnPod,
     /// Port on which the gateways accept tunnels. None if the gateways only connect to others.
@@ -240,7 +242,10 @@ impl Reconciler {
             Observation::Export(event) => self.cache.export_event(*event, &mut effects),
             Observation::Import(event) => self.cache.import_event(*event, &mut effects),
             Observation::Namespace(event) => self.cache.namespace_event(*event, &mut effects),
-            Observation::Node(event) => self.cache.node_event(*event, &mut effects),
+            Observation::Node(event) => {
+                self.cache
+                    .node_event(*event, &self.config.node_notices, &mut effects)
+            }
             Observation::Pod(event) => self.cache.pod_event(*event, &mut effects),
             Observation::PodLabels(event) => self.cache.pod_labels_event(*event, &mut effects),
             Observation::RunningSidecars(event) => self.cache.confirmations.running_event(*event),
@@ -270,9 +275,13 @@ impl Reconciler {
             namespaces,
             gateways,
             policies,
+            failover,
             unusable,
         } = effects;
         self.findings.is_outdated |= policies;
+        if failover {
+            self.refresh_cluster_problems();
+        }
         for unusable in unusable {
             tracing::warn!(%unusable, "an object is not valid");
         }

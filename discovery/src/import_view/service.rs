@@ -7,6 +7,8 @@ use std::sync::Arc;
 use tombolo_clusterset::conditions::{self, of_import};
 use tombolo_clusterset::endpoint::{IpFamily, Protocol, Readiness};
 use tombolo_clusterset::merge::{Conflict, MergeResult, merge};
+use tombolo_clusterset::policy::follows_drains;
+use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
 use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::{
     ClusterId, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort, ServiceSpec,
@@ -15,6 +17,7 @@ use tombolo_clusterset::{
 
 use super::{Inputs, records};
 use crate::addresses::{Addresses, RemoteEndpoint, RemoteEndpoints, ServiceAddresses};
+use crate::detour::{self, Detour};
 use crate::platform::{AssignmentProblem, ImportState, RequiredAddresses};
 use crate::port_changes::translate_port_names;
 use crate::vip::Holder;
@@ -34,7 +37,11 @@ pub(super) struct ServiceView {
     pub(super) is_usable: bool,
     pub(super) conflicts: Vec<(Conflict, String)>,
     pub(super) holders: BTreeSet<Holder>,
+    /// For each port, how many endpoints of this cluster are usually ready.
+    usually_ready: UsuallyReady,
 }
+
+type UsuallyReady = BTreeMap<(Protocol, u16), usize>;
 
 impl ServiceView {
     /// The import, if clients may use it.
@@ -91,6 +98,7 @@ pub(super) fn compute(
             is_usable: false,
             conflicts,
             holders: BTreeSet::new(),
+            usually_ready: UsuallyReady::new(),
         });
     }
     let families = match spec.service_type {
@@ -103,8 +111,12 @@ pub(super) fn compute(
         &remotes(&clusters, spec.service_type),
         inputs.now_unix_ms,
     );
+    let old = before.and_then(|view| view.state.as_ref());
+    let needs_detour = addresses.is_from_platform() && needs_detour(inputs, &spec, &clusters);
+    let detour = old.map_or(Detour::Off, |old| old.detour);
+    let detour = detour.next(needs_detour, inputs.now_unix_ms);
     let required = RequiredAddresses {
-        gateway_ports: gateway_ports(addresses, &clusters, &assigned, spec.service_type),
+        gateway_ports: gateway_ports(addresses, &clusters, &assigned, (spec.service_type, detour)),
         stand_ins: std::mem::take(&mut assigned.wanted_stand_ins)
             .into_iter()
             .map(|remote| (remote.clone(), ports_at(&clusters, &remote)))
@@ -136,8 +148,9 @@ pub(super) fn compute(
             .map(|(cluster, (imported, _))| (cluster, imported))
             .collect(),
         gateway_ports: assigned.gateway_ports,
+        has_detour: detour.is_listed(),
     };
-    let old = before.and_then(|view| view.state.as_ref());
+    let (usually_ready, is_short_of_endpoints) = own_readiness(&inputs.site.cluster, &import, before);
     let import = match old.filter(|old| *old.import == import) {
         Some(old) => Arc::clone(&old.import),
         None => Arc::new(import),
@@ -145,6 +158,8 @@ pub(super) fn compute(
     let state = ImportState {
         import,
         required,
+        detour,
+        is_short_of_endpoints,
         conditions: vec![of_import(&importing)],
     };
     let state = match old.filter(|old| ***old == state) {
@@ -157,7 +172,31 @@ pub(super) fn compute(
         is_usable: has_namespace && (has_address || !addresses.is_from_platform()),
         conflicts,
         holders: assigned.holders,
+        usually_ready,
     })
+}
+
+fn needs_detour(inputs: Inputs<'_>, spec: &ServiceSpec, clusters: &Contributions) -> bool {
+    let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported.steering));
+    detour::is_needed(
+        spec,
+        &exporters.collect::<Vec<_>>(),
+        &inputs.site.cluster,
+        inputs.local_first,
+    )
+}
+
+/// How many endpoints of the cluster `own` are usually ready, and whether a port has too few now.
+fn own_readiness(own: &ClusterId, import: &Import, before: Option<&ServiceView>) -> (UsuallyReady, bool) {
+    let (mut usual, mut is_short) = (UsuallyReady::new(), false);
+    for port in &import.spec.ports {
+        let place = (port.protocol, port.port);
+        let before = before.and_then(|view| view.usually_ready.get(&place).copied());
+        let now = usually_ready(own, import, port, before);
+        is_short |= is_short_of_endpoints(own, import, port, now);
+        usual.extend(now.map(|count| (place, count)));
+    }
+    (usual, is_short)
 }
 
 type Contributions = BTreeMap<ClusterId, (ImportedCluster, Reach)>;
@@ -192,7 +231,13 @@ fn contributions(
                 merged.spec.service_type,
             ),
         };
+        let member = inputs.watched.members.get(cluster);
+        let steering = member.map(|view| view.steering).unwrap_or_default();
         let imported = ImportedCluster {
+            steering: match follows_drains(&record.export.spec) {
+                true => steering,
+                false => steering.undrained(),
+            },
             ports: serves.iter().map(|(port, _)| port.clone()).collect(),
             slices,
             loss_policy: merged.loss_policy,
@@ -265,7 +310,7 @@ fn gateway_ports(
     addresses: &Addresses,
     clusters: &Contributions,
     assigned: &ServiceAddresses,
-    kind: ServiceType,
+    (kind, detour): (ServiceType, Detour),
 ) -> BTreeSet<GatewayPort> {
     let mut ports = BTreeSet::new();
     if !addresses.is_from_platform() {
@@ -273,7 +318,7 @@ fn gateway_ports(
     }
     let beyond = clusters
         .iter()
-        .filter(|(_, (_, reach))| *reach == Reach::Gateways);
+        .filter(|(_, (_, reach))| *reach == Reach::Gateways || detour != Detour::Off);
     for (cluster, (imported, _)) in beyond {
         for port in imported
             .ports

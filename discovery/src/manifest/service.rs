@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use serde::Deserialize;
 use tombolo_clusterset::endpoint::IpFamily;
 use tombolo_clusterset::export::{MAX_PORTS, SessionAffinity};
+use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
 use tombolo_clusterset::{ServiceKey, ServiceName, ServicePort};
 
 use super::documents::Document;
@@ -57,6 +59,16 @@ pub struct ServiceManifest {
     pub internal_traffic_policy: String,
     /// `trafficDistribution`. Empty if unset.
     pub traffic_distribution: String,
+    /// The value of [`FAILOVER_ANNOTATION`].
+    pub failover: Option<String>,
+}
+
+impl ServiceManifest {
+    /// Whether its name reaches other clusters while it has no ready endpoint.
+    #[must_use]
+    pub fn fails_over(&self) -> bool {
+        self.kind == ServiceKind::ClusterIp && self.failover.as_deref() == Some(FAILOVER_CLUSTERSET)
+    }
 }
 
 /// The used fields of a Service. `Text` is the type of its free texts.
@@ -204,6 +216,11 @@ impl<Text: Default + Into<String>> Raw<Text> {
             session_affinity_timeout_seconds,
             internal_traffic_policy: internal_traffic_policy.to_owned(),
             traffic_distribution: spec.traffic_distribution.into(),
+            failover: self
+                .metadata
+                .annotations
+                .get(FAILOVER_ANNOTATION)
+                .map(|value| excerpt(value)),
         })
     }
 }

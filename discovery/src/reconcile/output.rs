@@ -96,7 +96,13 @@ impl Reconciler {
         if !self.is_dirty() {
             return None;
         }
+        // Brokers cause a step every few seconds. Without them, a detour ends later.
+        let ended = self.imports.ended_detours(now_unix_ms);
+        if !ended.is_empty() {
+            self.mark_dirty(ended);
+        }
         let inputs = Inputs {
+            local_first: self.local_first,
             site: &self.site,
             watched: self.watch.current(),
             exports: &self.exports.exports,
@@ -120,7 +126,7 @@ impl Reconciler {
         let mut snapshot = self
             .imports
             .snapshot(&self.watch, &self.site, &self.gateways, self.local);
-        snapshot.services = self.services.all().clone();
+        snapshot.services = self.services.with_failover(&snapshot.imports);
         snapshot.policies = self.policies.clone();
         if snapshot.roots.is_empty() {
             snapshot.roots.clone_from(&self.own_trust.roots);

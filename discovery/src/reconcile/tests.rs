@@ -28,6 +28,7 @@ fn reconciler_with(restored: SavedState, now: u64) -> Reconciler {
         denied: BTreeSet::new(),
         own_trust: trust,
         addresses: VipBook::new(vec!["127.11.64.0/20".parse().unwrap()]).into(),
+        local_first: true,
     };
     Reconciler::new(setup, restored, now)
 }
@@ -356,6 +357,8 @@ fn proven_clusters_are_kept_while_they_are_on_the_same_network() {
         gateways: Vec::new(),
         network_gateways: Vec::new(),
         lease: Lease::Alive,
+        labels: Default::default(),
+        steering: Default::default(),
     };
     let members = [view("near", "net"), view("moved", "wan")];
     let watched = ClustersetState {

@@ -21,11 +21,13 @@ use tombolo_wire::local::{
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
+use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::version::negotiate;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Response, Status};
 
 use super::background::report_lagging_leaves;
+use super::drain_reports::DrainReporter;
 use super::identity::ClusterIdentity;
 use super::metrics::Metrics;
 use super::sync::TrustAck;
@@ -65,6 +67,8 @@ pub struct LocalServer {
     pub trust_ack: Arc<watch::Sender<TrustAck>>,
     /// Queue of drill reports.
     pub reports: mpsc::Sender<v1::DrillReport>,
+    /// Takes the counts of a drain.
+    pub drains: DrainReporter,
     /// Queue of `inspect` queries.
     pub questions: mpsc::Sender<Question>,
     /// The problems of this cluster.
@@ -81,9 +85,11 @@ impl LocalServer {
     /// # Errors
     /// If the socket fails.
     pub async fn serve(self, socket: Socket, shutdown: Shutdown) -> Result<(), tonic::transport::Error> {
+        let drains = DrainReportsServer::new(self.drains.clone());
         let service = AgentServer::new(self).max_decoding_message_size(MAX_REPORT);
         tonic::transport::Server::builder()
             .add_service(service)
+            .add_service(drains)
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })
             .await
     }

@@ -11,6 +11,7 @@ use tombolo_trust::Role;
 use tombolo_wire::local::{POD_REQUEST_MAX, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
+use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tonic::{Request, Response, Status};
 
 use super::local_server::{LocalServer, MAX_REPORT};
@@ -37,7 +38,9 @@ impl RoleServer {
             Role::Gateway => MAX_REPORT,
             _ => POD_REQUEST_MAX,
         };
+        let drains = (self.role != Role::Dns).then(|| DrainReportsServer::new(self.local.drains.clone()));
         tonic::transport::Server::builder()
+            .add_optional_service(drains)
             .add_service(AgentServer::new(self).max_decoding_message_size(request_max))
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })
             .await

@@ -26,6 +26,7 @@ use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
 };
 use super::directory::Directory;
+use super::drain_reports::DrainReporter;
 use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher};
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
@@ -159,7 +160,9 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     };
 
     let sidecars = Sidecars::default();
+    let drains = DrainReporter::new(snapshots.clone());
     let local = LocalServer {
+        drains: drains.clone(),
         snapshots: snapshots.clone(),
         drill: drill.clone(),
         sidecars: sidecars.clone(),
@@ -213,6 +216,10 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         superseded: superseded_sender,
     };
     tasks.essential("broker-session", until_drain(shutdown.clone(), session.run()));
+    tasks.essential(
+        "drain-reports",
+        until_drain(shutdown.clone(), drains.run(channel.clone())),
+    );
     start_background_tasks(
         &mut tasks,
         &identity,
@@ -347,14 +354,15 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     let restored = restore(&data_dir, &site.cluster, identity.trust_domain().as_str(), seams).await?;
     let now = unix_ms(seams.clock.wall());
     let gateway = addresses.is_from_platform().then(|| layout.gateway_socket(&site));
-    let denied = match &section.platform {
-        PlatformSection::Directory(_) => BTreeSet::new(),
-        PlatformSection::Kubernetes(kubernetes) => kubernetes.denied(),
+    let (denied, local_first) = match &section.platform {
+        PlatformSection::Directory(_) => (BTreeSet::new(), true),
+        PlatformSection::Kubernetes(kubernetes) => (kubernetes.denied(), kubernetes.local_first),
     };
     let setup = Setup {
         site: site.clone(),
         gateways,
         denied,
+        local_first,
         own_trust: identity.trust_in_use(),
         addresses,
     };

@@ -16,6 +16,8 @@ fn member(id: &str, lease: v1::Lease) -> Entry {
         gateways: Vec::new(),
         network_gateways: Vec::new(),
         lease: lease.into(),
+        labels: Default::default(),
+        steering: Default::default(),
     };
     Entry::Member(v1::Member {
         view: Some(view),

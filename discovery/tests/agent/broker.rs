@@ -277,6 +277,8 @@ impl Core {
             gateways: vec!["127.0.0.1:9".to_owned()],
             network_gateways: Vec::new(),
             lease: lease.into(),
+            labels: Default::default(),
+            steering: Default::default(),
         };
         self.apply(
             &format!("member {id}"),

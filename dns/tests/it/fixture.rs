@@ -86,6 +86,7 @@ pub(crate) fn imported(ports: &[ServicePort], endpoints: &[&str]) -> ImportedClu
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     }
 }
 
@@ -114,6 +115,7 @@ pub(crate) fn import(key: &str, ips: &[&str], ports: &[ServicePort], clusters: &
             .iter()
             .map(|(cluster, endpoints)| (id(cluster), imported(ports, endpoints)))
             .collect(),
+        has_detour: false,
     }
 }
 
@@ -125,6 +127,8 @@ pub(crate) fn snapshot(imports: impl IntoIterator<Item = Import>) -> Snapshot {
         gateways: vec![],
         network_gateways: Vec::new(),
         lease: Lease::Alive,
+        labels: Default::default(),
+        steering: Default::default(),
     };
     Snapshot {
         version: Version {

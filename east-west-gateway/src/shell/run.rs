@@ -303,6 +303,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let local = local_server::serve(links_socket, listen, view, Arc::clone(&published), shutdown);
     supervisor.companion("local server", local);
     supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
+    let reports = Arc::clone(&proxy.upstream).report_drains(agent.clone());
+    supervisor.companion("drain reports", infallible(reports));
     let listener_task = ListenerTask {
         context: Arc::clone(&context),
         listeners: Wanted::new(listen_on),

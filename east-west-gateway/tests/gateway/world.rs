@@ -174,6 +174,8 @@ impl World {
             },
             network_gateways: Vec::new(),
             lease: Lease::Alive,
+            labels: Default::default(),
+            steering: Default::default(),
         });
         let exports = self
             .services
@@ -228,6 +230,7 @@ impl World {
                 } else {
                     BTreeMap::new()
                 },
+                steering: Default::default(),
             };
             (id(name), imported)
         });
@@ -245,6 +248,7 @@ impl World {
             spec: service.spec(),
             ips,
             clusters: clusters.collect(),
+            has_detour: false,
         }
     }
 

@@ -1,13 +1,12 @@
 //! Routes connections without HTTP by the `tcp` and `tls` rules of VirtualServices.
 
-use std::net::SocketAddr;
-
 use tombolo_traffic::connection::Verdict;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::Backend;
 
 use super::{Destination, Outbound};
 use crate::callee::{Callee, PortId};
+use crate::telemetry::FlowRecord;
 use crate::upstream::backends::Side;
 use crate::upstream::{NoRoute, Route, View};
 
@@ -39,7 +38,7 @@ impl Outbound {
         view: View<'_>,
         id: &PortId,
         server_name: Option<&str>,
-        client: SocketAddr,
+        record: &mut FlowRecord<'_>,
     ) -> Result<Option<Box<Route>>, NoRoute> {
         let called = self.upstream.port(view, id)?;
         let find = |backend: &Backend| self.upstream.port(view, &port_of(view, backend, id));
@@ -54,7 +53,8 @@ impl Outbound {
             Verdict::NoBackend => return Err(NoRoute::NoBackend(id.service.to_string())),
             Verdict::Forward(backend) => backend,
         };
-        let port = find(backend)?;
+        let (port, client) = (find(backend)?, record.info.client);
+        record.drained = port.drained_call(backend.subset.as_deref());
         let attempts = self
             .upstream
             .balance(&port, backend.subset.as_deref(), self.affinity(client));

@@ -8,10 +8,10 @@ use tombolo_clusterset::endpoint::Protocol;
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
 
-use super::Telemetry;
 use super::end::{End, ErrorKind, FlowError};
 use super::metrics::{Bytes, Direction, FlowInfo};
 use super::record::{EndpointLabels, Record};
+use super::{DrainedCall, Telemetry};
 use crate::callee::Callee;
 
 /// A flow. If its task is dropped, it counts as reset at the drain.
@@ -22,6 +22,8 @@ pub(crate) struct FlowRecord<'t> {
     began: Instant,
     bytes: Bytes,
     call: Option<Box<Call<'t>>>,
+    /// Set until the flow is counted for a running drain.
+    pub(crate) drained: Option<DrainedCall>,
     is_over: bool,
 }
 
@@ -55,12 +57,14 @@ impl<'t> FlowRecord<'t> {
             began: telemetry.process.now(),
             bytes: Bytes::default(),
             call: None,
+            drained: None,
             is_over: false,
         }
     }
 
     /// Each request is recorded on its own.
-    pub(crate) fn carries_requests(&self) {
+    pub(crate) fn carries_requests(&mut self) {
+        self.drained = None;
         self.telemetry
             .metrics
             .connected(&self.info, None, 0, self.after());
@@ -75,6 +79,11 @@ impl<'t> FlowRecord<'t> {
             .metrics
             .connected(&self.info, path, attempts, after);
         self.info.path = path;
+        if let Some(call) = self.drained.take() {
+            self.telemetry
+                .drain
+                .count(&call, Some(&endpoint.cluster), false, false);
+        }
         if self.info.direction == Direction::Outbound {
             let zone = endpoint.address.and_then(|address| self.zone_of(address));
             let mut record = self.outbound();
@@ -138,6 +147,11 @@ impl<'t> FlowRecord<'t> {
 
     fn finish(&mut self, end: &Result<End, FlowError>) {
         self.is_over = true;
+        if let (Some(call), Err(error)) = (self.drained.take(), end)
+            && error.kind != ErrorKind::Abandoned
+        {
+            self.telemetry.drain.count(&call, None, false, true);
+        }
         self.telemetry.metrics.ended(&self.info, end, self.after());
         if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end) {
             let mut record = self.outbound();

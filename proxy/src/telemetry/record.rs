@@ -14,7 +14,7 @@ use tombolo_observability::trace::{self, Span};
 use tombolo_observability::workload::PEER_HEADER;
 use tombolo_traffic::telemetry::{AccessLog, Telemetry as Settings};
 
-use super::Telemetry;
+use super::{DrainedCall, Telemetry};
 use crate::callee::UNKNOWN;
 use crate::codec::body::CopyError;
 use crate::codec::message::{Frame, Headers, REASON_HEADER, RequestHead, ResponseHead};
@@ -48,6 +48,8 @@ pub(crate) struct Record<'t> {
     pub(crate) fault: Option<Arc<DrillFault>>,
     /// What the fault has done to the request.
     pub(crate) faulted: FaultedRequest,
+    /// Set if a running drain concerns the request.
+    pub(crate) drained: Option<DrainedCall>,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
 }
@@ -129,6 +131,7 @@ impl<'t> Record<'t> {
             sample: None,
             fault: None,
             faulted: FaultedRequest::default(),
+            drained: None,
             admission: None,
         }
     }
@@ -289,6 +292,12 @@ impl Drop for Record<'_> {
             telemetry
                 .faults
                 .count(fault, self.faulted, process.seams.clock.now());
+        }
+        if let Some(call) = &self.drained {
+            let has_failed = labels.is_failure() || labels.status == CLIENT_GONE;
+            telemetry
+                .drain
+                .count(call, labels.cluster.as_ref(), true, has_failed);
         }
         let finished = self.finished.unwrap_or_else(|| process.now());
         self.measured.took = finished.saturating_duration_since(self.began);

@@ -8,7 +8,7 @@ use std::time::Instant;
 use tombolo_traffic::Policies;
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
-use tombolo_traffic::model::{Backend, ServicePolicy, Subset};
+use tombolo_traffic::model::{Backend, Balancing, ServicePolicy, Subset};
 use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 
 use super::backends::Backends;
@@ -16,6 +16,7 @@ use super::counts::Counts;
 use super::endpoints::{EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
 use crate::callee::PortId;
+use crate::telemetry::{DrainedCall, DrainedService};
 
 /// A service port.
 #[derive(Debug)]
@@ -33,6 +34,8 @@ pub(crate) struct Port {
     pub(crate) is_sticky: bool,
     /// Whether the Service declares the port as HTTP/2 or gRPC.
     pub(crate) is_http2: bool,
+    /// Set while a drain of one of its clusters runs.
+    pub(super) drained: Option<Arc<DrainedService>>,
     /// None if all endpoints are known.
     pub(crate) lookup: Option<Box<Lookup>>,
 }
@@ -103,6 +106,7 @@ impl Port {
             counts: old.map_or_else(|| Arc::new(Counts::new(now)), |old| Arc::clone(&old.counts)),
             is_sticky: backends.sticky,
             is_http2: false,
+            drained: None,
             lookup: None,
         }
     }
@@ -114,6 +118,14 @@ impl Port {
             Some(endpoints) if self.lookup.is_some() || endpoints.is_ready() => Availability::Ready,
             Some(_) => Availability::Down,
         }
+    }
+
+    /// How a running drain counts a call to `subset`. None if no drain concerns this port.
+    pub(crate) fn drained_call(&self, subset: Option<&str>) -> Option<DrainedCall> {
+        let to = Arc::clone(self.drained.as_ref()?);
+        let has_key = self.is_sticky || matches!(self.policy(subset).balancing, Balancing::Hash(_));
+        let is_balanced = !has_key && self.endpoints(subset).is_some_and(|all| !all.is_selection);
+        Some(DrainedCall { to, is_balanced })
     }
 
     /// Closes connections that have waited too long.

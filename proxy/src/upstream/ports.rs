@@ -25,6 +25,7 @@ use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
 use crate::policies::PolicySet;
+use crate::telemetry::{DrainedCall, DrainedService};
 
 /// The service ports in use.
 #[derive(Debug, Default)]
@@ -68,19 +69,19 @@ pub(crate) struct View<'v> {
 
 impl Upstream {
     /// Lists the endpoints that a flow to the port `id` tries, in order. If `endpoint` is given, only that one is tried.
-    /// `key` is the client's address for session affinity.
+    /// `key` is the client's address for session affinity. The second value is set if a running drain concerns the flow.
     pub(crate) fn attempts(
         &self,
         view: View<'_>,
         (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
         key: IpAddr,
-    ) -> Result<Vec<Attempt>, NoRoute> {
-        match endpoint {
-            Some(endpoint) => Ok(backends::of_endpoint(view.snapshot, view.side, id, endpoint)
-                .into_iter()
-                .collect()),
-            None => Ok(self.balance(&*self.port(view, id)?, None, key)),
+    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), NoRoute> {
+        if let Some(endpoint) = endpoint {
+            let attempt = backends::of_endpoint(view.snapshot, view.side, id, endpoint);
+            return Ok((attempt.into_iter().collect(), None));
         }
+        let port = self.port(view, id)?;
+        Ok((self.balance(&port, None, key), port.drained_call(None)))
     }
 
     /// The attempts of a flow to `port`, or to a subset of it.
@@ -172,7 +173,12 @@ impl Upstream {
     fn signals(&self, snapshot: &Snapshot, id: &PortId, links: &Links, before: Option<usize>) -> Signals {
         let import = snapshot.service(id.scope, &id.service);
         let usual = |import: &Arc<Import>| {
-            usually_ready(snapshot, import, import.port(id.protocol, id.port)?, before)
+            usually_ready(
+                &snapshot.cluster,
+                import,
+                import.port(id.protocol, id.port)?,
+                before,
+            )
         };
         Signals {
             links: links.clone(),
@@ -213,12 +219,13 @@ impl Upstream {
         };
         let backends = Backends {
             plain: pods.filter(is_plain).collect(),
-            map: view.policies.map(|_| Map::new(snapshot, &backends.plan, from)),
+            map: view.policies.map(|_| Map::new(snapshot, import, from)),
             ..backends
         };
         let policies = (view.policies).map(|compiled| (&compiled.policies, Some(port.name.as_str())));
         let mut new = Port::new(id, &backends, policies, old, now);
         new.is_http2 = is_http2(port);
+        new.drained = DrainedService::of(import);
         if let Some(compiled) = view.policies {
             new.connections = compiled.policies.connection_routes(&id.service, port);
         }

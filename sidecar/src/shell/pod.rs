@@ -143,6 +143,8 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         &seams,
     )
     .await?;
+    let counts = Arc::clone(&core.proxy.upstream).report_drains(watching.clone());
+    core.supervisor.companion("drain reports", infallible(counts));
     core.supervisor.essential(
         "drill traffic",
         send_traffic(

@@ -4,7 +4,7 @@ use std::future::ready;
 use std::io;
 use std::sync::Arc;
 
-use tombolo_daemon::supervise::SuperviseError;
+use tombolo_daemon::supervise::{SuperviseError, infallible};
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::workload::Workload;
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
@@ -148,6 +148,8 @@ pub(super) async fn serve(
             Ok(Arc::clone(&proxy).serve(stream, client, destination))
         });
     }
+    let reports = Arc::clone(&core.proxy.upstream).report_drains(agent.clone());
+    core.supervisor.companion("drain reports", infallible(reports));
     core.supervisor.essential(
         "drill traffic",
         send_traffic(

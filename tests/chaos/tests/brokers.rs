@@ -11,7 +11,7 @@ use crate::{AKS, EKS, GKE};
 const CHECKOUT: &str = "checkout.shop.svc.clusterset.local";
 const HOLD: Duration = Duration::from_secs(600);
 
-fn leader(clusterset: &Clusterset) -> String {
+pub(crate) fn leader(clusterset: &Clusterset) -> String {
     let status = clusterset.json(&["status"]);
     let brokers = status["brokers"].as_array().expect("brokers");
     let leader = brokers

@@ -3,6 +3,7 @@
 mod access;
 mod brokers;
 mod client;
+mod drains;
 mod drills;
 mod first_use;
 mod manifests;

@@ -301,14 +301,7 @@ impl Node {
     /// # Errors
     /// If a process does not end, or a component cannot be started.
     pub fn reboot(&self) -> Result<()> {
-        for component in [
-            NodeComponent::Kubelet,
-            NodeComponent::KubeProxy,
-            NodeComponent::Containerd,
-        ] {
-            self.kill(component)?;
-        }
-        self.run(&["bash", "-c", include_str!("node/reboot.sh")])?;
+        self.kill_all()?;
         for component in [
             NodeComponent::Containerd,
             NodeComponent::KubeProxy,
@@ -317,6 +310,27 @@ impl Node {
             self.restart(component)?;
         }
         Ok(())
+    }
+
+    /// Stops the node for good. Its peers get no reset, and no other answer.
+    ///
+    /// # Errors
+    /// If a process does not end.
+    pub fn power_off(&self) -> Result<()> {
+        self.run(&["ip", "link", "set", "group", "default", "down"])?;
+        self.kill_all()
+    }
+
+    fn kill_all(&self) -> Result<()> {
+        for component in [
+            NodeComponent::Kubelet,
+            NodeComponent::KubeProxy,
+            NodeComponent::Containerd,
+        ] {
+            self.kill(component)?;
+        }
+        self.run(&["bash", "-c", include_str!("node/reboot.sh")])
+            .map(drop)
     }
 
     /// A place that shares only the network of the node.

@@ -209,6 +209,7 @@ impl Agent {
             denied: BTreeSet::new(),
             own_trust: trust,
             addresses: vips.into(),
+            local_first: true,
         };
         let mut reconciler = Reconciler::new(setup, restored, now_ms);
         reconciler.set_manifests(self.manifests.clone(), now_ms, &mut env.rng);

@@ -53,6 +53,8 @@ pub enum Fact {
         from: usize,
         key: ServiceKey,
         hops: Vec<ClusterId>,
+        /// The endpoints of its plan, and those that it would have without shares and weights.
+        endpoints: (usize, usize),
         snapshot: Arc<Snapshot>,
     },
     /// A gateway admitted a flow from another cluster.

@@ -90,6 +90,7 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         session_affinity_timeout_seconds: (affinity == SessionAffinity::ClientIp).then_some(10_800),
         internal_traffic_policy: "Cluster".to_owned(),
         traffic_distribution: String::new(),
+        failover: None,
     };
     let policies = [
         LossPolicy::Keep,

@@ -7,6 +7,8 @@ pub mod drills;
 pub mod grants;
 pub mod leases;
 pub mod names;
+pub mod residency;
+pub mod shares;
 pub mod versions;
 pub mod vips;
 pub mod withdrawal;
@@ -67,6 +69,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(vips::Vips::default()),
         Box::new(names::Names::default()),
         Box::new(grants::Grants),
+        Box::new(residency::Residency),
+        Box::new(shares::Shares),
         Box::new(drills::Drills::default()),
         Box::new(leases::Leases),
     ]

@@ -23,11 +23,15 @@ pub enum Mutant {
     NoAdmissionCheck,
     /// Neither the broker nor the clusters end a drill.
     EndlessDrill,
+    /// An agent ignores confinements. Its gateway then admits every cluster to an export that has no derived grant yet.
+    IgnoredConfinement,
+    /// A gateway never uses a drained cluster.
+    DrainedIsRemoved,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::SkippedSync,
         Self::MergeByArrival,
         Self::NoLeaseExpiry,
@@ -37,5 +41,7 @@ impl Mutant {
         Self::StaleZone,
         Self::NoAdmissionCheck,
         Self::EndlessDrill,
+        Self::IgnoredConfinement,
+        Self::DrainedIsRemoved,
     ];
 }

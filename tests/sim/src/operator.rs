@@ -1,4 +1,4 @@
-//! The operator. It creates the clusterset, adds and evicts clusters, and changes grants, reservations and drills. A call
+//! The operator. It creates the clusterset, adds and evicts clusters, and changes grants, reservations, labels, drains and drills. A call
 //! without an answer is repeated at another broker.
 
 use std::collections::BTreeMap;
@@ -8,9 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::Rng;
 use tombolo_broker::command::{
-    Batch, BrokerAddresses, Command, Description, Issued, Join, Reply, RootRecord,
+    Batch, BrokerAddresses, ClusterChange, Command, Description, Issued, Join, Reply, RootRecord,
 };
 use tombolo_broker::stored::{Outcome, encode_batch};
+use tombolo_clusterset::drain::Schedule;
+use tombolo_clusterset::drill::Share;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind, Label, ServiceKey};
 use tombolo_trust::{Fingerprint, TokenId, TrustDomain};
 
@@ -168,20 +170,61 @@ impl Operator {
         self.call(vec![command], None, env);
     }
 
+    /// Drains or undrains a random cluster, changes its settings, or confines a namespace. Brokers refuse some of these changes.
+    pub fn steer(&mut self, clusters: &[ClusterId], key: &ServiceKey, env: &mut Environment) {
+        let cluster = clusters[env.rng.random_range(0..clusters.len())].clone();
+        let (namespace, zone) = (key.namespace.clone(), "zone".to_owned());
+        let Some(error_budget) = Share::of_steps(100) else {
+            return;
+        };
+        let command = match env.rng.random_range(0..12) {
+            choice @ 0..5 => Command::StartDrain {
+                cluster,
+                schedule: Schedule {
+                    steps: [&[50, 0][..], &[0], &[0], &[10], &[50, 100]][choice].to_vec(),
+                    step_duration: Duration::from_secs(1),
+                    error_budget,
+                },
+                force: true,
+            },
+            5 => Command::CancelDrain { cluster },
+            choice @ 6..10 => Command::SetCluster {
+                cluster,
+                change: ClusterChange {
+                    weight: Some(env.rng.random_range(1..300)),
+                    labels: [(zone, ["eu", "us"][usize::from(choice == 9)].to_owned())].into(),
+                    ..ClusterChange::default()
+                },
+            },
+            _ => Command::Confine {
+                namespace,
+                label: env.rng.random_bool(0.8).then_some(zone),
+            },
+        };
+        env.note(format_args!("operator: {command:?}"));
+        self.call(vec![command], None, env);
+    }
+
     /// Evicts a cluster.
     pub fn evict(&mut self, cluster: ClusterId, env: &mut Environment) {
         env.note(format_args!("operator evicts {cluster}"));
         self.call(vec![Command::Evict { cluster }], None, env);
     }
 
-    /// Removes all grants and reservations, so that every cluster can import every service.
+    /// Removes all grants, reservations and confinements, so that every cluster can import every service.
     pub fn remove_policies(&mut self, clusters: &[ClusterId], keys: &[ServiceKey], env: &Environment) {
         for key in keys {
             self.call(
-                vec![Command::Reserve {
-                    namespace: key.namespace.clone(),
-                    clusters: None,
-                }],
+                vec![
+                    Command::Reserve {
+                        namespace: key.namespace.clone(),
+                        clusters: None,
+                    },
+                    Command::Confine {
+                        namespace: key.namespace.clone(),
+                        label: None,
+                    },
+                ],
                 None,
                 env,
             );

@@ -80,6 +80,7 @@ pub fn imported(port: &ServicePort, backends: &[SocketAddr]) -> ImportedCluster 
             .collect(),
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     }
 }
 
@@ -91,6 +92,8 @@ pub fn view(id: &str, gateways: &[SocketAddr]) -> ClusterView {
         gateways: gateways.to_vec(),
         network_gateways: Vec::new(),
         lease: Lease::Alive,
+        labels: Default::default(),
+        steering: Default::default(),
     }
 }
 
@@ -111,6 +114,7 @@ pub fn add_service(
         spec: spec(ServiceType::ClusterSetIp, port.clone()),
         ips: vec![vip.parse().unwrap()],
         clusters: clusters.collect(),
+        has_detour: false,
     };
     if let Some((_, backends)) = exporters.iter().find(|(id, _)| snapshot.cluster.as_str() == *id) {
         add_export(snapshot, &import, port.protocol, backends);
@@ -175,6 +179,7 @@ pub fn snapshot() -> Snapshot {
         spec: spec(ServiceType::Headless, sql.clone()),
         ips: vec![],
         clusters: BTreeMap::new(),
+        has_detour: false,
     };
     let backends = [
         ("home", "127.0.0.4:5432", None),

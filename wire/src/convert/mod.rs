@@ -5,6 +5,7 @@
 
 mod addresses;
 mod calls;
+mod drain;
 mod drill;
 mod edges;
 mod endpoints;
@@ -12,6 +13,7 @@ mod interest;
 mod listener;
 mod service;
 mod snapshot;
+mod steering;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -32,6 +34,7 @@ pub use interest::MAX_INTEREST;
 pub use listener::{apply_listeners_update, listeners_update};
 pub(crate) use snapshot::trust_bundle;
 pub use snapshot::{LinkReport, SnapshotBatch, gateways, meta_of};
+pub use steering::{cluster_labels, label_messages, label_text, weight};
 
 /// Maximum number of slices of one export. With 1,000 endpoints each, they have 128,000 endpoints, half of the limit for a whole
 /// clusterset.

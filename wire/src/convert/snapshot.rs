@@ -15,6 +15,7 @@ use tombolo_clusterset::snapshot::{
 use tombolo_clusterset::{ClusterId, EndpointSlice, Label, Locality, Namespace, ServiceKey};
 
 use super::service::{service_ports, slices};
+use super::steering::{cluster_labels, label_messages, steering, steering_message};
 use super::{
     InvalidField, MAX_GATEWAYS, address, address_bytes, addresses, check_count, cluster_id, convert_enum,
     known_value, port, required, service_key, text,
@@ -35,6 +36,8 @@ impl TryFrom<&v1::ClusterView> for ClusterView {
             gateways: gateways("gateways", &view.gateways)?,
             network_gateways: gateways("network_gateways", &view.network_gateways)?,
             lease: known_value::<v1::Lease, _>("lease", view.lease)?,
+            steering: steering(view.steering.as_ref())?,
+            labels: cluster_labels(&view.labels)?,
         })
     }
 }
@@ -48,6 +51,8 @@ impl From<&ClusterView> for v1::ClusterView {
             gateways: view.gateways.iter().map(ToString::to_string).collect(),
             network_gateways: view.network_gateways.iter().map(ToString::to_string).collect(),
             lease: v1::Lease::from(view.lease).into(),
+            steering: steering_message(view.steering),
+            labels: label_messages(&view.labels),
         }
     }
 }
@@ -92,6 +97,7 @@ impl TryFrom<&v1::Import> for Import {
                 .iter()
                 .map(parse_gateway_port)
                 .collect::<Result<_, _>>()?,
+            has_detour: import.has_detour,
         })
     }
 }
@@ -142,6 +148,7 @@ impl TryFrom<&v1::ImportedCluster> for ImportedCluster {
             slices: slices(&imported.slices)?,
             loss_policy: known_value::<v1::LossPolicy, _>("loss_policy", imported.loss_policy)?,
             stand_ins: stand_ins.collect::<Result<BTreeMap<IpAddr, IpAddr>, InvalidField>>()?,
+            steering: steering(imported.steering.as_ref())?,
         })
     }
 }
@@ -154,6 +161,7 @@ impl From<&Import> for v1::Import {
             slices: imported.slices.iter().map(Into::into).collect(),
             loss_policy: v1::LossPolicy::from(imported.loss_policy).into(),
             stand_ins: imported.stand_ins.iter().map(stand_in_message).collect(),
+            steering: steering_message(imported.steering),
         });
         Self {
             key: Some((&import.key).into()),
@@ -161,6 +169,7 @@ impl From<&Import> for v1::Import {
             ips: import.ips.iter().map(|ip| address_bytes(*ip)).collect(),
             clusters: clusters.collect(),
             gateway_ports: import.gateway_ports.iter().map(gateway_port_message).collect(),
+            has_detour: import.has_detour,
         }
     }
 }

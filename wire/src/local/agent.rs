@@ -15,6 +15,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{MeshAddresses, connect_uds};
 use crate::v1::agent_client::AgentClient;
+use crate::v1::drain_reports_client::DrainReportsClient;
 use crate::v1::mesh_client::MeshClient;
 
 /// Time limit for a connection within the cluster.
@@ -94,6 +95,12 @@ impl AgentConnection {
     #[must_use]
     pub fn client(&self) -> AgentClient<Channel> {
         AgentClient::new(self.channel.clone())
+    }
+
+    /// A client for the counts of a drain.
+    #[must_use]
+    pub fn drain_client(&self) -> DrainReportsClient<Channel> {
+        DrainReportsClient::new(self.channel.clone())
     }
 
     /// A client for calls that only the process `mesh` answers.

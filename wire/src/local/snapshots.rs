@@ -445,6 +445,7 @@ mod tests {
             ips: Vec::new(),
             clusters: BTreeMap::new(),
             gateway_ports: BTreeMap::new(),
+            has_detour: false,
         })
     }
 

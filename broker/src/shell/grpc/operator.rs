@@ -2,6 +2,7 @@
 
 mod operators;
 mod root;
+mod steering;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -191,6 +192,7 @@ impl Operator for OperatorService {
                 .and_then(|all| all.get(&id).copied().flatten());
             known.map_or(0, |log_id| log_id.index)
         };
+        let outdated_members = self.broker.problems.lock().outdated();
         let reply = self.broker.read(|state| v1::GroupStatusReply {
             answered_by: self.broker.group.id(),
             term: metrics.current_term,
@@ -219,6 +221,7 @@ impl Operator for OperatorService {
             unix_ms: self.broker.unix_ms(),
             removed: state.brokers.retired.iter().copied().collect(),
             problems: self.broker.problems.lock().all(),
+            outdated_members,
         });
         Ok(Response::new(reply))
     }
@@ -413,6 +416,55 @@ impl Operator for OperatorService {
             report,
             drill: Some(drill),
         }))
+    }
+
+    async fn start_drain(
+        &self,
+        request: Request<v1::StartDrainRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.begin_drain(&by, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn cancel_drain(
+        &self,
+        request: Request<v1::DrainRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        administrator(&self.broker, &request).await?;
+        let cluster = cluster_id("cluster", &request.get_ref().cluster)?;
+        self.broker
+            .commit(Command::CancelDrain { cluster })
+            .await
+            .map(Response::new)
+    }
+
+    async fn drain_status(
+        &self,
+        request: Request<v1::DrainRequest>,
+    ) -> Result<Response<v1::DrainStatusReply>, Status> {
+        operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        self.last_drain(&request.get_ref().cluster).map(Response::new)
+    }
+
+    async fn set_cluster(
+        &self,
+        request: Request<v1::SetClusterRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        administrator(&self.broker, &request).await?;
+        self.change_cluster(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn set_confinement(
+        &self,
+        request: Request<v1::Confinement>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        administrator(&self.broker, &request).await?;
+        self.change_confinement(request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn view(&self, request: Request<v1::ViewRequest>) -> Result<Response<Events>, Status> {

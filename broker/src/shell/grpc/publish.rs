@@ -237,7 +237,9 @@ impl Stream {
     fn take(&mut self, request: v1::PublishRequest) -> Result<RequestEffect, Status> {
         let (broker, cluster) = (&self.broker, &self.cluster);
         if let Some(RequestBody::RenewLease(renewal)) = &request.request {
-            broker.problems.lock().report(cluster, &renewal.problems);
+            let mut reported = broker.problems.lock();
+            reported.report(cluster, &renewal.problems);
+            reported.set_outdated(cluster, !renewal.follows_drains);
         }
         let stored_export = |key: &ServiceKey| broker.read(|state| state.export(key, cluster).cloned());
         let effect = self.publishing.handle(request, stored_export);

@@ -58,7 +58,7 @@ impl Sync for SyncService {
         };
         let request = request.into_inner();
         check_version(request.protocol_version)?;
-        watch(&self.broker, authorization, request.incarnation, request.revision).map(Response::new)
+        watch(&self.broker, authorization, request).map(Response::new)
     }
 
     async fn report_drill(

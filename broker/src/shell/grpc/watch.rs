@@ -1,6 +1,7 @@
 //! One watch stream. It sends the full state or the missed changes first, and then each change that this broker
 //! applies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
@@ -16,6 +17,7 @@ use super::{Broker, check_chain};
 use crate::limits::WATCHER_SEND_TIMEOUT;
 use crate::send_rate::SendRate;
 use crate::shell::metrics::GaugeGuard;
+use crate::state::{EntryKey, State};
 use crate::watch_events::{EntryValue, all_keys, missed_changes};
 use crate::watch_log::CatchUp;
 
@@ -43,12 +45,11 @@ pub(super) enum Authorization {
 
 type Events = ReceiverStream<Result<v1::WatchEvent, Status>>;
 
-/// Starts a watch after (incarnation, revision). Both are 0 for the full state.
+/// Starts the watch that `request` asks for.
 pub(super) fn watch(
     broker: &Arc<Broker>,
     authorization: Authorization,
-    incarnation: u64,
-    revision: u64,
+    request: v1::WatchRequest,
 ) -> Result<Events, Status> {
     let watcher = match &authorization {
         Authorization::Member { cluster, .. } => Some(cluster.clone()),
@@ -69,11 +70,12 @@ pub(super) fn watch(
         let sender = EventSender {
             broker,
             events: events.clone(),
+            sends_confinements: request.confinements,
         };
         let ended = tokio::select! {
             () = shutdown.drain() => Err(Status::unavailable("this broker is stopping; watch another")),
             () = events.closed() => return,
-            ended = sender.run(authorization, incarnation, revision) => ended,
+            ended = sender.run(authorization, request.incarnation, request.revision) => ended,
         };
         if let Err(status) = ended {
             // The watcher may have disconnected. If its buffer is full, it only sees the end of the stream.
@@ -89,6 +91,7 @@ pub(super) fn full_state(broker: &Arc<Broker>) -> Events {
     let sender = EventSender {
         broker: Arc::clone(broker),
         events,
+        sends_confinements: true,
     };
     tokio::spawn(async move {
         // The caller may have disconnected.
@@ -120,6 +123,8 @@ pub(super) fn not_a_member(cluster: &ClusterId) -> Status {
 struct EventSender {
     broker: Arc<Broker>,
     events: mpsc::Sender<Result<v1::WatchEvent, Status>>,
+    /// Agents of earlier releases would report them as invalid entries.
+    sends_confinements: bool,
 }
 
 /// The watcher has disconnected or reads too slowly.
@@ -162,10 +167,7 @@ impl EventSender {
             }
             match missed_changes(state, changes, revision, is_first) {
                 CatchUp::Compacted => None,
-                CatchUp::Changes(keys) => {
-                    let present = keys.iter().map(|key| EntryValue::of(state, key));
-                    Some((present.collect::<Vec<_>>(), state.applied))
-                }
+                CatchUp::Changes(keys) => Some((self.values(state, &keys), state.applied)),
             }
         });
         let Some((changed, applied)) = missed else {
@@ -181,9 +183,11 @@ impl EventSender {
 
     async fn send_full_state(&self) -> Result<(u64, u64), WatcherGone> {
         let (incarnation, applied, all) = self.broker.read(|state| {
-            let keys = all_keys(state);
-            let present = keys.iter().map(|key| EntryValue::of(state, key));
-            (state.incarnation, state.applied, present.collect::<Vec<_>>())
+            (
+                state.incarnation,
+                state.applied,
+                self.values(state, &all_keys(state)),
+            )
         });
         self.send(Event::Init(v1::WatchInit { incarnation })).await?;
         for present in all {
@@ -192,6 +196,14 @@ impl EventSender {
         self.send(Event::InitDone(self.progress(incarnation, applied)))
             .await?;
         Ok((incarnation, applied))
+    }
+
+    fn values(&self, state: &State, keys: &BTreeSet<EntryKey>) -> Vec<EntryValue> {
+        let is_known = |key: &&EntryKey| self.sends_confinements || !matches!(key, EntryKey::Confinement(_));
+        keys.iter()
+            .filter(is_known)
+            .map(|key| EntryValue::of(state, key))
+            .collect()
     }
 
     fn progress(&self, incarnation: u64, revision: u64) -> v1::WatchProgress {

@@ -170,6 +170,7 @@ impl Agent {
             protocol_version: 1,
             incarnation,
             revision,
+            confinements: true,
         };
         let events = SyncClient::new(self.channel(api))
             .watch(request)

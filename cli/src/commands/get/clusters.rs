@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::Serialize;
+use tombolo_clusterset::steering::{ALL_PERCENT, ClusterLabels, Cost, DEFAULT_WEIGHT};
 use tombolo_clusterset::{ClusterId, ClusterView, Lease};
 
 use super::text_or_dash;
@@ -13,7 +14,7 @@ use crate::output::{Tone, paint, table};
 use crate::up::ClusterAddresses;
 
 /// A member of the clusterset.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct ClusterItem {
     pub(crate) id: String,
     /// Empty when unknown.
@@ -29,9 +30,39 @@ pub(crate) struct ClusterItem {
     pub(crate) gateways: Vec<SocketAddr>,
     /// `alive`, `lost` or `unknown`.
     pub(crate) lease: &'static str,
+    /// The share of its calls that it accepts: 0 if it is drained.
+    pub(crate) accepted_percent: u8,
+    /// Whether the brokers are changing that share.
+    pub(crate) drain_running: bool,
+    pub(crate) weight: u16,
+    /// Null if none was set.
+    pub(crate) cost: Option<f64>,
+    pub(crate) labels: ClusterLabels,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+impl ClusterItem {
+    /// Share, weight, cost and labels.
+    pub(crate) fn settings_cells(&self) -> [String; 4] {
+        let labels: Vec<String> = self
+            .labels
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        [
+            format!("{}%", self.accepted_percent),
+            self.weight.to_string(),
+            text_or_dash(&self.cost.map(|cost| cost.to_string()).unwrap_or_default()),
+            text_or_dash(&labels.join(",")),
+        ]
+    }
+
+    fn has_settings(&self) -> bool {
+        (self.accepted_percent, self.weight, self.cost) != (ALL_PERCENT, DEFAULT_WEIGHT, None)
+            || !self.labels.is_empty()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Clusters {
     pub(crate) items: Vec<ClusterItem>,
 }
@@ -85,10 +116,21 @@ impl Clusters {
                 lease_cell(item.lease),
             ]
         });
-        table(
+        let mut text = table(
             ["ID", "REGION", "ZONE", "NETWORK", "DNS", "GATEWAY", "LEASE"],
             rows,
-        )
+        );
+        if self.items.iter().any(ClusterItem::has_settings) {
+            let rows = self.items.iter().map(|item| {
+                let [share, weight, cost, labels] = item.settings_cells();
+                [item.id.clone(), share, weight, cost, labels]
+            });
+            text = format!(
+                "{text}\n\n{}",
+                table(["ID", "ACCEPTS", "WEIGHT", "COST", "LABELS"], rows)
+            );
+        }
+        text
     }
 }
 
@@ -102,6 +144,11 @@ fn item(view: &ClusterView, lease: Lease, addresses: &BTreeMap<ClusterId, Cluste
         gateway: view.gateways.first().copied(),
         gateways: view.gateways.clone(),
         lease: lease.as_str(),
+        accepted_percent: view.steering.accepted_percent,
+        drain_running: view.steering.step.is_some(),
+        weight: view.steering.weight,
+        cost: view.steering.cost.map(Cost::units),
+        labels: view.labels.clone(),
     }
 }
 

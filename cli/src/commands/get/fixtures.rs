@@ -40,6 +40,8 @@ fn member(cluster: &str, region: &str, block: u8, lease: Lease) -> (ClusterId, C
         gateways: vec![format!("127.{block}.0.2:7443").parse().expect("an address")],
         network_gateways: Vec::new(),
         lease,
+        labels: Default::default(),
+        steering: Default::default(),
     };
     (id(cluster), view)
 }
@@ -152,6 +154,7 @@ pub(crate) fn west() -> ObservedCluster {
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
+        steering: Default::default(),
     };
     let import = Import {
         gateway_ports: BTreeMap::new(),
@@ -162,6 +165,7 @@ pub(crate) fn west() -> ObservedCluster {
             (id("west"), imported(west_slices())),
             (id("east"), imported(east_slices())),
         ]),
+        has_detour: false,
     };
     snapshot.imports = [(key(), Arc::new(import))].into_iter().collect();
     let link = LinkReport {

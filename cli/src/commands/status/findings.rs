@@ -300,6 +300,7 @@ fn agent_findings(view: &View) -> Vec<Finding> {
 
 fn service_findings(view: &View) -> Vec<Finding> {
     let mut findings = services::unserved_exports(&view.records, None);
+    findings.extend(services::ineffective_annotations(&view.records, None));
     for observed in &view.observed {
         let cluster = observed.cluster.as_str();
         findings.extend(services::conditions(observed, None));

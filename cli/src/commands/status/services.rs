@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tombolo_clusterset::policy::ineffective_annotation;
 use tombolo_clusterset::{Export, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 
@@ -43,6 +44,22 @@ pub(crate) fn unserved_exports(records: &BrokerRecords, only: Option<&ServiceKey
         }
     });
     limited(findings.collect(), "see `tombolo get exports`")
+}
+
+/// Exports with an annotation that should move calls, but has no effect.
+pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&ServiceKey>) -> Vec<Finding> {
+    let exports = records.exports.values().map(|record| &record.export);
+    let findings = exports
+        .filter(|export| only.is_none_or(|key| *key == export.key))
+        .filter_map(|export| {
+            let (message, advice) = ineffective_annotation(&export.spec.annotations)?;
+            Some(Finding::warning(
+                format!("export {} in {}", export.key, export.cluster),
+                message,
+                advice,
+            ))
+        });
+    limited(findings.collect(), "correct these first")
 }
 
 /// Ports of imports that the gateway or a sidecar of `cluster` cannot serve.

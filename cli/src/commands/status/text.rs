@@ -1,8 +1,10 @@
 //! The status as text.
 
+use tombolo_clusterset::steering::ALL_PERCENT;
+
 use super::findings::Finding;
 use super::{ClusterStatus, Status};
-use crate::commands::get::{lease_cell, state_cell, text_or_dash};
+use crate::commands::get::{ClusterItem, lease_cell, state_cell, text_or_dash};
 use crate::operator::view::{From, Source};
 use crate::output::{Tone, format_duration, paint, table};
 
@@ -69,6 +71,12 @@ pub(super) fn text(status: &Status) -> String {
         paint(Tone::Bold, "CLUSTERS"),
         clusters_table(&status.clusters)
     ));
+    let drains: Vec<String> = status
+        .clusters
+        .iter()
+        .filter_map(|status| drain_line(&status.cluster))
+        .collect();
+    blocks.extend((!drains.is_empty()).then(|| drains.join("\n")));
     if let Some(drill) = &status.drill {
         blocks.push(format!(
             "{}: {} of {} on {} from {}; stop it with `tombolo drill stop`",
@@ -90,6 +98,20 @@ pub(super) fn text(status: &Status) -> String {
             .join("\n")
     });
     blocks.join("\n\n")
+}
+
+fn drain_line(cluster: &ClusterItem) -> Option<String> {
+    let (id, percent) = (&cluster.id, cluster.accepted_percent);
+    let state = match (cluster.drain_running, percent) {
+        (true, _) => format!("{id} accepts {percent} % of its calls, and more steps follow"),
+        (false, 0) => format!("{id} is drained"),
+        (false, ALL_PERCENT) => return None,
+        (false, _) => format!("{id} accepts {percent} % of its calls"),
+    };
+    Some(format!(
+        "{}: {state}; `tombolo undrain {id}` brings the calls back",
+        paint(Tone::Warn, "DRAIN")
+    ))
 }
 
 fn clusters_table(clusters: &[ClusterStatus]) -> String {

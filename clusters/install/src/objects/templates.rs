@@ -129,6 +129,7 @@ fn values(options: &InstallOptions) -> Value {
         "nodeSelector": options.node_selector,
         "tolerations": options.tolerations,
         "localFirst": options.local_first,
+        "nodeNotices": options.node_notices,
         "deniedNamespaces": options.denied_namespaces,
         "brokers": options.brokers,
         "gateway": {

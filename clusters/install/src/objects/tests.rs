@@ -254,6 +254,7 @@ fn options_are_written_to_cluster_toml() {
             "advertise = [\"192.0.2.1:7443\"]\n",
         ),
         ("localFirst: false", "local_first = false\n"),
+        ("nodeNotices: [a/b]", "node_notices = [\"a/b\"]\n"),
         ("dns: {hook: false}", "check_dns = false\n"),
         ("mesh: {enabled: true, istioKinds: true}", "istio_kinds = true\n"),
         ("brokers: ['192.0.2.1:7400']", "brokers = [\"192.0.2.1:7400\"]\n"),

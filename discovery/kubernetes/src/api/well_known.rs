@@ -47,9 +47,6 @@ pub const MCS_SERVICE_NAME: &str = "multicluster.kubernetes.io/service-name";
 /// Label with the cluster whose endpoints an EndpointSlice holds (`multicluster.x-k8s.io`).
 pub const MCS_SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
 
-/// Exported annotation that overrides the cluster's `local_first`: `spread` disables it, `local-first` enables it.
-pub const LOCALITY: &str = tombolo_clusterset::policy::LOCALITY_ANNOTATION;
-
 /// ClusterProperty with the cluster's own id (KEP-2149).
 pub const CLUSTER_PROPERTY: &str = "cluster.clusterset.k8s.io";
 /// ClusterProperty with the id of its clusterset (KEP-2149).
@@ -128,6 +125,12 @@ pub fn mirrored_slice(
 pub fn gateway_slice(import: &ServiceKey, cluster: &ClusterId, family: IpFamily, pod: &str) -> String {
     let derived = derived_service(import);
     shorten(format!("{derived}-{cluster}-{}-{pod}", family_suffix(family)))
+}
+
+/// Name of the copy of `slice` for the user's Service.
+#[must_use]
+pub fn failover_slice(slice: &str) -> String {
+    shorten(format!("{slice}-failover"))
 }
 
 /// Name of the slice in which the gateway pod `pod` forwards to one remote endpoint.

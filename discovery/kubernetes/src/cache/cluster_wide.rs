@@ -1,29 +1,19 @@
-//! Objects that are not tied to one service: nodes, gateway pods, ServiceCIDRs, ClusterProperties, released gateway ports and the
+//! Objects that are not tied to one service: gateway pods, ServiceCIDRs, ClusterProperties, released gateway ports and the
 //! settings of sidecars.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY, SidecarSettings};
 
-use super::entries::{self, CachedNode, CachedPod, CachedProperty};
+use super::entries::{self, CachedPod, CachedProperty};
 use super::store::ObjectId;
 use super::{Cache, Effects, WorkItem};
 use crate::api::ClusterProperty;
 
 impl Cache {
-    /// Applies an event of the Node watch.
-    pub fn node_event(&mut self, event: Event<Node>, effects: &mut Effects) {
-        let changed = !self
-            .nodes
-            .apply_event(event, |node| Some(CachedNode::read(node)))
-            .is_empty();
-        effects.settings |= changed;
-        effects.gateways |= changed;
-    }
-
     /// Applies an event of the Pod watch in the system namespace.
     pub fn pod_event(&mut self, event: Event<Pod>, effects: &mut Effects) {
         let changed = !self.pods.apply_event(event, CachedPod::read).is_empty();

@@ -11,6 +11,7 @@ use tombolo_discovery::manifest::{ExportManifest, ServiceManifest, SliceManifest
 
 use crate::api::well_known::{LEAVING, MANAGED_BY, NODE_REGION, NODE_ZONE, TOMBOLO};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport, about};
+use crate::notices::has_notice;
 use crate::objects::{
     ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, SelectedPods,
 };
@@ -218,14 +219,16 @@ pub struct CachedNode {
     pub ready: bool,
     /// Whether it takes new pods without special tolerations.
     pub schedulable: bool,
+    /// Whether its cloud is about to take it away.
+    pub has_notice: bool,
     /// Its addresses of type InternalIP.
     pub internal_ips: Vec<IpAddr>,
 }
 
 impl CachedNode {
-    /// Parses a node.
+    /// Parses a node. `notices` name the taints and conditions that announce its end.
     #[must_use]
-    pub fn read(node: &Node) -> Self {
+    pub fn read(node: &Node, notices: &[String]) -> Self {
         let text = |name| label(&node.metadata, name).unwrap_or_default().to_owned();
         let status = node.status.as_ref();
         let mut conditions = status
@@ -242,6 +245,7 @@ impl CachedNode {
                 let mut taints = spec.taints.iter().flatten();
                 spec.unschedulable != Some(true) && taints.all(|taint| taint.effect == "PreferNoSchedule")
             }),
+            has_notice: has_notice(node, notices),
             internal_ips: addresses
                 .filter(|address| address.type_ == "InternalIP")
                 .filter_map(|address| address.address.parse().ok())

@@ -67,9 +67,13 @@ impl GatewayService {
 }
 
 impl Cache {
-    /// Gateway pods that can serve: the container `gateway` is ready, the pod is not terminating, and its node is ready.
+    /// Gateway pods that can serve: the container `gateway` is ready, the pod is not terminating, and its node is ready. Pods on a
+    /// node with a notice count only if there are no others.
     pub fn serving_pods(&self) -> impl Iterator<Item = (&str, &[IpAddr])> {
-        let serves = self.pods_on_ready_nodes().filter(|(_, pod)| pod.gateway_ready);
+        let serves = || self.pods_on_ready_nodes().filter(|(_, pod)| pod.gateway_ready);
+        let stays = |pod: &CachedPod| !self.ending_nodes.contains(&pod.node);
+        let has_others = serves().any(|(_, pod)| stays(pod));
+        let serves = serves().filter(move |(_, pod)| stays(pod) || !has_others);
         serves.map(|(id, pod)| (id.name.as_str(), pod.ips.as_slice()))
     }
 

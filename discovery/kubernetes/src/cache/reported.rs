@@ -105,7 +105,7 @@ impl Cache {
 
     /// The current state of a slice.
     pub(super) fn slice_change(&self, id: &ObjectId, slice: &UserSlice) -> Change {
-        let manifest = self.with_labels(slice);
+        let manifest = self.with_notices(self.with_labels(slice));
         Change::Slice(
             manifest.service.clone(),
             id.name.clone(),

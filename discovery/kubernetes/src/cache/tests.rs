@@ -1,3 +1,4 @@
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::snapshot::GATEWAYS_MAX;
@@ -198,12 +199,16 @@ fn owned_objects_are_indexed_by_import() {
     );
 }
 
+fn node_event(cache: &mut Cache, event: Event<Node>, effects: &mut Effects) {
+    cache.node_event(event, &[], effects);
+}
+
 #[test]
 fn locality_comes_from_the_nodes() {
     let mut test = Test::new();
     let mut node = |name: &str, labels: Value| {
         let object = json!({"metadata": {"name": name, "labels": labels}});
-        test.apply(object, Cache::node_event);
+        test.apply(object, node_event);
         test.server.cache.locality()
     };
     let labels =
@@ -228,11 +233,11 @@ fn gateway_addresses_come_from_pods_and_load_balancer() {
     };
     test.apply(
         json!({"metadata": {"name": "n1"}, "status": ready(true)}),
-        Cache::node_event,
+        node_event,
     );
     test.apply(
         json!({"metadata": {"name": "n2"}, "status": ready(false)}),
-        Cache::node_event,
+        node_event,
     );
     let pod = |name: &str, node: &str, ip: &str, ready: bool| {
         json!({
@@ -300,7 +305,7 @@ fn advertised_gateways_are_limited() {
     let mut test = Test::new();
     let node =
         json!({"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-    test.apply(node, Cache::node_event);
+    test.apply(node, node_event);
     for at in 1..=9 {
         let pod = json!({
             "metadata": {"name": format!("g{at}"), "namespace": "tombolo-system"},

@@ -8,23 +8,20 @@
 use std::collections::BTreeSet;
 
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::LOCAL_FIRST;
-use tombolo_clusterset::{ClusterId, EndpointSlice, Import, ImportedCluster, Readiness, ServiceType};
-
-use crate::api::well_known::LOCALITY;
+use tombolo_clusterset::policy::kube_proxy_prefers_local;
+use tombolo_clusterset::{ClusterId, EndpointSlice, ImportedCluster, Readiness, ServiceType};
+use tombolo_discovery::platform::ImportState;
 
 /// Name and protocol of a port, as in EndpointSlices.
 pub type PortName = (String, Protocol);
 
 /// Whether remote endpoints are only a fallback for those of this cluster, `own`. The import's annotation takes precedence
-/// over the cluster's setting `local_first`.
+/// over the cluster's setting `local_first`. Too few local endpoints share their flows with the remote ones, unless the import
+/// itself asks for `local-first`.
 #[must_use]
-pub fn remote_is_fallback(import: &Import, own: &ClusterId, local_first: bool) -> bool {
-    let local_first = match import.spec.annotations.get(LOCALITY).map(String::as_str) {
-        Some("spread") => false,
-        Some(LOCAL_FIRST) => true,
-        _ => local_first,
-    };
+pub fn remote_is_fallback(state: &ImportState, own: &ClusterId, local_first: bool) -> bool {
+    let import = &state.import;
+    let local_first = kube_proxy_prefers_local(&import.spec, local_first && !state.is_short_of_endpoints);
     // A headless import is not load-balanced: its names resolve to the endpoints.
     let is_balanced = import.spec.service_type == ServiceType::ClusterSetIp;
     let serves = |imported: &ImportedCluster| !ready_ports(imported).is_empty();

@@ -4,7 +4,7 @@
 //!   a changed endpoint rewrites one slice here. Mirrored are local endpoints, endpoints of clusters on the same network
 //!   and, for headless imports, the stand-ins of all other endpoints.
 //! - A *gateway* slice holds the gateway of one pod with the ports at which it forwards to clusters on other networks. Each
-//!   replica writes its own.
+//!   replica writes its own. During a [detour](tombolo_discovery::detour), one more leads to all clusters.
 //!
 //! kube-proxy matches slices and Services by port name and protocol. So a slice lists a port only if the cluster serves it.
 //! SCTP ports have no endpoints, because Tombolo does not carry SCTP.
@@ -45,6 +45,8 @@ pub struct SliceInputs<'a> {
     pub service_selects_pods: bool,
     /// Whether remote endpoints are only a fallback for local ones.
     pub remote_is_fallback: bool,
+    /// Whether kube-proxy must use the gateways for all flows. Mirrored endpoints are then only a fallback for them.
+    pub uses_detour: bool,
     /// UID of the ServiceImport, the owner of the slices.
     pub owner: &'a str,
     /// The port names on the derived Service.
@@ -77,19 +79,42 @@ impl SliceInputs<'_> {
         }
     }
 
-    /// Whether `port` of `cluster` is offered to clients. A withdrawn cluster offers none. A last resort offers only ports
-    /// that no usable cluster serves.
-    fn is_offered(&self, cluster: &ClusterId, imported: &ImportedCluster, port: &PortName) -> bool {
+    /// The lowest value gets the flows: clusters in use, then drained ones, then last resorts. None for a withdrawn cluster.
+    fn precedence(&self, cluster: &ClusterId, imported: &ImportedCluster) -> Option<u8> {
         match self.verdict(cluster, imported) {
-            Verdict::Use => true,
-            Verdict::Withdraw => false,
-            Verdict::LastResort => {
-                let better = |(id, other): (&ClusterId, &ImportedCluster)| {
-                    self.verdict(id, other) == Verdict::Use && ready_ports(other).contains(port)
-                };
-                !self.import.clusters.iter().any(better)
-            }
+            Verdict::Use => Some(imported.steering.is_drained().into()),
+            Verdict::LastResort => Some(2),
+            Verdict::Withdraw => None,
         }
+    }
+
+    /// Whether `port` of `cluster` is offered to clients. Another cluster offers only ports that no better one serves.
+    fn is_offered(&self, cluster: &ClusterId, imported: &ImportedCluster, port: &PortName) -> bool {
+        let Some(own) = self.precedence(cluster, imported) else {
+            return false;
+        };
+        let is_better = |(id, other): (&ClusterId, &ImportedCluster)| {
+            self.precedence(id, other).is_some_and(|other| other < own) && ready_ports(other).contains(port)
+        };
+        cluster == &self.snapshot.cluster || !self.import.clusters.iter().any(is_better)
+    }
+
+    /// The ports that the gateway can serve with the endpoints of `imported`. Terminating ones count if no cluster has a ready one.
+    fn served_ports<'a>(&self, imported: &'a ImportedCluster) -> impl Iterator<Item = &'a ServicePort> {
+        let ready = ready_ports(imported);
+        imported.ports.iter().filter(move |port| {
+            let name = (port.name.clone(), port.protocol);
+            let is_last = || {
+                !self
+                    .import
+                    .clusters
+                    .values()
+                    .any(|other| ready_ports(other).contains(&name))
+            };
+            let mut endpoints = imported.endpoints(port, None);
+            ready.contains(&name)
+                || (endpoints.any(|(one, _)| one.readiness == Readiness::Terminating) && is_last())
+        })
     }
 }
 
@@ -170,16 +195,31 @@ pub fn gateway_slices(
         .clusters
         .iter()
         .filter(|(cluster, _)| !is_directly_reachable(inputs.snapshot, cluster));
-    for (cluster, imported) in remote {
-        let ready = ready_ports(imported);
-        let serves = |port: &&ServicePort| {
-            let name = (port.name.clone(), port.protocol);
-            ready.contains(&name) && inputs.is_offered(cluster, imported, &name)
-        };
-        let ports: Vec<OwnPort> = imported
-            .ports
-            .iter()
-            .filter(serves)
+    let remote = remote.map(|(cluster, imported)| {
+        let is_offered =
+            |port: &&ServicePort| inputs.is_offered(cluster, imported, &(port.name.clone(), port.protocol));
+        (
+            cluster,
+            inputs
+                .served_ports(imported)
+                .filter(is_offered)
+                .collect::<Vec<_>>(),
+        )
+    });
+    let detour = (inputs.import.has_detour).then(|| {
+        (
+            &inputs.snapshot.cluster,
+            inputs.import.spec.ports.iter().collect(),
+        )
+    });
+    // kube-proxy must not find the gateway with two different conditions.
+    let readiness = match inputs.import.has_detour {
+        true => Readiness::Ready,
+        false => inputs.remote_readiness(),
+    };
+    for (cluster, ports) in remote.chain(detour) {
+        let ports: Vec<OwnPort> = ports
+            .into_iter()
             .filter_map(|port| {
                 let gateway_port = GatewayPort {
                     protocol: port.protocol,
@@ -193,7 +233,7 @@ pub fn gateway_slices(
         if ports.is_empty() {
             continue;
         }
-        for (family, endpoint) in pod_endpoints(pod, inputs.families, inputs.remote_readiness()) {
+        for (family, endpoint) in pod_endpoints(pod, inputs.families, readiness) {
             slices.push(OwnSlice {
                 name: gateway_slice(&inputs.import.key, cluster, family, &pod.name),
                 import: inputs.import.key.clone(),
@@ -328,6 +368,7 @@ fn mirrored_endpoint(
     OwnEndpoint {
         address,
         readiness: match is_remote_ready {
+            _ if inputs.uses_detour => Readiness::Terminating,
             true => inputs.remote_readiness(),
             false => endpoint.readiness,
         },

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tombolo_clusterset::endpoint::IpFamily::{V4, V6};
 use tombolo_clusterset::endpoint::Protocol::{Sctp, Tcp, Udp};
+use tombolo_clusterset::policy::LOCALITY_ANNOTATION;
 use tombolo_clusterset::{Import, Readiness, ServicePort, ServiceType, SlicePort, Snapshot, Verdicts};
 
 use super::locality::remote_is_fallback;
@@ -11,8 +12,8 @@ use super::port_names::PortNames;
 use super::service::{NoServiceReason, derived, families, selected_pods, stand_in};
 use super::slices::{MAX_ENDPOINTS, SliceInputs, gateway_slices, mirrored_slices};
 use super::*;
-use crate::api::well_known::{LOCALITY, UNSERVED_TARGET_PORT, derived_service};
-use crate::fixtures::{HERE, bound, id, import, ip, port, serve, slice, snapshot, verdicts};
+use crate::api::well_known::{UNSERVED_TARGET_PORT, derived_service};
+use crate::fixtures::{HERE, bound, id, import, ip, port, serve, slice, snapshot, state, verdicts};
 use crate::objects::{Consumer, OwnSlice, SelectedPods};
 
 /// A slice in one line: its consumer, "name/protocol>target" of each port, and its endpoints. "~" marks a terminating
@@ -72,8 +73,13 @@ impl SliceFixture {
             verdicts: &self.verdicts,
             families: &[V4],
             service_selects_pods: self.service_selects_pods,
-            remote_is_fallback: remote_is_fallback(&self.import, &id(HERE), self.local_first),
+            remote_is_fallback: remote_is_fallback(
+                &state(self.import.clone(), &self.snapshot),
+                &id(HERE),
+                self.local_first,
+            ),
             owner: "u-1",
+            uses_detour: self.import.has_detour,
         })
     }
 
@@ -257,7 +263,7 @@ fn remote_endpoints_are_terminating_while_local_ones_are_ready() {
     );
     assert_eq!(fixture.gateway(), ["service http/TCP>20080 10.9.9.9~"]);
 
-    let spread = (LOCALITY.to_owned(), "spread".to_owned());
+    let spread = (LOCALITY_ANNOTATION.to_owned(), "spread".to_owned());
     fixture.import.spec.annotations.extend([spread]);
     assert_eq!(
         fixture.mirrored_slices("near"),
@@ -273,6 +279,37 @@ fn remote_endpoints_are_terminating_while_local_ones_are_ready() {
     );
     assert_eq!(fixture.mirrored_slices("near"), near(""));
     assert_eq!(fixture.gateway(), ["service http/TCP>20080 10.9.9.9"]);
+}
+
+#[test]
+fn a_drained_cluster_is_left_out_and_a_detour_prefers_the_gateway() {
+    let mut import = import(&http_port());
+    for (cluster, address) in [("near", "10.1.0.1"), ("next", "10.2.0.1")] {
+        serve(&mut import, cluster, vec![slice("a", &http_port(), &[address])]);
+    }
+    let mut fixture = SliceFixture::new(import, &[("near", "lan"), ("next", "lan")]);
+    fixture.import.has_detour = true;
+    assert_eq!(fixture.gateway(), ["service http/TCP>20080 10.9.9.9"]);
+    assert_eq!(
+        fixture.mirrored_slices("near"),
+        ["service http/TCP>8080 10.1.0.1~"]
+    );
+
+    fixture.import.has_detour = false;
+    let near = fixture.import.clusters.get_mut(&id("near")).unwrap();
+    near.steering.accepted_percent = 0;
+    assert_eq!(fixture.gateway(), [""; 0]);
+    assert!(!fixture.mirrored_slices("near").concat().contains("service http"));
+    assert_eq!(
+        fixture.mirrored_slices("next"),
+        ["service http/TCP>8080 10.2.0.1"]
+    );
+
+    fixture.import.clusters.remove(&id("next"));
+    assert_eq!(
+        fixture.mirrored_slices("near"),
+        ["service http/TCP>8080 10.1.0.1"]
+    );
 }
 
 #[test]

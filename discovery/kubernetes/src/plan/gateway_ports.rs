@@ -95,7 +95,9 @@ fn is_listed(input: &PlanInput<'_>, port: &GatewayPort, number: u16) -> bool {
         .map(|observed| &observed.object)
         .any(|slice| {
             let is_for_port = match &stand_in {
-                None => slice.source.is_some(),
+                None => {
+                    slice.source.is_some() || slice.consumer == Consumer::Service(input.key.name.to_string())
+                }
                 Some(consumer) => slice.consumer == *consumer,
             };
             let lists_port =

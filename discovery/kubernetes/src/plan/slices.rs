@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::{IpFamily, Protocol};
+use tombolo_discovery::detour::Detour;
 use tombolo_discovery::platform::ImportState;
 
 use super::{Action, PlanInput, ReplicaRole, delete_slice, is_headless, port_names};
+use crate::desired::failover::copy_for;
 use crate::desired::is_directly_reachable;
 use crate::desired::locality::remote_is_fallback;
 use crate::desired::slices::{SliceInputs, gateway_slices, mirrored_slices};
@@ -111,7 +113,8 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
         verdicts: &input.view.verdicts,
         families,
         service_selects_pods: input.owned.derived.is_some_and(service_selects_pods),
-        remote_is_fallback: remote_is_fallback(&state.import, own, input.settings.local_first),
+        remote_is_fallback: remote_is_fallback(state, own, input.settings.local_first),
+        uses_detour: uses_detour(input, state),
         owner,
         port_names: &port_names(&state.import, input.owned.derived),
     };
@@ -133,10 +136,15 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
     let known_clusters = input.owned.import.map(|import| &import.status.clusters);
     let known_clusters = known_clusters.filter(|clusters| !input.view.snapshot.fresh && !clusters.is_empty());
     let is_offered = |slice: &OwnSlice| match (known_clusters, &slice.source) {
-        (Some(clusters), Some(source)) => clusters.contains(source),
+        (Some(clusters), Some(source)) => clusters.contains(source) || source == own,
         _ => true,
     };
-    let of_pod = of_pod.into_iter().filter(is_offered);
+    let mut slices: Vec<OwnSlice> = mirrored.chain(of_pod.into_iter().filter(is_offered)).collect();
+    if let Some(service) = input.failover.filter(|_| !is_headless(state)) {
+        let remote = slices.iter().filter(|slice| slice.source.as_ref() != Some(own));
+        let copies = remote.filter_map(|slice| copy_for(service, (inputs.import, inputs.port_names), slice));
+        slices.extend(copies.collect::<Vec<_>>());
+    }
     let of_others = input
         .owned
         .slices
@@ -145,12 +153,22 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
         .filter(|slice| writer(input, state, slice) == Writer::OtherPod { missing: false })
         .cloned();
     Some(
-        mirrored
-            .chain(of_pod)
+        slices
+            .into_iter()
             .chain(of_others)
             .map(|slice| (slice.name.clone(), slice))
             .collect(),
     )
+}
+
+/// Whether the direct ways to the endpoints may be closed: the import needs a detour, and a gateway is listed for it.
+pub(super) fn uses_detour(input: &PlanInput<'_>, state: &ImportState) -> bool {
+    let mut slices = input.owned.slices.values().map(|observed| &observed.object);
+    let is_detour = |slice: &OwnSlice| {
+        slice.source.as_ref() == Some(&input.view.snapshot.cluster)
+            && slice.pod.as_ref().is_some_and(|pod| is_available(input, pod))
+    };
+    state.detour == Detour::On && slices.any(is_detour)
 }
 
 /// Without a ServiceImport or derived Service, nothing can be written. Slices of missing pods are deleted anyway.
@@ -192,6 +210,9 @@ fn is_available(input: &PlanInput<'_>, pod: &str) -> bool {
 /// Whether `slice` is still needed by the import, regardless of its pod.
 fn is_needed(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> bool {
     match (&slice.source, &slice.consumer) {
+        // The replicas end a detour at slightly different times. Each removes its own slice.
+        (Some(source), _) if *source == input.view.snapshot.cluster => state.detour != Detour::Off,
+        (None, Consumer::Service(service)) if service == input.key.name.as_str() => input.failover.is_some(),
         (Some(source), _) => {
             !is_headless(state)
                 && state.import.clusters.contains_key(source)

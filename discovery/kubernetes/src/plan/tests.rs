@@ -53,6 +53,7 @@ impl Replica {
             served_ports: &self.served_ports,
             available_pods: &pods.iter().map(|pod| (*pod).to_owned()).collect(),
             now: jiff::Timestamp::UNIX_EPOCH,
+            failover: None,
         };
         let mut replica_role = match self.leads {
             true => ReplicaRole::Leader {

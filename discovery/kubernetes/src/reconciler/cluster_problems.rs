@@ -1,12 +1,13 @@
 //! Problems of the whole cluster, for operators.
 
+use tombolo_clusterset::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
 use tombolo_clusterset::shortened_list;
 use tombolo_discovery::platform::ClusterProblem;
 
 use super::Reconciler;
 use crate::api::well_known::{CLUSTER_PROPERTY, CLUSTERSET_PROPERTY};
 
-/// Most pods that a problem names.
+/// Most pods or Services that a problem names.
 const PODS_NAMED: usize = 5;
 
 impl Reconciler {
@@ -16,7 +17,7 @@ impl Reconciler {
         &self.cluster_problems
     }
 
-    /// Call it after a change of nodes, pods, ClusterProperties or confirmations.
+    /// Call it after a change of nodes, pods, annotations for failover, ClusterProperties or confirmations.
     pub(super) fn refresh_cluster_problems(&mut self) {
         let system = &self.config.system;
         let on_one_node = self.cache.node_of_all_gateways().map(|node| ClusterProblem {
@@ -55,7 +56,21 @@ impl Reconciler {
                 .to_owned(),
             is_warning: false,
         });
-        self.cluster_problems = on_one_node.into_iter().chain(properties).chain(lagging).collect();
+        let invalid = self.cache.services_with_invalid_failover();
+        let failover = (!invalid.is_empty()).then(|| ClusterProblem {
+            message: format!(
+                "the annotation {FAILOVER_ANNOTATION} has no effect on {}",
+                shortened_list(&invalid, PODS_NAMED)
+            ),
+            advice: format!("its only value is {FAILOVER_CLUSTERSET}, and the Service needs a ClusterIP"),
+            is_warning: true,
+        });
+        self.cluster_problems = on_one_node
+            .into_iter()
+            .chain(properties)
+            .chain(lagging)
+            .chain(failover)
+            .collect();
     }
 
     /// The value that the ClusterProperty `name` should have. None if it is not known yet.

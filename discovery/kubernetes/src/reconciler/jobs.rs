@@ -227,6 +227,7 @@ impl Reconciler {
             owned: self.cache.owned_objects(key),
             export: self.cache.cached_export(key),
             service_pods: self.cache.service_pods(key),
+            failover: self.cache.failover_service(key),
             namespace_active: self.cache.is_active(&key.namespace),
             leaving: self.cache.is_leaving(),
             refusal: self.refusals.get(key).map(|(failure, _)| failure),

@@ -43,6 +43,7 @@ impl Test {
             },
             tunnel_port: None,
             advertised: Vec::new(),
+            node_notices: Vec::new(),
         };
         let http = [port("http", Tcp, 80)];
         let mut web = import(&http);

@@ -302,6 +302,7 @@ impl Platform for Kubernetes {
                 system: system.clone(),
                 local_first: section.local_first,
                 istio_kinds: section.istio_kinds,
+                node_notices: section.node_notices.clone(),
                 pod,
                 tunnel_port: tunnels.port,
                 advertised: tunnels.advertised,

@@ -108,6 +108,8 @@ impl Fixture {
                 gateways: Vec::new(),
                 network_gateways: Vec::new(),
                 lease: Lease::Alive,
+                labels: Default::default(),
+                steering: Default::default(),
             };
             fixture.watched.members.insert(id(cluster), view);
         }
@@ -145,6 +147,7 @@ impl Fixture {
             local_exports: &self.exports,
             proven: self.proven.as_ref(),
             now_unix_ms: 1,
+            local_first: true,
         };
         self.view.refresh(inputs, &mut self.addresses, keys);
         self.watch = WatchState::restored(self.watched.clone(), 3);

@@ -211,7 +211,7 @@ impl Session {
                         RenewalAction::Renew => {
                             let unix_ms = unix_ms(self.seams.clock.wall());
                             let problems = self.problems.borrow().iter().map(Into::into).collect();
-                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems });
+                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true });
                             // If the queue is full, the broker is slow. The messages in the queue renew the lease as well.
                             let _ = outbox.try_send(request(renew));
                         }

@@ -37,6 +37,7 @@ pub(super) async fn watch_stream(
         protocol_version: PROTOCOL_VERSION,
         incarnation,
         revision,
+        confinements: true,
     };
     let mut events = match timeout(OPEN_TIMEOUT, client.watch(request)).await {
         Ok(Ok(events)) => events.into_inner(),

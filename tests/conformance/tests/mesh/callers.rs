@@ -93,7 +93,7 @@ impl<'a> Callers<'a> {
         statuses.filter(|status| status != "200").collect()
     }
 
-    fn statuses(&self) -> Vec<String> {
+    pub(crate) fn statuses(&self) -> Vec<String> {
         self.log().expect("the log of the pod is readable")
     }
 

@@ -8,6 +8,7 @@ mod addresses;
 mod applications;
 mod callers;
 mod dist;
+mod drains;
 mod earlier;
 mod flagger;
 mod ingress;

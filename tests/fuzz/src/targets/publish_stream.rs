@@ -231,6 +231,7 @@ fn request(step: Step) -> Option<v1::PublishRequest> {
         Step::Alive => of(Request::RenewLease(v1::PublishRenewLease {
             unix_ms: 1,
             problems: Vec::new(),
+            follows_drains: true,
         })),
         Step::Raw(bytes) => v1::PublishRequest::decode(bytes.as_slice()).ok(),
     }

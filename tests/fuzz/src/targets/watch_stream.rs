@@ -318,6 +318,12 @@ fn key_of(key: &v1::EntryKey) -> Option<String> {
                 tombolo_clusterset::Namespace::parse(namespace).ok()?
             )
         }
+        Key::Confinement(namespace) => {
+            format!(
+                "confinement {}",
+                tombolo_clusterset::Namespace::parse(namespace).ok()?
+            )
+        }
         Key::Drill(id) => format!("drill {id}"),
     })
 }
@@ -337,6 +343,9 @@ fn maps_of(watched: &ClustersetState) -> Maps {
     }
     for (namespace, holders) in &watched.grants.reserved {
         maps.insert(format!("reservation {namespace}"), format!("{holders:?}"));
+    }
+    for (namespace, label) in &watched.grants.confined {
+        maps.insert(format!("confinement {namespace}"), label.clone());
     }
     for (id, drill) in &watched.drills {
         maps.insert(format!("drill {}", id.0), format!("{drill:?}"));

@@ -52,6 +52,7 @@ impl Agent {
             protocol_version: 1,
             incarnation,
             revision,
+            confinements: true,
         };
         env.net
             .send_frame(env.now, conn, here, Frame::WatchRequest(watch.encode_to_vec()));
@@ -130,6 +131,7 @@ impl Agent {
                 let renew = request(Request::RenewLease(v1::PublishRenewLease {
                     unix_ms,
                     problems: Vec::new(),
+                    follows_drains: true,
                 }));
                 env.net.send_frame(
                     env.now,
@@ -163,6 +165,9 @@ impl Agent {
                 };
                 if env.has(Mutant::MergeByArrival) {
                     rank_by_arrival(&mut event, &mut process.arrivals);
+                }
+                if env.has(Mutant::IgnoredConfinement) && is_about_confinement(&event) {
+                    return;
                 }
                 let number = self.number;
                 match process.reconciler.handle_watch_event(event, |_| {}) {
@@ -270,4 +275,12 @@ impl Agent {
             }
         }
     }
+}
+
+fn is_about_confinement(event: &v1::WatchEvent) -> bool {
+    let Some(v1::watch_event::Event::Apply(apply)) = &event.event else {
+        return false;
+    };
+    let entry = apply.decoded().ok().and_then(|entry| entry.entry);
+    matches!(entry, Some(v1::entry::Entry::Confinement(_)))
 }

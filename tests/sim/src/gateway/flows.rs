@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tombolo_clusterset::dispatch::{Dispatch, Step};
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::select::Signals;
+use tombolo_clusterset::select::{Rank, Signals};
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_clusterset::{ClusterId, ImportedCluster, ServiceKey};
+use tombolo_clusterset::{ClusterId, Import, ImportedCluster, ServiceKey, Steering};
 use tombolo_gateway::admission::admit;
 use tombolo_proxy::PortId;
 use tombolo_proxy::upstream::Attempt;
@@ -77,7 +77,23 @@ impl Gateway {
             ..Signals::default()
         };
         let port = import.spec.ports.first()?;
-        let backends = of_import(&snapshot, (Scope::Clusterset, import), port, &self.from, &signals);
+        let backends_of =
+            |import: &Import| of_import(&snapshot, (Scope::Clusterset, import), port, &self.from, &signals);
+        let mut backends = backends_of(import);
+        if env.has(Mutant::DrainedIsRemoved) {
+            backends
+                .plan
+                .tiers
+                .retain(|tier| !matches!(tier.rank, Rank::Drained(_)));
+        }
+        let mut unsteered = Import::clone(import);
+        for imported in unsteered.clusters.values_mut() {
+            imported.steering = Steering::default();
+        }
+        let endpoints = (
+            backends.plan.candidates().count(),
+            backends_of(&unsteered).plan.candidates().count(),
+        );
         let choice = Choice {
             how: &Default::default(),
             key: None,
@@ -112,6 +128,7 @@ impl Gateway {
             from,
             key,
             hops: through,
+            endpoints,
             snapshot: Arc::clone(&snapshot),
         });
         self.counter += 1;

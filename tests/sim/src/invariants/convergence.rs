@@ -57,7 +57,7 @@ pub fn check(view: View<'_>) -> Result<(), String> {
         for (key, records) in &state.exports {
             let records: Vec<&ExportRecord> = records.values().map(|stored| &stored.record).collect();
             let Some(merged) = merge(&records) else { continue };
-            let granted = |exporter: &&_| state.grants.may_import(key, exporter, id);
+            let granted = |exporter: &&_| state.may_import(key, exporter, id);
             let serves: BTreeMap<_, Vec<_>> = merged
                 .serves
                 .iter()

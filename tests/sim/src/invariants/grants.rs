@@ -23,6 +23,7 @@ impl Invariant for Grants {
                 key,
                 hops,
                 snapshot,
+                ..
             } => (hops.clone(), id(*from), key, snapshot),
             Fact::Admitted {
                 at,

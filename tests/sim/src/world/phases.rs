@@ -90,7 +90,8 @@ impl World {
         match self.env.rng.random_range(0..100) {
             0..35 => self.change_manifests(number),
             35..65 => drop(self.gateways[number].open(&key, &mut self.env)),
-            65..85 => {
+            65..73 => self.operator.steer(&self.clusters(), &key, &mut self.env),
+            73..85 => {
                 let peer = self.env.rng.random_range(0..self.agents.len());
                 self.gateways[number].request_without_grant(peer, &key, 80, &mut self.env);
             }
@@ -155,7 +156,7 @@ impl World {
         let importer = &self.agents[number].site.cluster;
         let is_served = |key: &ServiceKey| {
             let records = state.exports.get(key).into_iter().flatten();
-            let granted = records.filter(|(exporter, _)| state.grants.may_import(key, exporter, importer));
+            let granted = records.filter(|(exporter, _)| state.may_import(key, exporter, importer));
             let mut ends = granted
                 .flat_map(|(_, record)| &record.export.slices)
                 .flat_map(|slice| &slice.endpoints);

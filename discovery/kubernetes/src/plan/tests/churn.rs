@@ -163,6 +163,7 @@ impl Sim {
             served_ports: &replica.served_ports,
             available_pods: &PODS.map(str::to_owned).into(),
             now: jiff::Timestamp::from_millisecond(self.now_ms.try_into().unwrap()).unwrap(),
+            failover: None,
         };
         let mut replica_role = match replica.leads {
             true => ReplicaRole::Leader {

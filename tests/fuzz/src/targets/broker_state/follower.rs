@@ -46,6 +46,10 @@ impl Follower {
                     let holders = state.grants.reserved.get(namespace).cloned();
                     set(&mut self.grants.reserved, namespace.clone(), holders);
                 }
+                EntryKey::Confinement(namespace) => {
+                    let label = state.grants.confined.get(namespace).cloned();
+                    set(&mut self.grants.confined, namespace.clone(), label);
+                }
                 EntryKey::Trust => self.trust.clone_from(&state.trust),
                 EntryKey::Drill(_) => self.drill = drill(state),
                 EntryKey::Brokers => self.brokers.clone_from(&state.brokers.active),

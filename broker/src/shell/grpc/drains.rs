@@ -1,0 +1,40 @@
+//! The DrainReports service: agents send what the callers of their cluster have counted.
+
+use std::sync::Arc;
+
+use tombolo_clusterset::drain::{Drain, StepTally};
+use tombolo_wire::v1;
+use tombolo_wire::v1::drain_reports_server::DrainReports;
+use tonic::{Request, Response, Status};
+
+use super::{Broker, agent, invalid};
+use crate::command::Command;
+
+/// The DrainReports service.
+#[derive(Debug, Clone)]
+pub struct DrainService(pub Arc<Broker>);
+
+#[tonic::async_trait]
+impl DrainReports for DrainService {
+    async fn report(
+        &self,
+        request: Request<v1::DrainReport>,
+    ) -> Result<Response<v1::DrainReportReply>, Status> {
+        let cluster = agent(&self.0, &request)?;
+        let mut report = StepTally::try_from(request.get_ref()).map_err(invalid)?;
+        // Reports about other steps, and unknown names, do not reach the log.
+        let is_current = self.0.read(|state| {
+            report
+                .tally
+                .services
+                .retain(|key, _| state.exports.contains_key(key));
+            report.tally.served.retain(|id, _| state.members.contains_key(id));
+            state.running_drain().and_then(Drain::step) == Some(report.step)
+        });
+        if is_current {
+            let report = Box::new(report);
+            self.0.decide(Command::ReportDrain { cluster, report }).await?;
+        }
+        Ok(Response::new(v1::DrainReportReply {}))
+    }
+}

@@ -1,0 +1,71 @@
+//! Operator calls that move traffic: drains, the settings of clusters, and confinements.
+
+use tombolo_clusterset::Namespace;
+use tombolo_clusterset::drain::{Drain, Schedule};
+use tombolo_trust::OperatorName;
+use tombolo_wire::convert::label_text;
+use tombolo_wire::v1;
+use tonic::Status;
+
+use super::OperatorService;
+use crate::command::Command;
+use crate::shell::grpc::{cluster_id, invalid};
+
+impl OperatorService {
+    pub(super) async fn begin_drain(
+        &self,
+        by: &OperatorName,
+        request: v1::StartDrainRequest,
+    ) -> Result<v1::Committed, Status> {
+        let cluster = cluster_id("cluster", &request.cluster)?;
+        let schedule = Schedule::try_from(&request.schedule.unwrap_or_default()).map_err(invalid)?;
+        let steps = schedule.steps.clone();
+        let command = Command::StartDrain {
+            cluster,
+            schedule,
+            force: request.force,
+        };
+        let committed = self.broker.commit(command).await?;
+        tracing::warn!(operator = %by, cluster = request.cluster, ?steps, "drain started");
+        Ok(committed)
+    }
+
+    /// The last drain of a cluster, without the counts of single services.
+    pub(super) fn last_drain(&self, cluster: &str) -> Result<v1::DrainStatusReply, Status> {
+        let cluster = cluster_id("cluster", cluster)?;
+        let without_services = |drain: &Drain| {
+            let mut message = v1::Drain::from(drain);
+            message
+                .tallies
+                .iter_mut()
+                .for_each(|tally| tally.services.clear());
+            message
+        };
+        Ok(self.broker.read(|state| v1::DrainStatusReply {
+            drain: state.drains.get(&cluster).map(without_services),
+            unix_ms: state.clock_ms.max(self.broker.unix_ms()),
+        }))
+    }
+
+    pub(super) async fn change_cluster(
+        &self,
+        request: &v1::SetClusterRequest,
+    ) -> Result<v1::Committed, Status> {
+        let command = Command::SetCluster {
+            cluster: cluster_id("cluster", &request.cluster)?,
+            change: request.try_into().map_err(invalid)?,
+        };
+        self.broker.commit(command).await
+    }
+
+    pub(super) async fn change_confinement(
+        &self,
+        request: &v1::Confinement,
+    ) -> Result<v1::Committed, Status> {
+        let namespace = Namespace::parse(&request.namespace)
+            .map_err(|error| Status::invalid_argument(format!("field namespace: {error}")))?;
+        let label = (!request.label.is_empty()).then(|| label_text(&request.label));
+        let label = label.transpose().map_err(invalid)?;
+        self.broker.commit(Command::Confine { namespace, label }).await
+    }
+}

@@ -1,0 +1,171 @@
+//! Drains: one at a time. The state machine runs the steps, so that they continue under another leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tombolo_clusterset::drain::{Drain, End, Outlook, Schedule, StepTally, Tally, outlook};
+use tombolo_clusterset::{ClusterId, ClusterView, Export, Lease, ServiceKey};
+
+use super::{Entry, EntryKey, Refusal, State, Verdict};
+use crate::command::Reply;
+
+/// How long after the end of a step a lost lease may return, milliseconds. An agent whose broker has died reconnects within two seconds.
+const LEASE_GRACE_MS: u64 = 3_000;
+
+impl State {
+    /// The drain that runs.
+    #[must_use]
+    pub fn running_drain(&self) -> Option<&Drain> {
+        self.drains.values().find(|drain| drain.end.is_none())
+    }
+
+    /// When the running drain must be looked at next. While it waits for reports, these wake it.
+    pub(super) fn next_drain_step_ms(&self) -> Option<u64> {
+        let ends_ms = self.running_drain()?.step_ends_ms();
+        let times = [ends_ms, ends_ms.saturating_add(LEASE_GRACE_MS)];
+        times.into_iter().find(|time| *time > self.clock_ms)
+    }
+
+    /// The outlook for each service that a drain of `cluster` concerns.
+    fn outlooks(&self, cluster: &ClusterId) -> BTreeMap<&ServiceKey, Outlook> {
+        let members: Vec<&ClusterView> = self.members.values().map(|member| &member.view).collect();
+        let exported = self.exports.iter();
+        let outlooks = exported.filter_map(|(key, by_cluster)| {
+            let exports: Vec<&Export> = by_cluster.values().map(|stored| &stored.export).collect();
+            let may_import = |by: &ClusterId, to: &ClusterId| self.may_import(key, by, to);
+            Some((key, outlook(cluster, &members, &exports, may_import)?))
+        });
+        outlooks.collect()
+    }
+
+    fn has_lost_lease(&self, cluster: &ClusterId) -> bool {
+        let member = self.members.get(cluster);
+        member.is_none_or(|member| member.view.lease == Lease::Lost)
+    }
+
+    /// What follows the current step of `drain`. None: the step goes on.
+    fn after_step(&self, drain: &Drain) -> Option<Result<(), String>> {
+        let late_ms = self.clock_ms.checked_sub(drain.step_ends_ms())?;
+        if let Some(lost) = drain.receivers.iter().find(|id| self.has_lost_lease(id)) {
+            let reason = format!("the receiving cluster {lost} is lost");
+            return (late_ms >= LEASE_GRACE_MS).then_some(Err(reason));
+        }
+        if drain.overdue(self.clock_ms).any(|id| !self.has_lost_lease(id)) {
+            return None;
+        }
+        let outlooks = drain.lowers_share().then(|| self.outlooks(&drain.cluster));
+        let mut moving = (outlooks.into_iter().flatten()).filter(|(key, _)| !drain.staying.contains(key));
+        Some(
+            match moving.find_map(|(key, outlook)| Some((key, outlook.obstacle?))) {
+                Some((key, obstacle)) => Err(format!("{key} has no other place any more: {obstacle}")),
+                None => Ok(()),
+            },
+        )
+    }
+}
+
+impl Entry<'_> {
+    pub(super) fn start_drain(&mut self, cluster: ClusterId, schedule: Schedule, force: bool) -> Verdict {
+        let from_percent = self.member(&cluster)?.view.steering.accepted_percent;
+        if let Some(running) = self.state.running_drain() {
+            return Err(Refusal::DrainRunning(running.cluster.clone()));
+        }
+        if let Some(running) = &self.state.drills.running {
+            let running = running.drill.id;
+            return Err(Refusal::DrillRunning { running });
+        }
+        schedule.check(from_percent).map_err(Refusal::DrainSchedule)?;
+        let mut drain = Drain {
+            id: self.index,
+            cluster: cluster.clone(),
+            from_percent,
+            schedule,
+            tallies: vec![Tally::default()],
+            step_began_ms: self.state.clock_ms,
+            receivers: BTreeSet::new(),
+            staying: BTreeSet::new(),
+            reported_ms: BTreeMap::new(),
+            end: None,
+        };
+        if drain.lowers_share() {
+            for (key, outlook) in self.state.outlooks(&cluster) {
+                drain.receivers.extend(outlook.receivers);
+                drain.staying.extend(outlook.obstacle.map(|_| key.clone()));
+            }
+        } else {
+            drain.receivers.insert(cluster.clone());
+        }
+        if !force && !drain.staying.is_empty() {
+            let services = drain.staying.into_iter().collect();
+            return Err(Refusal::DrainLeavesCalls { cluster, services });
+        }
+        self.state.drains.insert(cluster.clone(), drain);
+        self.announce_drain(&cluster);
+        Ok(Reply::Done)
+    }
+
+    /// Lets `cluster` accept all calls at once.
+    pub(super) fn cancel_drain(&mut self, cluster: &ClusterId) -> Verdict {
+        self.member(cluster)?;
+        if let Some(drain) = self.state.drains.get_mut(cluster) {
+            drain.finish(End::Cancelled);
+        }
+        self.announce_drain(cluster);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn report_drain(&mut self, by: ClusterId, report: &StepTally) -> Verdict {
+        self.member(&by)?;
+        let mut drains = self.state.drains.values_mut();
+        if let Some(drain) = drains.find(|drain| drain.end.is_none()) {
+            drain.add_report(by, report, self.state.clock_ms);
+            let cluster = drain.cluster.clone();
+            self.announce_drain(&cluster);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Ends the current step of the running drain if it is over.
+    pub(super) fn continue_drain(&mut self) {
+        let running = self.state.running_drain();
+        let next = running.and_then(|drain| Some((drain.cluster.clone(), self.state.after_step(drain)?)));
+        let Some((cluster, next)) = next else {
+            return;
+        };
+        match (self.state.drains.get_mut(&cluster), next) {
+            (Some(drain), Ok(())) => drain.advance(self.state.clock_ms),
+            (Some(drain), Err(reason)) => drain.finish(End::RolledBack(reason)),
+            (None, _) => {}
+        }
+        self.announce_drain(&cluster);
+    }
+
+    fn announce_drain(&mut self, cluster: &ClusterId) {
+        if self.state.copy_drain_to_member(cluster) {
+            self.changed.insert(EntryKey::Member(cluster.clone()));
+        }
+    }
+}
+
+impl State {
+    /// Gives the member the share and the step of its drain. Returns whether they have changed.
+    fn copy_drain_to_member(&mut self, cluster: &ClusterId) -> bool {
+        let (Some(drain), Some(member)) = (self.drains.get(cluster), self.members.get_mut(cluster)) else {
+            return false;
+        };
+        let steering = &mut member.view.steering;
+        let before = *steering;
+        (steering.accepted_percent, steering.step) = (drain.accepted_percent(), drain.step());
+        *steering != before
+    }
+
+    /// Rolls back a drain that ran when the back-up was taken.
+    pub(super) fn roll_back_restored_drain(&mut self) {
+        if let Some(drain) = self.drains.values_mut().find(|drain| drain.end.is_none()) {
+            drain.finish(End::RolledBack(
+                "the brokers were restored from a backup".to_owned(),
+            ));
+            let cluster = drain.cluster.clone();
+            self.copy_drain_to_member(&cluster);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Drains.
+
+use tombolo_clusterset::drain::{Count, End, Schedule, StepTally};
+
+use super::*;
+
+const STEP_MS: u64 = 60_000;
+
+fn drain(name: &str, steps: &[u8], force: bool) -> Command {
+    Command::StartDrain {
+        cluster: cluster(name),
+        schedule: Schedule {
+            steps: steps.to_vec(),
+            step_duration: Duration::from_millis(STEP_MS),
+            error_budget: Share::of_steps(100).unwrap(),
+        },
+        force,
+    }
+}
+
+impl Log {
+    fn accepted(&self) -> u8 {
+        self.state.members[&cluster("west")]
+            .view
+            .steering
+            .accepted_percent
+    }
+
+    fn after(&mut self, ms: u64) -> u8 {
+        self.now += ms;
+        self.done(Command::Tick);
+        // A restarted broker continues from the stored state.
+        assert_eq!(
+            decode_state(encode_state(&self.state).into()).unwrap(),
+            self.state
+        );
+        self.accepted()
+    }
+
+    fn report(&mut self, by: &str, calls: u64, failures: u64) {
+        let mut report = StepTally::new(self.state.running_drain().unwrap().step().unwrap());
+        report.tally.total = Count {
+            calls,
+            failures,
+            kept: 0,
+        };
+        report
+            .tally
+            .services
+            .insert(service("shop/cart"), report.tally.total);
+        let batch = Batch {
+            unix_ms: 0,
+            commands: vec![Command::ReportDrain {
+                cluster: cluster(by),
+                report: Box::new(report),
+            }],
+        };
+        let mut stored = decode_batch(encode_batch(&batch)).unwrap();
+        self.done(stored.commands.remove(0));
+    }
+
+    fn reason(&self) -> &str {
+        match &self.state.drains[&cluster("west")].end {
+            Some(End::RolledBack(reason)) => reason,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_drain_passes_its_steps_and_stays() {
+    let mut log = Log::busy();
+    log.done(drain("west", &[50, 0], false));
+    assert_eq!(log.state.next_expiry_ms(), Some(log.now + STEP_MS));
+    assert_eq!(
+        [STEP_MS - 1, 1, STEP_MS, STEP_MS].map(|ms| log.after(ms)),
+        [100, 50, 0, 0]
+    );
+    assert_eq!(log.state.drains[&cluster("west")].end, Some(End::Completed));
+
+    log.done(Command::LoseLease {
+        cluster: cluster("west"),
+    });
+    log.done(create(9, "west"));
+    let Command::Join(mut again) = replace(join(9, "west")) else {
+        panic!("not a join")
+    };
+    again.description.unix_ms = log.now;
+    log.done(Command::Join(again));
+    assert_eq!(log.accepted(), 0, "a rebuilt cluster is still drained");
+    log.done(Command::CancelDrain {
+        cluster: cluster("west"),
+    });
+    assert_eq!(log.accepted(), 100);
+}
+
+#[test]
+fn missing_reports_pause_and_failures_roll_back() {
+    let mut log = Log::busy();
+    log.done(drain("west", &[50, 0], false));
+    log.report("east", 100, 0);
+    assert_eq!(log.after(10 * STEP_MS), 100);
+    assert!(
+        log.state.next_expiry_ms().is_none_or(|at| at > log.now),
+        "the leader does not spin"
+    );
+    log.report("east", 100, 0);
+    assert_eq!(log.accepted(), 50);
+    log.report("north", 100, 9);
+    assert_eq!(log.accepted(), 100);
+    assert!(
+        log.reason().starts_with("9 of 100 calls to shop/cart failed"),
+        "{}",
+        log.reason()
+    );
+}
+
+#[test]
+fn a_lost_receiver_rolls_back_unless_it_returns_at_once() {
+    let mut log = Log::busy();
+    let east = cluster("east");
+    log.done(drain("west", &[50, 0], false));
+    log.done(Command::LoseLease {
+        cluster: east.clone(),
+    });
+    assert_eq!(log.after(STEP_MS), 100);
+    log.done(Command::RegainLease {
+        cluster: east.clone(),
+    });
+    assert_eq!(log.accepted(), 50);
+    log.done(Command::LoseLease { cluster: east });
+    assert_eq!(log.after(STEP_MS + 3_000), 100);
+    assert_eq!(log.reason(), "the receiving cluster east is lost");
+}
+
+#[test]
+fn a_service_that_loses_its_other_exporters_rolls_back() {
+    let mut log = Log::busy();
+    log.done(drain("west", &[50, 0], false));
+    assert_eq!(log.after(STEP_MS), 50);
+    for name in ["east", "north"] {
+        log.done(upsert_of(name, "shop/cart", 1, 0));
+    }
+    assert_eq!(log.after(STEP_MS), 100);
+    assert!(
+        log.reason().starts_with("shop/cart has no other place any more"),
+        "{}",
+        log.reason()
+    );
+}
+
+#[test]
+fn drains_are_refused_with_a_reason() {
+    let mut log = Log::busy();
+    log.done(upsert("west", "shop/alone", 1));
+    let check = |log: &mut Log, command, reason: &str| {
+        let refusal = log.refused(command).to_string();
+        assert!(refusal.contains(reason), "{refusal}");
+    };
+    check(
+        &mut log,
+        drain("west", &[0], false),
+        "calls to shop/alone cannot leave west",
+    );
+    check(&mut log, drain("nobody", &[0], false), "not a member");
+    check(&mut log, drain("east", &[0, 50], false), "the steps must fall");
+    assert!(
+        refuse(&[drain("west", &[0], true)], FORMAT - 1).is_some(),
+        "older brokers cannot read it"
+    );
+    assert!(format_of_state(&log.state) < FORMAT);
+    log.done(drain("west", &[0], true));
+    assert_eq!(format_of_state(&log.state), FORMAT);
+    check(&mut log, drain("east", &[0], false), "a drain of west is running");
+    check(
+        &mut log,
+        start(drill("north", "east", "shop/cart")),
+        "a drain of west is running",
+    );
+    assert_eq!(log.after(STEP_MS), 0);
+    log.state.begin_incarnation(NOW, 9, addresses(9));
+    assert_eq!(
+        (log.accepted(), log.reason()),
+        (100, "the brokers were restored from a backup")
+    );
+}

@@ -1,0 +1,241 @@
+//! `tombolo drain` and `tombolo undrain`. The brokers run the steps; these commands only start and watch them.
+
+mod preview;
+mod report;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use tokio::time::{sleep, timeout};
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::drain::{Drain, End, Schedule};
+use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_daemon::seam::Seams;
+use tombolo_wire::v1;
+
+use self::preview::Preview;
+use self::report::{Outcome, Progress};
+use super::status;
+use crate::args::{self, Format, Target};
+use crate::operator::view::{From, View};
+use crate::operator::{BrokerConnector, status_error};
+use crate::output::{eprint_line, print, print_line, warn};
+
+/// How often the progress is read.
+const POLL_EVERY: Duration = Duration::from_millis(300);
+
+/// A broker that needs longer to answer has probably lost its leader. Another one is asked then.
+const POLL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The command gives up after this time without an answer. The drain does not.
+const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
+
+pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode> {
+    let mut watched = Watched::open(target, args.cluster).await?;
+    if !args.steps.is_sorted_by(|a, b| a > b) {
+        bail!("the steps of a drain must fall, such as 90,50,0");
+    }
+    // A repeated command continues where the cluster is.
+    let steps = args.steps.into_iter();
+    let schedule = Schedule {
+        steps: steps.filter(|step| *step < watched.accepted_percent).collect(),
+        step_duration: args.step_duration,
+        error_budget: args.error_budget,
+    };
+    if args.dry_run {
+        let preview = Preview::of(&watched, &schedule, args.force);
+        print(target.output, "drain-preview", &preview, Preview::text)?;
+        return Ok(exit_code(preview.is_possible));
+    }
+    match watched.running().map(Drain::lowers_share) {
+        Some(true) => warn("a drain of this cluster is running already; watching it"),
+        _ if schedule.steps.is_empty() && watched.running().is_none() => return watched.print_unchanged(),
+        _ => watched.start(&schedule, args.force).await?,
+    }
+    watched.watch().await
+}
+
+pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<ExitCode> {
+    let mut watched = Watched::open(target, args.cluster.clone()).await?;
+    match (watched.running().map(Drain::lowers_share), &watched.last) {
+        (Some(false), _) if !args.now => warn("an undrain of this cluster is running already; watching it"),
+        (None, _) if watched.accepted_percent == ALL_PERCENT => return watched.print_unchanged(),
+        (None, Some(last)) if !args.now => {
+            let schedule = backwards(last, watched.accepted_percent, args)?;
+            watched.start(&schedule, false).await?;
+        }
+        // The way back from a running drain is that of a roll-back.
+        _ => {
+            let mut client = watched.connector.connect().await?;
+            let cancelled = client.cancel_drain(watched.request()).await;
+            cancelled.map_err(|status| status_error(&status))?;
+            watched.accepted_percent = ALL_PERCENT;
+            return watched.print_unchanged();
+        }
+    }
+    watched.watch().await
+}
+
+/// The schedule of an undrain. By default it passes the shares of the `last` drain.
+fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<Schedule> {
+    if !args.steps.is_sorted_by(|a, b| a < b) {
+        bail!("the steps of an undrain must rise, such as 10,50,100");
+    }
+    let steps: BTreeSet<u8> = match args.steps.as_slice() {
+        [] => last.schedule.steps.iter().copied().chain([ALL_PERCENT]).collect(),
+        steps => steps.iter().copied().collect(),
+    };
+    let steps: Vec<u8> = steps
+        .into_iter()
+        .filter(|step| *step > accepted_percent)
+        .collect();
+    if steps.is_empty() {
+        bail!("the cluster accepts {accepted_percent} % already; name a higher step");
+    }
+    Ok(Schedule {
+        steps,
+        step_duration: args.step_duration.unwrap_or(last.schedule.step_duration),
+        error_budget: args.error_budget.unwrap_or(last.schedule.error_budget),
+    })
+}
+
+fn exit_code(has_succeeded: bool) -> ExitCode {
+    match has_succeeded {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::FAILURE,
+    }
+}
+
+/// A cluster, as the brokers knew it when the command began.
+struct Watched {
+    cluster: ClusterId,
+    accepted_percent: u8,
+    /// Its last drain or undrain.
+    last: Option<Drain>,
+    /// Members whose agent is too old to follow drains.
+    outdated: Vec<String>,
+    view: View,
+    /// It knows all brokers, so that the command outlives each of them.
+    connector: BrokerConnector,
+    format: Format,
+}
+
+impl Watched {
+    async fn open(target: &Target, cluster: ClusterId) -> Result<Self> {
+        let (view, groups) = tokio::join!(View::gather(target), status::groups(target));
+        let view = view?;
+        if view.source.from == From::Agent {
+            bail!("no broker answers; see `tombolo status`");
+        }
+        let member = view.records.members.get(&cluster);
+        let member =
+            member.with_context(|| format!("there is no cluster {cluster}; see `tombolo get clusters`"))?;
+        let mut connector = BrokerConnector::from_target(target)?;
+        let others: BTreeSet<_> = groups.iter().flat_map(status::api_addresses).collect();
+        let others: Vec<_> = others
+            .into_iter()
+            .filter(|api| !connector.brokers.contains(api))
+            .collect();
+        connector.brokers.extend(others);
+        let outdated = groups.into_iter().flat_map(|group| group.outdated_members);
+        let mut watched = Self {
+            accepted_percent: member.view.steering.accepted_percent,
+            last: None,
+            outdated: outdated.collect::<BTreeSet<_>>().into_iter().collect(),
+            format: target.output,
+            cluster,
+            view,
+            connector,
+        };
+        watched.last = watched.ask().await?.0;
+        Ok(watched)
+    }
+
+    fn running(&self) -> Option<&Drain> {
+        self.last.as_ref().filter(|drain| drain.end.is_none())
+    }
+
+    fn request(&self) -> v1::DrainRequest {
+        v1::DrainRequest {
+            cluster: self.cluster.to_string(),
+        }
+    }
+
+    /// The last drain, and the time of the broker.
+    async fn ask(&self) -> Result<(Option<Drain>, u64)> {
+        let reply = self.connector.connect().await?.drain_status(self.request()).await;
+        let reply = reply.map_err(|status| status_error(&status))?.into_inner();
+        Ok((
+            reply.drain.as_ref().map(Drain::try_from).transpose()?,
+            reply.unix_ms,
+        ))
+    }
+
+    async fn start(&self, schedule: &Schedule, force: bool) -> Result<()> {
+        let request = v1::StartDrainRequest {
+            cluster: self.cluster.to_string(),
+            schedule: Some(schedule.into()),
+            force,
+        };
+        let started = self.connector.connect().await?.start_drain(request).await;
+        started.map(drop).map_err(|status| status_error(&status))
+    }
+
+    fn print_unchanged(&self) -> Result<ExitCode> {
+        let outcome = Outcome::without_steps(self);
+        print(self.format, "drain", &outcome, Outcome::text)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Shows the progress until the drain has ended.
+    async fn watch(&mut self) -> Result<ExitCode> {
+        if let Some(note) = report::outdated_note(&self.outdated) {
+            warn(&note);
+        }
+        let (mut progress, mut id) = (Progress::default(), None);
+        loop {
+            let (drain, unix_ms) = self.ask_until_answered().await?;
+            let drain = drain.filter(|drain| *id.get_or_insert(drain.id) == drain.id);
+            let drain =
+                drain.context("the cluster has left, or another drain has begun; see `tombolo status`")?;
+            for line in progress.new_lines(&drain, unix_ms) {
+                match self.format {
+                    Format::Table => print_line(&line)?,
+                    Format::Json => eprint_line(&line),
+                }
+            }
+            if let Some(end) = &drain.end {
+                print(self.format, "drain", &Outcome::of(self, &drain), Outcome::text)?;
+                return Ok(exit_code(*end == End::Completed));
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn ask_until_answered(&mut self) -> Result<(Option<Drain>, u64)> {
+        let clock = Seams::host().clock;
+        let (began, mut has_warned) = (clock.now(), false);
+        loop {
+            let error = match timeout(POLL_TIMEOUT, self.ask()).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => error,
+                Err(_) => anyhow!("no answer within {} s", POLL_TIMEOUT.as_secs()),
+            };
+            let silence = clock.now().duration_since(began);
+            if silence >= SILENCE_MAX {
+                return Err(error.context(
+                    "the drain stays at its step until the brokers return; then run this command again",
+                ));
+            }
+            if silence >= POLL_TIMEOUT && !std::mem::replace(&mut has_warned, true) {
+                warn(&format!(
+                    "the brokers do not answer; the drain waits for them: {error:#}"
+                ));
+            }
+            self.connector.brokers.rotate_left(1);
+            sleep(POLL_EVERY).await;
+        }
+    }
+}

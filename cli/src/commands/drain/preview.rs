@@ -1,0 +1,119 @@
+//! `drain --dry-run`: where each service would go, and what would prevent the drain.
+
+use serde::Serialize;
+use tombolo_clusterset::drain::{Schedule, outlook};
+use tombolo_clusterset::{ClusterId, ClusterView, Export};
+
+use super::Watched;
+use super::report::outdated_note;
+use crate::commands::get::text_or_dash;
+use crate::operator::BrokerRecords;
+use crate::output::{Tone, paint, table};
+
+/// JSON kind `drain-preview`.
+#[derive(Debug, Serialize)]
+pub(super) struct Preview {
+    cluster: String,
+    /// Whether the brokers would begin the drain.
+    #[serde(rename = "possible")]
+    pub(super) is_possible: bool,
+    /// The services that the cluster exports.
+    services: Vec<Service>,
+    /// What would prevent the drain.
+    obstacles: Vec<String>,
+    /// Members that would keep sending calls.
+    outdated_members: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Service {
+    service: String,
+    /// The clusters that can take its calls.
+    to: Vec<String>,
+    /// Why some calls would stay; null if none would.
+    obstacle: Option<String>,
+    /// False if its export has the annotation `tombolo.io/drain: "false"`.
+    follows_drains: bool,
+}
+
+impl Preview {
+    pub(super) fn of(watched: &Watched, schedule: &Schedule, is_forced: bool) -> Self {
+        let records = &watched.view.records;
+        let services = services(records, &watched.cluster);
+        let staying = services.iter().filter(|one| one.obstacle.is_some()).count();
+        let mut members = records.members.values().map(|member| &member.view);
+        let running = members.find(|view| view.steering.step.is_some());
+        let obstacles = [
+            running.map(|view| format!("a drain of {} is running", view.id)),
+            records
+                .drill
+                .as_ref()
+                .map(|drill| format!("drill {} is running", drill.id.0)),
+            (schedule.check(watched.accepted_percent).err()).filter(|_| !schedule.steps.is_empty()),
+            (staying > 0 && !is_forced).then(|| {
+                format!(
+                    "calls to {staying} of {} services would stay; --force drains the others",
+                    services.len()
+                )
+            }),
+        ];
+        let obstacles: Vec<String> = obstacles.into_iter().flatten().collect();
+        Self {
+            cluster: watched.cluster.to_string(),
+            is_possible: obstacles.is_empty(),
+            outdated_members: watched.outdated.clone(),
+            services,
+            obstacles,
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        let rows = self.services.iter().map(|one| {
+            let note = match (&one.obstacle, one.follows_drains) {
+                (Some(obstacle), _) => paint(Tone::Bad, &format!("stays: {obstacle}")),
+                (None, false) => "stays: its export ignores drains".to_owned(),
+                (None, true) if one.to.is_empty() => "it has no ready endpoint here".to_owned(),
+                (None, true) => String::new(),
+            };
+            [one.service.clone(), text_or_dash(&one.to.join(", ")), note]
+        });
+        let mut lines = vec![match self.services.is_empty() {
+            true => format!("{} exports no service", self.cluster),
+            false => table(["SERVICE", "GOES TO", "NOTE"], rows),
+        }];
+        lines.push(String::new());
+        lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
+        lines.push(match self.is_possible {
+            true => paint(Tone::Good, &format!("{} can be drained", self.cluster)),
+            false => paint(
+                Tone::Bad,
+                &format!(
+                    "{} cannot be drained: {}",
+                    self.cluster,
+                    self.obstacles.join("; ")
+                ),
+            ),
+        });
+        lines.join("\n")
+    }
+}
+
+fn services(records: &BrokerRecords, cluster: &ClusterId) -> Vec<Service> {
+    let members: Vec<&ClusterView> = records.members.values().map(|member| &member.view).collect();
+    let all: Vec<&Export> = records.exports.values().map(|record| &record.export).collect();
+    let by_service = all.chunk_by(|a, b| a.key == b.key);
+    let exported = by_service.filter(|exports| exports.iter().any(|export| export.cluster == *cluster));
+    let service = |exports: &[&Export]| {
+        let key = &exports[0].key;
+        let may_import = |by: &ClusterId, to: &ClusterId| records.grants.may_import(key, by, to);
+        let outlook = outlook(cluster, &members, exports, may_import);
+        let receivers = outlook.iter().flat_map(|outlook| &outlook.receivers);
+        Service {
+            service: key.to_string(),
+            to: receivers.map(ToString::to_string).collect(),
+            follows_drains: outlook.is_some(),
+            obstacle: outlook.and_then(|outlook| Some(outlook.obstacle?.to_string())),
+        }
+    };
+    exported.map(service).collect()
+}

@@ -1,0 +1,201 @@
+use super::*;
+use crate::endpoint::{Protocol, Readiness};
+use crate::export::Export;
+use crate::fixtures::{World, id, key, record, spec};
+use crate::policy::DRAIN_ANNOTATION;
+use crate::reachability::Lease;
+
+fn schedule(steps: &[u8]) -> Schedule {
+    Schedule {
+        steps: steps.to_vec(),
+        step_duration: Duration::from_secs(60),
+        error_budget: "1%".parse().unwrap(),
+    }
+}
+
+fn drain(from_percent: u8, steps: &[u8]) -> Drain {
+    Drain {
+        id: 7,
+        cluster: id("home"),
+        from_percent,
+        schedule: schedule(steps),
+        tallies: vec![Tally::default()],
+        step_began_ms: 0,
+        receivers: BTreeSet::new(),
+        staying: BTreeSet::new(),
+        reported_ms: BTreeMap::new(),
+        end: None,
+    }
+}
+
+/// A report about the current step, with calls, failures and kept calls.
+fn report(drain: &Drain, service: &str, [calls, failures, kept]: [u64; 3]) -> StepTally {
+    let mut report = StepTally::new(drain.step().unwrap());
+    report.tally.total = Count {
+        calls,
+        failures,
+        kept,
+    };
+    report.tally.services.insert(key(service), report.tally.total);
+    report
+}
+
+/// Whether `drain` rolls back in its first step.
+fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
+    drain.add_report(id("east"), &report(&drain, "shop/checkout", baseline), 1);
+    drain.advance(60_000);
+    drain.add_report(
+        id("east"),
+        &report(&drain, "shop/busy", [1_000_000, 0, 0]),
+        60_001,
+    );
+    drain.add_report(id("east"), &report(&drain, "shop/checkout", step), 60_002);
+    let has_rolled_back = matches!(drain.end, Some(End::RolledBack(_)));
+    assert_eq!(drain.accepted_percent() == drain.from_percent, has_rolled_back);
+    has_rolled_back
+}
+
+#[test]
+fn failures_above_the_baseline_and_the_budget_roll_back() {
+    for (baseline, step, expected) in [
+        ([1_000, 0, 0], [1_000, 10, 0], false),
+        ([1_000, 0, 0], [1_000, 11, 0], true),
+        ([0, 0, 0], [4, 4, 0], false),
+        ([0, 0, 0], [5, 5, 0], true),
+        // A service that fails anyway varies by chance.
+        ([1_000, 200, 0], [40, 12, 0], false),
+        ([1_000, 200, 0], [1_000, 300, 0], true),
+        ([1_000, 1_000, 0], [1_000, 1_000, 0], false),
+        ([u64::MAX; 3], [u64::MAX, u64::MAX, 0], false),
+    ] {
+        assert_eq!(
+            rolls_back(drain(100, &[50]), baseline, step),
+            expected,
+            "{baseline:?} {step:?}"
+        );
+    }
+}
+
+#[test]
+fn calls_that_come_back_to_the_cluster_roll_back() {
+    for (percent, [calls, kept], expected) in [
+        (50, [1_000, 550], false),
+        (50, [10, 9], false),
+        (50, [50, 50], true),
+        (90, [1_000, 1_000], true),
+        (0, [1_000, 50], false),
+        (0, [5, 5], true),
+    ] {
+        let found = rolls_back(drain(100, &[percent]), [1_000, 0, 1_000], [calls, 0, kept]);
+        assert_eq!(found, expected, "{kept} of {calls} at {percent} %");
+    }
+    let mut forced = drain(100, &[0]);
+    forced.staying.insert(key("shop/checkout"));
+    assert!(!rolls_back(forced, [0; 3], [1_000, 0, 1_000]));
+    assert!(!rolls_back(drain(0, &[50]), [0; 3], [1_000, 0, 1_000]));
+}
+
+#[test]
+fn steps_follow_each_other_and_wait_for_reports() {
+    let mut drain = drain(100, &[50, 0]);
+    let first = report(&drain, "shop/checkout", [10, 0, 10]);
+    drain.add_report(id("east"), &first, 55_000);
+    assert_eq!(drain.overdue(60_000).count(), 0);
+    assert_eq!(drain.overdue(70_000).collect::<Vec<_>>(), [&id("east")]);
+    drain.advance(60_000);
+    drain.add_report(id("east"), &first, 60_001);
+    assert_eq!(
+        drain.tallies[1],
+        Tally::default(),
+        "the report is about another step"
+    );
+    assert_eq!((drain.accepted_percent(), drain.overdue(60_002).count()), (50, 1));
+    drain.advance(120_000);
+    assert_eq!((drain.accepted_percent(), &drain.end), (0, &None));
+    drain.advance(180_000);
+    assert_eq!((drain.accepted_percent(), &drain.end), (0, &Some(End::Completed)));
+    assert_eq!((drain.step(), drain.tallies[0].total.calls), (None, 10));
+}
+
+#[test]
+fn steps_go_in_one_direction() {
+    for (from, steps, is_valid) in [
+        (100, &[90, 50, 0][..], true),
+        (0, &[50, 100], true),
+        (100, &[], false),
+        (100, &[100, 0], false),
+        (100, &[50, 90], false),
+        (50, &[90, 0], false),
+        (0, &[101], false),
+    ] {
+        assert_eq!(schedule(steps).check(from).is_ok(), is_valid, "{from} {steps:?}");
+    }
+}
+
+#[test]
+fn the_parts_of_a_tally_add_up_to_it() {
+    let mut whole = StepTally::new(drain(100, &[0]).step().unwrap());
+    for number in 0..7 {
+        whole.tally.count(CountedCall {
+            service: &key(&format!("shop/s{number}")),
+            served_by: Some(&id("east")),
+            is_request: true,
+            has_failed: number == 3,
+            is_kept: false,
+        });
+    }
+    let (parts, mut sum) = (whole.clone().split(3), Tally::default());
+    parts.iter().for_each(|part| sum.add(&part.tally));
+    assert_eq!((parts.len(), sum), (3, whole.tally));
+}
+
+#[test]
+fn the_outlook_names_what_keeps_calls_in_the_cluster() {
+    let export = |cluster| record(cluster, 1, spec(&[("http", 80)])).export;
+    let world = World::new().member("east", "us").member("caller", "us");
+    let of = |world: &World, exports: &[Export], denied: Option<(&str, &str)>| {
+        let members: Vec<_> = world.snapshot.clusters.values().collect();
+        let may_import = |by: &ClusterId, to: &ClusterId| denied != Some((by.as_str(), to.as_str()));
+        outlook(
+            &id("home"),
+            &members,
+            &exports.iter().collect::<Vec<_>>(),
+            may_import,
+        )
+    };
+    let obstacle = |world: &World, exports: &[Export], denied| of(world, exports, denied).unwrap().obstacle;
+    let both = [export("home"), export("east")];
+    let clear = of(&world, &both, None).unwrap();
+    assert_eq!((clear.receivers, clear.obstacle), ([id("east")].into(), None));
+    assert_eq!(of(&world, &both[1..], None), None);
+    assert_eq!(
+        obstacle(&world, &both[..1], None),
+        Some(Obstacle::NoOtherExporter)
+    );
+    let not_granted = Some(Obstacle::NotGranted(id("caller")));
+    assert_eq!(obstacle(&world, &both, Some(("east", "caller"))), not_granted);
+    assert_eq!(obstacle(&world, &both, Some(("home", "caller"))), None);
+
+    let unready = Some(Obstacle::NoReadyEndpoint(Protocol::Tcp, 80));
+    assert_eq!(
+        obstacle(&world.clone().lease("east", Lease::Lost), &both, None),
+        unready
+    );
+    let mut drained = world.clone();
+    drained
+        .snapshot
+        .clusters
+        .get_mut(&id("east"))
+        .unwrap()
+        .steering
+        .accepted_percent = 0;
+    assert_eq!(obstacle(&drained, &both, None), unready);
+    let mut changed = both;
+    changed[1].slices[0].endpoints[0].readiness = Readiness::NotReady;
+    assert_eq!(obstacle(&world, &changed, None), unready);
+    changed[0]
+        .spec
+        .annotations
+        .insert(DRAIN_ANNOTATION.into(), "false".into());
+    assert_eq!(of(&world, &changed, None), None);
+}

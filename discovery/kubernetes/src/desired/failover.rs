@@ -1,0 +1,58 @@
+//! The slices that let the name of a user's Service fail over to other clusters. The Service itself is never changed.
+
+use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::{Import, Readiness, ServicePort};
+
+use super::port_names::PortNames;
+use crate::api::well_known::failover_slice;
+use crate::objects::{Consumer, OwnEndpoint, OwnPort, OwnSlice};
+
+/// A user's Service that asks for failover.
+#[derive(Debug, Clone, Copy)]
+pub struct FailoverService<'a> {
+    /// Its ports.
+    pub ports: &'a [ServicePort],
+    /// Its IP families.
+    pub families: &'a [IpFamily],
+    /// Whether one of its own endpoints is ready.
+    pub has_ready_endpoint: bool,
+}
+
+/// The copy of `remote` for the user's Service. `remote` is a slice of the derived Service with endpoints for another cluster.
+/// Ports match by protocol and number. None if no port does.
+#[must_use]
+pub fn copy_for(
+    service: FailoverService<'_>,
+    (import, names): (&Import, &PortNames),
+    remote: &OwnSlice,
+) -> Option<OwnSlice> {
+    let renamed = |listed: &OwnPort| {
+        let mut merged = import.spec.ports.iter();
+        let merged = merged
+            .find(|port| (names.of(port), port.protocol) == (&listed.port.name, listed.port.protocol))?;
+        let mut own = service.ports.iter();
+        let own = own.find(|port| (port.protocol, port.port) == (merged.protocol, merged.port))?;
+        let mut port = listed.clone();
+        port.port.name.clone_from(&own.name);
+        Some(port)
+    };
+    let ports: Vec<OwnPort> = remote.ports.iter().filter_map(renamed).collect();
+    // kube-proxy uses terminating endpoints when no ready one is left, without waiting for the agent.
+    let as_fallback = |endpoint: &OwnEndpoint| OwnEndpoint {
+        readiness: match service.has_ready_endpoint {
+            true => Readiness::Terminating,
+            false => endpoint.readiness,
+        },
+        hostname: None,
+        has_zone_hint: false,
+        ..endpoint.clone()
+    };
+    (!ports.is_empty() && service.families.contains(&remote.family)).then(|| OwnSlice {
+        name: failover_slice(&remote.name),
+        source: None,
+        consumer: Consumer::Service(import.key.name.to_string()),
+        ports,
+        endpoints: remote.endpoints.iter().map(as_fallback).collect(),
+        ..remote.clone()
+    })
+}

@@ -1,0 +1,237 @@
+//! Drains, costs and residency under `tombolo up`. The callers count for themselves where their calls went.
+
+mod stage;
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use serde_json::{Value, json};
+use tombolo_test_support::{Finished, Running, eventually, within};
+
+use self::stage::{Call, Stage, Stoppable, call};
+use crate::brokers::leader;
+use crate::client::LIMIT;
+use crate::{AKS, EKS, GKE};
+
+/// All callers know a new share after this time.
+const SPREAD: Duration = Duration::from_secs(1);
+
+/// How long a killed process stays away. No test takes as long.
+const HOLD: Duration = Duration::from_secs(600);
+
+fn drain(stage: &Stage, step_duration: &str) -> Finished {
+    let step_duration = format!("--step-duration={step_duration}");
+    (stage.clusterset).tombolo(&["drain", AKS, &step_duration, "-o", "json"])
+}
+
+fn await_share(stage: &Stage, percent: u64) {
+    eventually(6 * LIMIT, &format!("AKS accepts {percent} %"), || {
+        stage.accepted_percent() == Some(percent)
+    });
+}
+
+fn assert_no_failure(calls: &[Call]) {
+    let failed: Vec<_> = calls.iter().filter(|(_, answer)| answer.is_err()).collect();
+    assert!(failed.is_empty(), "{} calls, failed: {failed:?}", calls.len());
+}
+
+/// Runs a command. Returns the first and the last time at which each share was seen meanwhile.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the pause is the interval of the samples"
+)]
+fn shares_during(
+    stage: &Stage,
+    command: impl FnOnce() -> Finished + Send,
+) -> BTreeMap<u64, (Instant, Instant)> {
+    thread::scope(|scope| {
+        let command = scope.spawn(command);
+        let mut seen = BTreeMap::new();
+        while !command.is_finished() {
+            let asked = Instant::now();
+            let percent = stage.accepted_percent().expect("the brokers answer");
+            seen.entry(percent).or_insert((Instant::now(), asked)).1 = asked;
+            thread::sleep(SPREAD / 4);
+        }
+        let finished = command.join().expect("the command starts");
+        assert_eq!(finished.code, 0, "{finished:?}");
+        assert_eq!(finished.json()["conclusive"], true, "{finished:?}");
+        seen
+    })
+}
+
+#[test]
+fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
+    let stage = Stage::start("{}");
+    let [local, remote] = [AKS, GKE].map(|cluster| stage.addresses(cluster).map(call));
+    let down = shares_during(&stage, || drain(&stage, "8s"));
+    let status = stage.clusterset.tombolo(&["status"]).stdout;
+    assert!(status.contains("drained"), "{status}");
+    let up = shares_during(&stage, || {
+        stage.clusterset.tombolo(&["undrain", AKS, "-o", "json"])
+    });
+    let [local, remote] = [local, remote].map(|callers| callers.map(Stoppable::stop));
+
+    local
+        .iter()
+        .chain(&remote)
+        .for_each(|calls| assert_no_failure(calls));
+    for seen in [down, up] {
+        assert!(seen.keys().eq(&[0, 50, 90, 100]), "{seen:?}");
+        for (intended, (first, last)) in seen {
+            let share = |calls: &Vec<Call>| {
+                let calls = calls
+                    .iter()
+                    .filter(|(start, _)| (first + SPREAD..last).contains(start));
+                let in_aks = calls
+                    .clone()
+                    .filter(|(_, answer)| answer.as_deref().ok() == Some(AKS));
+                in_aks.count() as f64 * 100.0 / calls.count() as f64
+            };
+            let (local, remote) = (local.each_ref().map(share), remote.each_ref().map(share));
+            println!(
+                "intended {intended} %; without and with a sidecar: {local:.1?} from AKS, {remote:.1?} from GKE"
+            );
+            assert!(local.iter().all(|share| (share - intended as f64).abs() <= 5.0));
+            // GKE may prefer EKS anyway.
+            assert!(remote.iter().all(|share| *share <= intended as f64 + 5.0));
+        }
+    }
+}
+
+#[test]
+fn a_drain_rolls_back_when_the_receiver_fails_and_survives_the_leading_broker() {
+    const STEP: Duration = Duration::from_secs(6);
+    let stage = Stage::start("{}");
+    let callers = stage.addresses(AKS).map(call);
+    let (rolled_back, took) = thread::scope(|scope| {
+        let drain = scope.spawn(|| drain(&stage, &format!("{}s", STEP.as_secs())));
+        await_share(&stage, 50);
+        stage.server_in_eks.answer_with(500);
+        let broken = Instant::now();
+        (drain.join().expect("the command starts"), broken.elapsed())
+    });
+    let outcome = rolled_back.json();
+    println!("rolled back after {took:.1?}: {}", outcome["reason"]);
+    assert_eq!((rolled_back.code, &outcome["result"]), (1, &json!("rolled back")));
+    assert!(outcome["reason"].to_string().contains("shop/basket"), "{outcome}");
+    assert!(took < STEP, "{took:?}");
+    stage.await_answers(AKS, Some(AKS));
+    drop(callers);
+
+    stage.server_in_eks.answer_with(200);
+    let callers = stage.addresses(AKS).map(call);
+    let closed_terminal = stage.clusterset.spawn(&["drain", AKS, "--step-duration=4s"]);
+    await_share(&stage, 90);
+    drop(closed_terminal);
+    let completed = thread::scope(|scope| {
+        let second_command = scope.spawn(|| drain(&stage, "4s"));
+        await_share(&stage, 50);
+        stage.clusterset.kill(&leader(&stage.clusterset), None, HOLD);
+        second_command.join().expect("the command starts")
+    });
+    assert_eq!(
+        (completed.code, &completed.json()["accepted_percent"]),
+        (0, &json!(0))
+    );
+    stage.await_answers(AKS, Some(EKS));
+    callers
+        .map(Stoppable::stop)
+        .iter()
+        .for_each(|calls| assert_no_failure(calls));
+
+    println!("a drained cluster is the last resort");
+    stage.clusterset.kill(EKS, Some("gateway"), HOLD);
+    stage.await_answers(AKS, Some(AKS));
+}
+
+#[test]
+fn calls_prefer_the_cheapest_cluster_within_their_jurisdiction() {
+    let stage = Stage::start("{tombolo.io/locality: cheapest}");
+    let refused = stage.clusterset.tombolo(&["drain", EKS, "--dry-run"]);
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(refused.stdout.contains("shop/invoices"), "{refused:?}");
+
+    stage.run(&format!("cluster set {AKS} --cost 3 --label jurisdiction=eu"));
+    stage.run(&format!("cluster set {EKS} --cost 1.5 --label jurisdiction=us"));
+    stage.run(&format!("cluster set {GKE} --label jurisdiction=us"));
+    for cluster in [AKS, GKE] {
+        stage.await_answers(cluster, Some(EKS));
+    }
+    stage.run(&format!("cluster set {EKS} --cost 4"));
+    for cluster in [EKS, GKE] {
+        stage.await_answers(cluster, Some(AKS));
+    }
+
+    let of_gke = stage.addresses(GKE);
+    stage.run("grant confine shop --by jurisdiction");
+    for cluster in [EKS, GKE] {
+        stage.await_answers(cluster, Some(EKS));
+    }
+    let refused = stage.clusterset.tombolo(&["drain", AKS]);
+    assert!(
+        refused.code != 0 && refused.stderr.contains("shop/basket"),
+        "{refused:?}"
+    );
+
+    println!("no call leaves the jurisdiction during a failure");
+    let callers = of_gke.map(call);
+    stage.clusterset.kill(EKS, Some("gateway"), HOLD);
+    stage.await_answers(GKE, None);
+    let calls = callers.map(Stoppable::stop);
+    let mut answers = calls
+        .iter()
+        .flatten()
+        .filter_map(|(_, answer)| answer.as_ref().ok());
+    assert!(answers.all(|cluster| cluster == EKS));
+
+    stage.run("grant unconfine shop");
+    stage.await_answers(GKE, Some(AKS));
+}
+
+mod earlier {
+    use super::*;
+
+    #[test]
+    #[ignore = "`make earlier` runs it with the first release that had the mesh"]
+    fn a_drain_names_members_that_are_too_old_and_leaves_them_working() {
+        let binary = env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is an earlier `tombolo`");
+        let stage = Stage::start("{}");
+        let addresses = [AKS, GKE].map(|cluster| stage.addresses(cluster));
+        let _earlier = ["agent", "gateway", "sidecar"].map(|role| {
+            stage.clusterset.kill(GKE, Some(role), HOLD);
+            let mut command = Command::new(&binary);
+            command.args([role, "--config"]);
+            command.arg(stage.clusterset.clusters().join(GKE).join("cluster.toml"));
+            command.env(
+                "TOMBOLO_CLUSTER_DATA_DIR",
+                stage.clusterset.data_dir().join("clusters").join(GKE),
+            );
+            Running::start(&mut command)
+        });
+        within(3 * LIMIT, "the brokers know the earlier agent", || {
+            let preview = stage
+                .clusterset
+                .tombolo(&["drain", AKS, "--dry-run", "-o", "json"]);
+            let is_named = preview.code == 0 && preview.json()["outdated_members"] == json!([GKE]);
+            is_named.then_some(()).ok_or(preview)
+        });
+        for address in addresses[1] {
+            within(3 * LIMIT, "GKE reaches basket", || {
+                tombolo_test_support::http_get(address)
+            });
+        }
+
+        let callers = addresses.map(|addresses| addresses.map(call));
+        let outcome: Value = drain(&stage, "3s").json();
+        assert_eq!(outcome["result"], "completed", "{outcome}");
+        assert_eq!(outcome["outdated_members"], json!([GKE]));
+        stage.await_answers(AKS, Some(EKS));
+        callers
+            .into_iter()
+            .flatten()
+            .for_each(|caller| assert_no_failure(&caller.stop()));
+    }
+}
