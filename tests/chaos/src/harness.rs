@@ -175,7 +175,18 @@ impl Harness {
         self.checks.push(Check {
             what: what.into(),
             holds,
+            is_late: false,
             found: found.into(),
+        });
+    }
+
+    /// Records the check that something has happened within `limit`.
+    pub fn check_time(&mut self, what: &str, took: Duration, limit: Duration) {
+        self.checks.push(Check {
+            what: format!("{what} within {} s", limit.as_secs()),
+            holds: took <= limit,
+            is_late: took > limit,
+            found: format!("after {} ms", took.as_millis()),
         });
     }
 
@@ -325,6 +336,13 @@ pub async fn run(story: &Story, root: &Path, binaries: &Binaries, soak_for: Dura
                 outcome.verdict = Verdict::Broken;
                 outcome.why.insert(0, format!("{error:#}"));
             }
+            outcome.is_only_late = outcome.verdict == Verdict::Failed
+                && story
+                    .budget
+                    .without_time_limits()
+                    .exceeded_by(&figures)
+                    .is_empty()
+                && checks.iter().all(|check| check.holds || check.is_late);
             outcome.figures = Some(figures);
             outcome.marks = marks;
             outcome.timeline = timeline;

@@ -105,7 +105,7 @@ fn chosen(names: &[String], share: Which) -> Result<Vec<&'static Story>> {
     names.iter().map(story).collect()
 }
 
-/// How often a story runs again that has failed while the machine was disturbed.
+/// How often a story runs again that has missed a time limit on a busy machine.
 const REPEATS_MAX: usize = 2;
 
 /// Runs each story in its own process and namespaces.
@@ -126,12 +126,10 @@ async fn run(stories: &[&Story], out: &Path, soak_minutes: u64) -> Result<ExitCo
         let mut run = run_in_process(story, &folder, &commit, soak_minutes).await?;
         println!("{}", run.outcome.line());
         for _ in 0..REPEATS_MAX {
-            let has_failed = run.outcome.verdict != Verdict::Passed;
-            let Some(reason) = run.outcome.machine.repeat_reason().filter(|_| has_failed) else {
+            let Some(reason) = run.outcome.repeat_reason() else {
                 break;
             };
-            let before =
-                format!("{reason} and the story did not pass; it runs again, and the last result counts");
+            let before = format!("{reason}; it runs again, and the last result counts");
             println!("    {before}");
             let earlier = run
                 .before

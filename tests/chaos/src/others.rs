@@ -56,7 +56,7 @@ impl Ticks {
     }
 }
 
-/// Whether the machine was so busy that a failed story must be repeated.
+/// Whether the machine was so busy that a missed time limit proves nothing.
 #[must_use]
 pub fn were_busy(part: f64) -> bool {
     part > BUSY

@@ -38,6 +38,9 @@ pub struct Check {
     pub what: String,
     /// Whether the condition holds.
     pub holds: bool,
+    /// Whether the condition was met, but after its time limit.
+    #[serde(default)]
+    pub is_late: bool,
     /// The observed value.
     pub found: String,
 }
@@ -105,16 +108,6 @@ impl Machine {
             others: None,
         }
     }
-
-    /// Why a failed story is repeated: the machine was busy. None if it was not.
-    #[must_use]
-    pub fn repeat_reason(&self) -> Option<String> {
-        let part = self.others.filter(|part| others::were_busy(*part))?;
-        Some(format!(
-            "other processes used {:.0} % of the machine",
-            part * 100.0
-        ))
-    }
 }
 
 /// Load average over one minute. 0 if it cannot be read.
@@ -138,6 +131,9 @@ pub struct Outcome {
     pub verdict: Verdict,
     /// The reasons, unless it passed.
     pub why: Vec<String>,
+    /// Whether the story has failed only because it missed time limits.
+    #[serde(default)]
+    pub is_only_late: bool,
     /// The figures. None if the story is broken.
     pub figures: Option<Figures>,
     /// The error budget.
@@ -167,6 +163,7 @@ impl Outcome {
             title: story.title.to_owned(),
             verdict: Verdict::Broken,
             why: Vec::new(),
+            is_only_late: false,
             figures: None,
             budget: story.budget,
             checks: Vec::new(),
@@ -177,6 +174,19 @@ impl Outcome {
             took_s: took.as_secs_f64(),
             machine,
         }
+    }
+
+    /// Why the story is repeated: it has missed only time limits, and the machine was busy. Any other failure may be a race, which a
+    /// second run would hide.
+    #[must_use]
+    pub fn repeat_reason(&self) -> Option<String> {
+        let part = self.machine.others?;
+        (self.is_only_late && others::were_busy(part)).then(|| {
+            format!(
+                "the story missed a time limit while other processes used {:.0} % of the machine",
+                part * 100.0
+            )
+        })
     }
 
     /// A summary in one line.
@@ -295,6 +305,28 @@ mod tests {
         assert_eq!((bars[0].failed, bars[1].failed), (0, 1));
         assert_eq!(bars[2].datagrams_lost, 1);
         assert_eq!((bars[0].slowest_ms, bars[1].slowest_ms), (260.0, 0.0));
+    }
+
+    #[test]
+    fn only_a_late_story_on_a_busy_machine_is_repeated() {
+        let story = crate::stories::all().next().unwrap();
+        for (is_only_late, others, is_repeated) in
+            [(true, 0.5, true), (true, 0.05, false), (false, 0.5, false)]
+        {
+            let machine = Machine {
+                others: Some(others),
+                ..Machine::now(0.0)
+            };
+            let outcome = Outcome {
+                is_only_late,
+                ..Outcome::failed(story, Duration::ZERO, machine)
+            };
+            assert_eq!(
+                outcome.repeat_reason().is_some(),
+                is_repeated,
+                "{is_only_late} {others}"
+            );
+        }
     }
 
     #[test]

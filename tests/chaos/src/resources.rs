@@ -103,6 +103,7 @@ impl Series {
                 Check {
                     what: format!("{what} of the {} does not grow", self.process),
                     holds: trend.is_some_and(|trend| trend.is_flat(flat)),
+                    is_late: false,
                     found: trend.map_or("too few readings".to_owned(), |Trend { growth, median }| {
                         format!("{growth:+.0} {unit} after the warm-up, median {median:.0} {unit}")
                     }),
@@ -173,6 +174,7 @@ impl Meter {
         Check {
             what: "every process has enough readings".to_owned(),
             holds: missing.is_empty() && expected > 0,
+            is_late: false,
             found: if missing.is_empty() {
                 format!("{} processes, {expected} times", readings.len())
             } else {

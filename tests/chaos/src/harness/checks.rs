@@ -64,16 +64,11 @@ impl Harness {
     pub async fn check_visible(&mut self, observer: Node, name: &str, limit: Duration) -> Result<()> {
         let appears = |said: &Response| matches!(said, Response::Addresses(_));
         let found = query_until(observer, dns_name(name), BACK_DEADLINE, appears).await?;
-        let (holds, found) = match found {
-            Some(took) => (took <= limit, format!("after {} ms", took.as_millis())),
-            None => (false, format!("not within {} s", BACK_DEADLINE.as_secs())),
-        };
-        let what = format!(
-            "an export is visible in {} within {} s",
-            observer.name,
-            limit.as_secs()
-        );
-        self.check(what, holds, found);
+        let what = format!("an export is visible in {}", observer.name);
+        match found {
+            Some(took) => self.check_time(&what, took, limit),
+            None => self.check(what, false, format!("not within {} s", BACK_DEADLINE.as_secs())),
+        }
         Ok(())
     }
 

@@ -46,11 +46,11 @@ async fn off(harness: &mut Harness) -> Result<()> {
     let back = harness.mark_recovery("it is started again");
     harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
     harness.wait_for_links().await?;
-    let took_ms = (harness.now_us() - back) / 1000;
-    harness.check(
+    let took = Duration::from_micros(harness.now_us() - back);
+    harness.check_time(
         "peers accept a certificate that was issued with a wrong clock",
-        took_ms < 15_000,
-        format!("links up after {took_ms} ms"),
+        took,
+        Duration::from_secs(15),
     );
 
     let at = harness.now_us();

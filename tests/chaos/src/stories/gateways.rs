@@ -107,10 +107,11 @@ async fn drained(harness: &mut Harness) -> Result<()> {
         status.to_string(),
     );
     harness.check(
-        "the gateway waits for its flows, and not longer",
-        took > Duration::from_millis(500) && took < Duration::from_secs(10),
+        "the gateway waits for its flows",
+        took > Duration::from_millis(500),
         format!("{} ms", took.as_millis()),
     );
+    harness.check_time("the gateway exits", took, Duration::from_secs(10));
     harness.mark_recovery("a new gateway is started");
     harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
     harness.wait_for_links().await?;

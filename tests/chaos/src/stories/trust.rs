@@ -54,10 +54,10 @@ async fn expired(harness: &mut Harness) -> Result<()> {
     harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
     harness.wait_for_links().await?;
     let took = Duration::from_micros(harness.now_us() - at);
-    harness.check(
+    harness.check_time(
         "peers authenticate each other with new certificates",
-        took < Duration::from_secs(15),
-        format!("links up {} ms after the kill", took.as_millis()),
+        took,
+        Duration::from_secs(15),
     );
     for broker in BROKERS {
         let at = harness.now_us();
