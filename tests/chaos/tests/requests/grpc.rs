@@ -27,26 +27,14 @@ const CASES: [&str; 14] = [
     "unimplemented_service",
 ];
 
-/// Most runs of h2spec. One of them must pass completely.
-const H2SPEC_RUNS: usize = 3;
-
 pub(super) fn h2spec_passes(programs: &Programs, server: SocketAddr) {
-    for run in 1..=H2SPEC_RUNS {
-        let output = Command::new(&programs.h2spec)
-            .args(["-h", &server.ip().to_string(), "-p", &server.port().to_string()])
-            .args(["--timeout", "5"])
-            .output()
-            .expect("h2spec starts");
-        let text = String::from_utf8_lossy(&output.stdout);
-        if output.status.success() && text.contains(" 0 failed") {
-            return;
-        }
-        // Some cases leave a request unfinished, and then send a wrong frame. If the backend has answered before that frame arrives,
-        // the stream is already reset, as RFC 9113, section 8.1, allows.
-        let mut answers = text.lines().filter(|line| line.contains("Actual:"));
-        let was_too_late = text.contains("Actual:") && answers.all(|line| line.contains("RST_STREAM"));
-        assert!(was_too_late && run < H2SPEC_RUNS, "{text}");
-    }
+    let output = Command::new(&programs.h2spec)
+        .args(["-h", &server.ip().to_string(), "-p", &server.port().to_string()])
+        .args(["--timeout", "5"])
+        .output()
+        .expect("h2spec starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains(" 0 failed"), "{text}");
 }
 
 /// Both clusters serve. One of them fails for a while, and every case still passes.
