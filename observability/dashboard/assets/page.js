@@ -1,60 +1,23 @@
-// Shows the picture of the clusterset, and starts drills. Names only ever become text nodes.
+// Shows the picture of the clusterset, and starts drills.
+
+import { showCharts } from "./charts.js";
+import { SYMBOLS, byId, cell, digits, duration, element, mark, more, note, percent, plural, show, styled, svg, table } from "./elements.js";
+import { showMap } from "./map.js";
 
 const REFRESH_MS = 1000;
 const ROW_PX = 40; // --row in page.css
-const SYMBOLS = { failing: "✖", degraded: "▲", healthy: "●", idle: "○" };
 const LINK_HEALTH = { up: "healthy", suspect: "degraded", down: "failing", unknown: "idle" };
 const SECURITY = { mtls: ["healthy", "mTLS"], tunnel: ["idle", "tunnel"], plain: ["degraded", "plain"] };
 
-const byId = (id) => document.getElementById(id);
 const form = byId("drill");
 let drillError = "";
 
-// Elements
-
-function element(tag, properties, ...children) {
-  const node = Object.assign(document.createElement(tag), properties);
-  node.append(...children.flat().filter((child) => child != null));
-  return node;
-}
-
-const note = (text) => element("p", { className: "note" }, text);
-const mark = (health, text) => element("span", { className: `mark ${health}` }, `${SYMBOLS[health]} ${text}`);
-const cell = (content, className = "") => element("td", { className, title: typeof content === "string" ? content : "" }, content);
-const more = (list) => (list.more ? note(`${list.more.toLocaleString()} more. Use the filter to find them.`) : null);
-
-function table(columns, rows) {
-  const heads = columns.map(([name, className = ""]) => element("th", { className, scope: "col", title: name }, name));
-  return element("table", {}, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, rows));
-}
-
-function styled(node, style) {
-  Object.assign(node.style, style);
-  return node;
-}
-
-/** Replaces the content of a part if it has changed. A focused button keeps its focus. */
-function show(id, ...content) {
-  const [part, next] = [byId(id), element("div", {}, ...content)];
-  if (part.innerHTML === next.innerHTML) return;
-  const focused = part.contains(document.activeElement) ? document.activeElement.value : null;
-  part.replaceChildren(...next.childNodes);
-  [...part.querySelectorAll("button")].find((button) => button.value === focused)?.focus({ preventScroll: true });
-}
-
-// Figures
-
-const digits = (value) => value.toLocaleString(undefined, { maximumFractionDigits: value < 10 ? 1 : 0 });
-const percent = (share) => (share == null ? "–" : share > 0 && share < 0.001 ? "< 0.1 %" : `${digits(share * 100)} %`);
-const duration = (ms) => (ms == null ? "–" : ms < 1000 ? `${digits(ms)} ms` : `${digits(ms / 1000)} s`);
-const plural = (count, noun) => `${count.toLocaleString()} ${noun}${count === 1 ? "" : "s"}`;
+// Parts
 
 function figureCells(figures) {
   const rate = figures.rate ? `${digits(figures.rate)} ${figures.has_requests ? "req" : "conn"}/s` : "–";
   return [rate, percent(figures.error_share), duration(figures.p50_ms), duration(figures.p99_ms)].map((text) => cell(text, "number"));
 }
-
-// Parts
 
 function showSummary({ summary, clusters, gaps }) {
   const problems = [
@@ -114,11 +77,6 @@ function side(rows, nameOf, isRight) {
     const key = JSON.stringify(nameOf(edge));
     rowsOf.set(key, [...(rowsOf.get(key) ?? []), at]);
   });
-  const svg = (tag, attributes) => {
-    const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
-    Object.entries(attributes).forEach(([name, value]) => node.setAttribute(name, value));
-    return node;
-  };
   const height = rows.length * ROW_PX;
   const curves = svg("svg", { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: "none", "aria-hidden": true });
   const nodes = element("div", { className: "nodes" });
@@ -155,7 +113,7 @@ function showLinks({ clusters, links, has_matrix }) {
 function showEvents({ events }) {
   const item = ({ unix_ms, kind, text }) =>
     element("li", {}, element("time", {}, new Date(unix_ms).toLocaleTimeString()), element("span", { className: kind }, text));
-  show("events", events.length ? element("ol", { className: "events" }, events.map(item)) : note("None while this page was open."));
+  show("events", events.length ? element("ol", { className: "events" }, events.map(item)) : note("None so far."));
 }
 
 function showSplits({ splits, window_seconds }) {
@@ -207,7 +165,7 @@ async function refresh() {
     if (!response.ok) throw new Error(await response.text());
     const picture = await response.json();
     if (filter !== byId("filter").value) return;
-    [showSummary, showServices, showCalls, showLinks, showEvents, showSplits, showDrill].forEach((part) => part(picture));
+    [showSummary, showMap, showCharts, showServices, showCalls, showLinks, showEvents, showSplits, showDrill].forEach((part) => part(picture));
   } catch (error) {
     setSummary("failing", `This page is out of date. Is tombolo still running? (${error.message})`);
   }

@@ -37,6 +37,20 @@ pub(crate) struct EdgeTraffic {
     pub(crate) rate: f64,
 }
 
+impl EdgeTraffic {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.total.add(&other.total);
+        self.recent.add(&other.recent);
+        self.rate += other.rate;
+    }
+
+    /// The share of the recent calls that failed. None without recent calls.
+    pub(crate) fn error_share(&self) -> Option<f64> {
+        let calls = calls(&self.recent);
+        (calls > 0).then(|| self.recent.errors as f64 / calls as f64)
+    }
+}
+
 /// The clusterset at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct State {
@@ -50,6 +64,8 @@ pub(crate) struct State {
     pub(crate) events: VecDeque<Event>,
     /// What is missing, each as a sentence.
     pub(crate) gaps: Vec<String>,
+    /// Whether a process has been watched for less than the window. A service without calls may then be busy.
+    pub(crate) is_measuring: bool,
 }
 
 /// The answers of one process.
@@ -57,6 +73,8 @@ pub(crate) struct State {
 struct Source {
     last: BTreeMap<Edge, Traffic>,
     at: Instant,
+    /// The first answer since the last pause.
+    first_at: Instant,
     /// What was added after each of the recent answers, with the time of that answer.
     added: VecDeque<(Instant, Vec<(Edge, Traffic)>)>,
 }
@@ -103,6 +121,8 @@ impl History {
             }
         }
         self.sum(now);
+        let is_new = |source: &Source| now.duration_since(source.first_at) < self.window;
+        self.state.is_measuring = self.sources.values().any(is_new);
         let mut events = link_events(&before.links, &self.state.links);
         events.extend(self.failovers(now));
         for (kind, text) in events {
@@ -153,6 +173,7 @@ impl History {
             .sources
             .remove(&name)
             .filter(|old| now.duration_since(old.at) < self.window);
+        let first_at = old.as_ref().map_or(now, |old| old.first_at);
         let added = old.map(|mut old| {
             let since = |(edge, traffic): (&Edge, &Traffic)| {
                 let added = traffic.since(old.last.get(edge).unwrap_or(&Traffic::default()));
@@ -167,6 +188,7 @@ impl History {
             Source {
                 last,
                 at: now,
+                first_at,
                 added: added.unwrap_or_default(),
             },
         );
@@ -300,6 +322,20 @@ pub(crate) mod tests {
         }]
     }
 
+    /// So many requests in each second.
+    pub(crate) fn seen(requests: u64, errors: u64) -> EdgeTraffic {
+        let traffic = Traffic {
+            requests,
+            errors,
+            ..Traffic::default()
+        };
+        EdgeTraffic {
+            total: traffic,
+            recent: traffic,
+            rate: requests as f64,
+        }
+    }
+
     #[test]
     fn rates_follow_the_counters_through_a_restart_and_a_pause() {
         let (start, mut history) = (Instant::now(), History::new(Duration::from_secs(4)));
@@ -314,6 +350,15 @@ pub(crate) mod tests {
             history.update(answer("up", counted, 0), start + Duration::from_secs(second), 0);
             let seen = history.state.edges[&edge("shop/cart", "west")];
             assert_eq!((seen.rate, seen.total.requests), (rate, counted), "at {second}");
+        }
+    }
+
+    #[test]
+    fn measuring_takes_one_window_after_the_start_and_after_a_pause() {
+        let (start, mut history) = (Instant::now(), History::new(Duration::from_secs(4)));
+        for (second, is_measuring) in [(0, true), (3, true), (4, false), (7, false), (60, true)] {
+            history.update(answer("up", 5, 0), start + Duration::from_secs(second), 0);
+            assert_eq!(history.state.is_measuring, is_measuring, "at {second}");
         }
     }
 

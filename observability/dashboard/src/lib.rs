@@ -1,15 +1,17 @@
-//! The live page. It asks the processes of a clusterset for their reports while a browser shows it.
+//! The live page. It asks the processes of a clusterset for their reports, and more often while a browser shows it.
 //!
 //! ```text
-//! processes ── reports ──▶ history ──▶ picture ── JSON ──▶ page (assets/)
-//!                                      drill ◀── POST ────┘
+//! processes ── reports ──▶ history, charts ──▶ picture, map ── JSON ──▶ page (assets/)
+//!                                              drill ◀── POST ─────────┘
 //! ```
-//! `history`, `picture` and `guard` are pure.
+//! Only `server` and `drill` do I/O.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod charts;
 mod drill;
 mod guard;
 mod history;
+mod map;
 mod picture;
 mod server;
 

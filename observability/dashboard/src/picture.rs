@@ -10,6 +10,7 @@ use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::report::{Endpoints, Split};
 
 use crate::history::{EdgeTraffic, State, calls};
+use crate::map::Map;
 
 /// Rows of each list. The filter finds the others.
 const ROWS_MAX: usize = 25;
@@ -23,11 +24,25 @@ const FAILING: f64 = 0.05;
 /// The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Health {
+pub(crate) enum Health {
     Failing,
     Degraded,
     Healthy,
+    /// No call was seen, but it is too early to say that there is none.
+    Measuring,
     Idle,
+}
+
+impl Health {
+    pub(crate) fn of(seen: &EdgeTraffic, state: &State) -> Self {
+        match seen.error_share() {
+            None if state.is_measuring => Self::Measuring,
+            None => Self::Idle,
+            Some(share) if share >= FAILING => Self::Failing,
+            Some(share) if share > 0.0 => Self::Degraded,
+            Some(_) => Self::Healthy,
+        }
+    }
 }
 
 /// The figures of an edge or a service.
@@ -44,18 +59,12 @@ struct Figures {
 }
 
 impl Figures {
-    fn of(seen: &EdgeTraffic) -> Self {
+    fn of(seen: &EdgeTraffic, state: &State) -> Self {
         let recent = &seen.recent;
-        let error_share = (calls(recent) > 0).then(|| recent.errors as f64 / calls(recent) as f64);
         Self {
-            health: match error_share {
-                None => Health::Idle,
-                Some(share) if share >= FAILING => Health::Failing,
-                Some(share) if share > 0.0 => Health::Degraded,
-                Some(_) => Health::Healthy,
-            },
+            health: Health::of(seen, state),
             rate: seen.rate,
-            error_share,
+            error_share: seen.error_share(),
             p50_ms: recent.durations.quantile_ms(0.5),
             p99_ms: recent.durations.quantile_ms(0.99),
             calls: calls(&seen.total),
@@ -74,12 +83,6 @@ impl Figures {
         };
         key(self).cmp(&key(other))
     }
-}
-
-fn add(sum: &mut EdgeTraffic, seen: &EdgeTraffic) {
-    sum.total.add(&seen.total);
-    sum.recent.add(&seen.recent);
-    sum.rate += seen.rate;
 }
 
 /// The rows that contain `filter`, and the counts of all.
@@ -116,6 +119,7 @@ pub(crate) fn picture(state: &State, filter: &str) -> Value {
             "links_down": state.links.values().filter(|link| link.state == "down").count(),
         },
         "clusters": state.clusters,
+        "map": Map::of(state),
         "has_matrix": has_matrix,
         "links": limited(links, MATRIX_MAX * MATRIX_MAX, link),
         "services": limited(rows, ROWS_MAX, |row| row),
@@ -141,7 +145,7 @@ fn services(state: &State) -> Vec<(&ServiceKey, Figures, BTreeMap<ClusterId, End
     for (edge, seen) in &state.edges {
         // A service that is gone is shown as long as it is called.
         if calls(&seen.recent) > 0 || sums.contains_key(&edge.service) {
-            add(sums.entry(&edge.service).or_default(), seen);
+            sums.entry(&edge.service).or_default().add(seen);
         }
     }
     let rows = sums.into_iter().map(|(service, seen)| {
@@ -155,7 +159,7 @@ fn services(state: &State) -> Vec<(&ServiceKey, Figures, BTreeMap<ClusterId, End
             (true, true) => Health::Degraded,
             (false, _) => Health::Idle,
         };
-        let figures = Figures::of(&seen);
+        let figures = Figures::of(&seen, state);
         (
             service,
             Figures {
@@ -179,11 +183,11 @@ fn edges(state: &State) -> Vec<(Edge, Figures)> {
             subset: String::new(),
             ..edge.clone()
         };
-        add(sums.entry(edge).or_default(), seen);
+        sums.entry(edge).or_default().add(seen);
     }
     let mut rows: Vec<_> = sums
         .into_iter()
-        .map(|(edge, seen)| (edge, Figures::of(&seen)))
+        .map(|(edge, seen)| (edge, Figures::of(&seen, state)))
         .collect();
     rows.sort_by(|(_, a), (_, b)| a.rank(b));
     rows
@@ -215,24 +219,10 @@ fn shares(state: &State, from: &ClusterId, split: &Split) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::edges::Traffic;
     use tombolo_observability::report::SplitBackend;
 
     use super::*;
-    use crate::history::tests::edge;
-
-    fn seen(requests: u64, errors: u64) -> EdgeTraffic {
-        let traffic = Traffic {
-            requests,
-            errors,
-            ..Traffic::default()
-        };
-        EdgeTraffic {
-            total: traffic,
-            recent: traffic,
-            rate: requests as f64,
-        }
-    }
+    use crate::history::tests::{edge, seen};
 
     #[test]
     fn failing_services_come_first_among_many() {
@@ -270,6 +260,24 @@ mod tests {
                 .len(),
             11
         );
+    }
+
+    #[test]
+    fn a_service_is_idle_only_after_it_was_measured() {
+        for (is_measuring, requests, health) in
+            [(true, 0, "measuring"), (true, 1, "healthy"), (false, 0, "idle")]
+        {
+            let state = State {
+                services: [("shop/cart".parse().unwrap(), BTreeMap::new())].into(),
+                edges: [(edge("shop/cart", "west"), seen(requests, 0))].into(),
+                is_measuring,
+                ..State::default()
+            };
+            assert_eq!(
+                picture(&state, "")["services"]["rows"][0]["figures"]["health"],
+                health
+            );
+        }
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Serves the page at a loopback address.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Query, State};
@@ -14,9 +15,10 @@ use data_encoding::HEXLOWER;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tombolo_daemon::seam::clock::unix_ms;
 
+use crate::charts::Charts;
 use crate::drill::{self, Drills};
 use crate::history::History;
 use crate::picture::picture;
@@ -27,6 +29,9 @@ const BODY_MAX: usize = 4 << 10;
 
 /// The processes are asked at most this often within a window, however many browsers show the page.
 const POLLS_PER_WINDOW: u32 = 15;
+
+/// They are asked this often without a browser, so that a page that opens has rates, charts and failovers at once.
+const UNWATCHED_POLLS_PER_WINDOW: u32 = 3;
 
 /// The page may load and call only its own address, and no other page may contain it.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
@@ -46,9 +51,16 @@ struct Shared {
     /// Leads to the page once. None after that.
     invitation: parking_lot::Mutex<Option<String>>,
     clusterset: Box<dyn Clusterset>,
-    /// With the time of its last update.
-    history: Mutex<(History, Option<Instant>)>,
+    observed: Mutex<Observed>,
     drills: Drills,
+}
+
+/// What the processes have reported.
+#[derive(Debug)]
+struct Observed {
+    history: History,
+    charts: Charts,
+    updated: Option<Instant>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -67,7 +79,11 @@ impl Page {
         let shared = Shared {
             secret: new_secret(),
             invitation: parking_lot::Mutex::default(),
-            history: Mutex::new((History::new(clusterset.window()), None)),
+            observed: Mutex::new(Observed {
+                history: History::new(clusterset.window()),
+                charts: Charts::default(),
+                updated: None,
+            }),
             clusterset,
             drills: Drills::default(),
         };
@@ -102,7 +118,11 @@ impl Page {
         let router = Router::new()
             .fallback(answer)
             .layer(DefaultBodyLimit::max(BODY_MAX));
-        axum::serve(self.listener, router.with_state(self.shared)).await
+        let served = axum::serve(self.listener, router.with_state(Arc::clone(&self.shared)));
+        tokio::select! {
+            served = served.into_future() => served,
+            never = self.shared.keep_observing() => match never {},
+        }
     }
 }
 
@@ -156,6 +176,9 @@ impl Shared {
             (&Method::GET, "/") => file("html", include_str!("../assets/page.html")),
             (&Method::GET, "/page.css") => file("css", include_str!("../assets/page.css")),
             (&Method::GET, "/page.js") => file("javascript", include_str!("../assets/page.js")),
+            (&Method::GET, "/elements.js") => file("javascript", include_str!("../assets/elements.js")),
+            (&Method::GET, "/map.js") => file("javascript", include_str!("../assets/map.js")),
+            (&Method::GET, "/charts.js") => file("javascript", include_str!("../assets/charts.js")),
             (&Method::GET, "/picture") => self.picture(&Query::try_from_uri(uri).unwrap_or_default()).await,
             (&Method::POST, "/drill") => done(self.clusterset.command().and_then(|tombolo| {
                 let wanted = serde_json::from_slice(body)
@@ -171,19 +194,37 @@ impl Shared {
 
     async fn picture(&self, Query(wanted): &Query<PageQuery>) -> Response {
         let window = self.clusterset.window();
-        let (history, updated) = &mut *self.history.lock().await;
-        if updated.is_none_or(|updated| updated.elapsed() >= window / POLLS_PER_WINDOW) {
-            let answers = self.clusterset.reports().await;
-            history.update(
-                answers,
-                *updated.insert(Instant::now()),
-                unix_ms(SystemTime::now()),
-            );
-        }
-        let mut picture = picture(&history.state, &wanted.filter);
+        let observed = self.observe(window / POLLS_PER_WINDOW).await;
+        let mut picture = picture(&observed.history.state, &wanted.filter);
+        picture["charts"] = observed.charts.json(Instant::now());
         picture["window_seconds"] = json!(window.as_secs());
         picture["drill"] =
             json!({ "progress": self.drills.progress(), "unavailable": self.clusterset.command().err() });
         Json(picture).into_response()
+    }
+
+    async fn keep_observing(&self) -> Infallible {
+        let pause = self.clusterset.window() / UNWATCHED_POLLS_PER_WINDOW;
+        loop {
+            drop(self.observe(pause).await);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Asks the processes, unless their last answers are younger than `max_age`.
+    async fn observe(&self, max_age: Duration) -> MutexGuard<'_, Observed> {
+        let mut observed = self.observed.lock().await;
+        let Observed {
+            history,
+            charts,
+            updated,
+        } = &mut *observed;
+        if updated.is_none_or(|updated| updated.elapsed() >= max_age) {
+            let answers = self.clusterset.reports().await;
+            let now = *updated.insert(Instant::now());
+            history.update(answers, now, unix_ms(SystemTime::now()));
+            charts.update(&history.state, now);
+        }
+        observed
     }
 }
