@@ -33,6 +33,7 @@ pub(super) async fn detach(target: &Target, args: &Up, layout: &Layout) -> Resul
         command.arg("--clusters").arg(clusters);
     }
     command.arg("--brokers").arg(args.brokers.to_string());
+    command.args(args.traffic.then_some("--traffic"));
     command
         .stdin(std::process::Stdio::null())
         .stdout(file.try_clone()?)

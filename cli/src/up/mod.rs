@@ -5,11 +5,13 @@ pub(crate) mod control;
 mod demo;
 mod directory;
 mod layout;
+mod listener;
 mod plan;
 mod process;
 mod run;
 mod suggestions;
 mod supervisor;
+mod traffic;
 
 pub(crate) use background::down;
 pub(crate) use layout::{ClusterAddresses, Layout};

@@ -23,6 +23,7 @@ use super::layout::{ClusterAddresses, Layout};
 use super::plan;
 use super::suggestions;
 use super::supervisor::{POLL_INTERVAL, Supervisor};
+use super::traffic::Traffic;
 use crate::args::{Target, Up};
 use crate::commands::{broker_add, dashboard, overview};
 use crate::operator::counting::{self, ClusterAccess};
@@ -85,14 +86,7 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     }
 
     let started = {
-        let start = start(
-            &layout,
-            &sites,
-            u64::from(args.brokers),
-            &mut supervisor,
-            &progress,
-            target,
-        );
+        let start = start(&layout, &sites, args, &mut supervisor, &progress, target);
         tokio::select! {
             started = start => started,
             _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted while starting")),
@@ -100,8 +94,8 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
             () = answer_while_starting(&mut requests) => Err(anyhow::anyhow!("stopped by `tombolo down` while starting")),
         }
     };
-    let page = match started {
-        Ok(page) => page,
+    let (page, traffic) = match started {
+        Ok(started) => started,
         Err(error) => {
             supervisor.stop().await;
             return Err(error);
@@ -118,6 +112,7 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     tokio::select! {
         () = run_until_shutdown(&mut supervisor, &mut requests, &mut interrupt, &mut terminate) => {}
         () = serve_page => {}
+        () = traffic.send() => {}
     }
     progress.step("stopping");
     tokio::select! {
@@ -197,17 +192,20 @@ async fn answer_stopping(requests: &mut mpsc::Receiver<Call>) {
     std::future::pending().await
 }
 
-/// Starts the brokers, then joins and starts each cluster, then waits until all clusters are connected. Returns the live page.
+/// Starts the brokers, then joins and starts each cluster, then waits until all clusters are connected. Returns the live page, and
+/// the traffic to send.
 async fn start(
     layout: &Layout,
     sites: &[Site],
-    brokers: u64,
+    args: &Up,
     supervisor: &mut Supervisor,
     progress: &Progress,
     target: &Target,
-) -> Result<Page> {
+) -> Result<(Page, Traffic)> {
     write_bootstrap_config(layout)?;
-    let ids: Vec<u64> = (1..=brokers).filter(|id| !layout.removed(*id).exists()).collect();
+    let ids: Vec<u64> = (1..=u64::from(args.brokers))
+        .filter(|id| !layout.removed(*id).exists())
+        .collect();
     // An earlier start may have been interrupted. The existing brokers then form the quorum that adds the
     // missing ones.
     let (existing, missing): (Vec<u64>, Vec<u64>) = ids
@@ -285,9 +283,14 @@ async fn start(
     };
     let clusters = counting::local(target).into_iter().filter(is_running).collect();
     let page = dashboard::bind(target.clone(), clusters, None).await?;
+    let mut traffic = Traffic::default();
+    if args.traffic {
+        traffic = Traffic::of(sites).await;
+        print_line(&traffic.describe())?;
+    }
     print_line(&format!("Live page: {}\n", page.url()))?;
     print_line(FOREGROUND_HINT)?;
-    Ok(page)
+    Ok((page, traffic))
 }
 
 /// Joins the cluster unless it is a member already. Returns false for a cluster that was evicted or has left:

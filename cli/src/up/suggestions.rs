@@ -1,13 +1,9 @@
 //! The commands that `up` suggests when everything is ready.
 
-use std::net::SocketAddr;
 use std::path::Path;
 
-use tombolo_clusterset::ServiceKey;
-use tombolo_sidecar::config::Mirror;
-
+use super::listener::listener;
 use crate::args::Target;
-use crate::operator::local::query_cluster;
 use crate::site::Site;
 
 /// The data directory that commands use without `--data-dir`.
@@ -65,15 +61,4 @@ async fn requests(site: &Site, data_dir: &str) -> Vec<String> {
         lines.push(format!("curl -s http://{invoices}/admin                                           # an access rule denies it"));
     }
     lines
-}
-
-/// Where the first sidecar of a cluster listens for calls to `service`.
-async fn listener(site: &Site, service: &str) -> Option<SocketAddr> {
-    let cluster = query_cluster(site.site.cluster.as_str(), &site.site.data_dir)
-        .await
-        .ok()?;
-    let import = cluster.snapshot.imports.get(&ServiceKey::parse(service).ok()?)?;
-    let mirror = Mirror::new(site.agent.directory()?.vip_range, site.sidecars.first()?.range).ok()?;
-    let address = mirror.listener(*import.ips.first()?)?;
-    Some(SocketAddr::new(address, import.spec.ports.first()?.port))
 }
