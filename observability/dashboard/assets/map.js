@@ -91,7 +91,7 @@ function conditions({ answers, is_unreachable, accepted_percent = 100, health, e
   return [
     is_unreachable && ["failing", "unreachable"],
     accepted_percent < 100 && ["degraded", accepted_percent ? `draining, accepts ${accepted_percent} %` : "drained"],
-    error_share > 0 && [health, `${percent(error_share)} errors`],
+    error_share > 0 && !is_unreachable && [health, `${percent(error_share)} errors`],
     !answers && ["idle", "no report"],
   ].filter(Boolean);
 }
