@@ -217,10 +217,19 @@ $(CARGO_FUZZ):
 	@echo "installing cargo-fuzz $(CARGO_FUZZ_VERSION) into $(CACHE): it builds fuzz targets"
 	cargo install --locked --quiet cargo-fuzz --version $(CARGO_FUZZ_VERSION) --root $(CACHE)/cargo-fuzz-$(CARGO_FUZZ_VERSION)
 
+.PHONY: browser
+browser:
+	@command -v chromedriver >/dev/null || { $(SUDO) apt-get update -qq; \
+	    $(SUDO) apt-get install -y -qq --no-install-recommends chromium chromium-driver fonts-dejavu-core; }
+
+.PHONY: screenshot
+screenshot: build browser ## The picture of the live page in the README
+	cargo test --workspace --locked --test chaos -- --ignored the_demo_shows_a_failover
+	cp target/screenshots/demo-light.png docs/live-page.png
+
 .PHONY: integrations
-integrations: build ## With Chromium, Prometheus, the OpenTelemetry collector and OPA; pictures of the live page are in target/screenshots
-	@{ command -v chromedriver && command -v prometheus; } >/dev/null || { $(SUDO) apt-get update -qq; \
-	    $(SUDO) apt-get install -y -qq --no-install-recommends chromium chromium-driver fonts-dejavu-core prometheus; }
+integrations: build browser ## With Chromium, Prometheus, the OpenTelemetry collector and OPA; pictures of the live page are in target/screenshots
+	@command -v prometheus >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends prometheus; }
 	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier::
 
 .PHONY: kubernetes

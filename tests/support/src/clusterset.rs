@@ -169,12 +169,21 @@ impl Clusterset {
     /// # Panics
     /// If it does not become ready.
     pub fn up(&mut self) {
+        self.up_with(&[]);
+    }
+
+    /// Like [`Self::up`], with further options.
+    ///
+    /// # Panics
+    /// If it does not become ready.
+    pub fn up_with(&mut self, options: &[&str]) {
         assert!(self.up.is_none(), "`up` is already running");
         let log = self.folder.path().join("up.log");
         let file = File::create(&log).expect("the log file is created");
         let began = Instant::now();
         let child = self
             .command(&["up", "--clusters", &self.clusters().to_string_lossy()])
+            .args(options)
             .stdout(file.try_clone().expect("the log file is shared"))
             .stderr(file)
             .spawn()

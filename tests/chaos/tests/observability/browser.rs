@@ -98,8 +98,26 @@ impl Browser {
         assert!(reached, "the keyboard does not reach {selector}");
     }
 
-    /// Writes `target/screenshots/NAME-light.png` and `NAME-dark.png`.
-    pub(super) fn save(&self, name: &str) {
+    /// Saves pictures of the window, and checks that the page fits it and that no texts overlap.
+    pub(super) fn looks_right(&self, name: &str) {
+        self.run("scrollTo(0, 0)");
+        self.save(name, "body");
+        assert_eq!(
+            self.run(include_str!("overlaps.js")),
+            json!([]),
+            "{name}: texts overlap"
+        );
+        let widths = self.run("return [innerWidth, document.documentElement.scrollWidth <= innerWidth]");
+        assert_eq!(widths, json!([1280, true]), "{name}: the page fits the window");
+    }
+
+    /// Writes `target/screenshots/NAME-light.png` and `NAME-dark.png`. They end below the element `last`.
+    pub(super) fn save(&self, name: &str, last: &str) {
+        let height = self.run(&format!(
+            "return Math.min(innerHeight, document.querySelector({}).getBoundingClientRect().bottom + 12)",
+            json!(last)
+        ));
+        let clip = json!({ "x": 0, "y": 0, "width": self.run("return document.body.clientWidth"), "height": height, "scale": 1 });
         let folder = repository().join("target/screenshots");
         fs::create_dir_all(&folder).expect("created");
         for scheme in ["dark", "light"] {
@@ -110,7 +128,7 @@ impl Browser {
             );
             let image = self.post(
                 "goog/cdp/execute",
-                &json!({ "cmd": "Page.captureScreenshot", "params": {} }),
+                &json!({ "cmd": "Page.captureScreenshot", "params": { "clip": clip } }),
             );
             let image = BASE64
                 .decode(image["data"].as_str().expect("an image").as_bytes())

@@ -19,10 +19,79 @@ fn url(clusterset: &Clusterset) -> String {
     url.expect("`up` prints the address").to_owned()
 }
 
-pub(super) fn only_its_own_browser_gets_answers(clusterset: &Clusterset) {
+/// The server of the page, and its secret with a slash at the end.
+fn server(clusterset: &Clusterset) -> (SocketAddr, String) {
     let url = url(clusterset);
     let (address, secret) = url.trim_start_matches("http://").split_once('/').expect("a path");
-    let address: SocketAddr = address.parse().expect("an address");
+    (address.parse().expect("an address"), secret.to_owned())
+}
+
+fn demo_with_traffic() -> Clusterset {
+    let mut clusterset = Clusterset::prepared();
+    clusterset.up_with(&["--traffic"]);
+    clusterset
+}
+
+#[test]
+fn the_demo_has_traffic_and_is_never_idle() {
+    let mut clusterset = demo_with_traffic();
+    let (address, secret) = server(&clusterset);
+    within(
+        LIMIT * 3,
+        "both services are healthy, and all is measured",
+        || {
+            let picture = curl(address, &format!("/{secret}picture"), &[]).json();
+            let health = |service: &str| {
+                let mut rows = picture["services"]["rows"].as_array().expect("rows").iter();
+                rows.find(|row| row["service"] == service)
+                    .map(|row| &row["figures"]["health"])
+            };
+            let found = json!(["shop/checkout", "shop/invoices", "shop/telemetry"].map(health));
+            assert!(found[0] != "idle" && found[1] != "idle", "{picture}");
+            let is_drawn = picture["map"]["arrows"][0]["to"] == EKS
+                && picture["charts"]["points"][0]["rate"].is_number();
+            (is_drawn && found == json!(["healthy", "healthy", "idle"]))
+                .then_some(())
+                .ok_or(picture)
+        },
+    );
+    assert_eq!(clusterset.stop(), 0);
+}
+
+/// `make screenshot` takes the picture of the README from this test.
+#[test]
+#[ignore = "needs Chromium; `make integrations` runs it"]
+fn the_demo_shows_a_failover() {
+    let mut clusterset = demo_with_traffic();
+    let browser = Browser::open(&url(&clusterset));
+    browser.wait_for("#charts", "p99");
+    within(LIMIT * 9, "the charts show a minute", || {
+        let seconds = browser.run("return document.querySelector('.chart path').getBBox().width");
+        (seconds.as_f64() >= Some(60.0)).then_some(()).ok_or(seconds)
+    });
+    let drill = format!(
+        "drill run --kind cluster-down --target {AKS} --from {GKE} --service shop/checkout --duration 60s"
+    );
+    let _drill = clusterset.spawn(&drill.split(' ').collect::<Vec<_>>());
+    browser.wait_for("#map .label", "unreachable");
+    // The figures are averages, so the arrow to the lost cluster remains for some seconds.
+    within(LIMIT * 3, "the calls have moved", || {
+        let arrows = browser
+            .run("return [...document.querySelectorAll('.arrow')].map((arrow) => arrow.textContent).join()");
+        let has = |to: &str| {
+            arrows
+                .as_str()
+                .is_some_and(|all| all.contains(&format!("{GKE} calls {to}")))
+        };
+        (has(EKS) && !has(AKS)).then_some(()).ok_or(arrows)
+    });
+    browser.save("demo", ".overview");
+    assert_eq!(browser.errors(), json!([]));
+    assert_eq!(clusterset.stop(), 0);
+}
+
+pub(super) fn only_its_own_browser_gets_answers(clusterset: &Clusterset) {
+    let (address, secret) = server(clusterset);
     let picture = format!("/{secret}picture?filter=front");
     within(LIMIT, "the page has the calls to front", || {
         let edges = curl(address, &picture, &[]).json()["edges"].take();
@@ -77,7 +146,7 @@ fn a_browser_shows_failures_and_runs_a_drill() {
         browser.wait_for("#splits", "90 %");
         a_failover_appears(clusterset, &browser);
         a_drill_runs_by_keyboard(&browser);
-        looks_right(&browser, "three-clusters");
+        browser.looks_right("three-clusters");
         a_failing_service_is_the_first_of_a_thousand(clusterset, &browser);
     });
     assert_eq!(browser.errors(), json!([]));
@@ -111,7 +180,7 @@ fn a_drill_runs_by_keyboard(browser: &Browser) {
     browser.press(ENTER);
     browser.wait_for("#drill-state", "The drill is running");
     browser.wait_for("#summary", "links down");
-    looks_right(browser, "drill");
+    browser.looks_right("drill");
     browser.wait_for("#drill-state", "passed");
 }
 
@@ -129,21 +198,9 @@ fn a_failing_service_is_the_first_of_a_thousand(clusterset: &Clusterset, browser
     with_traffic(&[(listener(clusterset, AKS, failing), "/fail")], || {
         browser.wait_for("#summary", "1 service failing");
         browser.wait_for("#services tbody tr.failing:first-child", failing);
-        looks_right(browser, "thousand-services");
+        browser.looks_right("thousand-services");
     });
     browser.run("document.activeElement.blur()");
     browser.press("/name-77");
     browser.wait_for("#services tbody tr", "name-77");
-}
-
-fn looks_right(browser: &Browser, name: &str) {
-    browser.run("scrollTo(0, 0)");
-    browser.save(name);
-    assert_eq!(
-        browser.run(include_str!("overlaps.js")),
-        json!([]),
-        "{name}: texts overlap"
-    );
-    let widths = browser.run("return [innerWidth, document.documentElement.scrollWidth <= innerWidth]");
-    assert_eq!(widths, json!([1280, true]), "{name}: the page fits the window");
 }
