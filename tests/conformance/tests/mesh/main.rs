@@ -86,6 +86,9 @@ fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
     check_other_protocols(one);
 
     println!("disabled: callers with a sidecar use plain text");
+    // A caller may learn of a change before the called sidecar, so mTLS becomes optional first.
+    apply(one, &strict.to_string().replace("Strict", "Permissive"));
+    await_enforced(one, "True", "");
     let disabled = strict.to_string().replace("Strict", "Disabled");
     apply(one, &disabled);
     for callers in [&local, &remote, &outsider] {
@@ -154,6 +157,21 @@ fn await_calls(installation: &Installation, testbed: &Testbed, wanted: [&str; 3]
             .any(is_wanted)
             .then_some(())
             .ok_or_else(|| text.into_owned())
+    });
+}
+
+/// Waits until the condition `Enforced` is about the current policy, and has this status and beginning of a message.
+fn await_enforced(cluster: &Cluster, status: &str, message: &str) {
+    within(TIMEOUT, message, || {
+        let policy = get(cluster, &["accesspolicy", "default", "--namespace=shop"]);
+        let condition = &policy["status"]["conditions"][1];
+        let is_current = condition["observedGeneration"] == policy["metadata"]["generation"];
+        let has_message = condition["message"]
+            .as_str()
+            .is_some_and(|text| text.starts_with(message));
+        (is_current && has_message && condition["status"] == status)
+            .then_some(())
+            .ok_or(condition.to_string())
     });
 }
 

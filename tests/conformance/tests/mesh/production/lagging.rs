@@ -10,7 +10,7 @@ use super::{
     SYSTEM, Stage, await_end_of_old_pods, await_status, checkout_pod, items, name_of, roll_out, shell,
     tombolo_pods,
 };
-use crate::{TIMEOUT, apply, get, run};
+use crate::{TIMEOUT, apply, await_enforced, get, run};
 
 const DENY_ALL: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: default, namespace: shop}, spec: {rules: []}}";
 pub(super) const PERMISSIVE: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: default, namespace: shop}, spec: {mtls: Permissive}}";
@@ -106,19 +106,4 @@ pub(super) fn a_sidecar_without_the_mesh_is_named(stage: &Stage) {
     firewall("-D");
     await_status(one, "meshed", "200");
     await_enforced(one, "True", "1 of 1 selected pods enforce the policy");
-}
-
-/// Waits until the condition `Enforced` is about the current policy, and has this status and beginning of a message.
-fn await_enforced(cluster: &Cluster, status: &str, message: &str) {
-    within(TIMEOUT, message, || {
-        let policy = get(cluster, &["accesspolicy", "default", "--namespace=shop"]);
-        let condition = &policy["status"]["conditions"][1];
-        let is_current = condition["observedGeneration"] == policy["metadata"]["generation"];
-        let has_message = condition["message"]
-            .as_str()
-            .is_some_and(|text| text.starts_with(message));
-        (is_current && has_message && condition["status"] == status)
-            .then_some(())
-            .ok_or(condition.to_string())
-    });
 }
