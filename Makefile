@@ -8,6 +8,8 @@ CARGO_DENY_VERSION := 0.20.2
 CARGO_DENY := $(CACHE)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
 CARGO_FUZZ_VERSION := 0.13.1
 CARGO_FUZZ := $(CACHE)/cargo-fuzz-$(CARGO_FUZZ_VERSION)/bin/cargo-fuzz
+VAULT_VERSION := 2.0.1
+VAULT := $(CACHE)/vault-$(VAULT_VERSION)/bin/vault
 SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
 ARCH ?= $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
 SEEDS ?= 50
@@ -182,7 +184,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations kubernetes flat gateways conformance mesh-conformance applications sidecars node-agent outage production access flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance applications sidecars node-agent outage production access flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -221,7 +223,15 @@ $(CARGO_FUZZ):
 integrations: build ## With Chromium, Prometheus, the OpenTelemetry collector and OPA; pictures of the live page are in target/screenshots
 	@{ command -v chromedriver && command -v prometheus; } >/dev/null || { $(SUDO) apt-get update -qq; \
 	    $(SUDO) apt-get install -y -qq --no-install-recommends chromium chromium-driver fonts-dejavu-core prometheus; }
-	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier::
+	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier:: --skip ca::
+
+.PHONY: authorities
+authorities: control-planes $(VAULT) ## Vault, a Secret in Istio's form and a stand-in for cert-manager sign the root; needs micromamba
+	VAULT=$(VAULT) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 ca::sources::
+
+$(VAULT):
+	@command -v micromamba >/dev/null || { echo "micromamba is needed to install Vault from conda-forge, and is not on the PATH" >&2; exit 1; }
+	micromamba create --yes --quiet --prefix $(CACHE)/vault-$(VAULT_VERSION) --channel conda-forge vault=$(VAULT_VERSION)
 
 .PHONY: kubernetes
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root

@@ -1,11 +1,15 @@
 //! The contents of the Raft log: batches of commands with the leader's wall clock.
 
+mod external;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
+
+pub use external::ExternalChange;
 
 /// The commands of one log entry, applied in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -213,6 +217,7 @@ pub enum Command {
         name: OperatorName,
         by: OperatorName,
     },
+    External(ExternalChange),
     Rotate {
         step: RotationStep,
         force: bool,
@@ -245,6 +250,7 @@ impl Command {
             Self::CreateClusterset { .. }
                 | Self::AddOperator { .. }
                 | Self::Evict { .. }
+                | Self::External(_)
                 | Self::Leave { .. }
                 | Self::Rotate { .. }
                 | Self::RevokeToken { .. }

@@ -7,6 +7,7 @@
 mod brokers;
 mod drills;
 mod exports;
+mod external;
 mod grants;
 mod members;
 mod operators;
@@ -24,6 +25,7 @@ use tombolo_trust::{OperatorName, TokenId};
 pub use brokers::Brokers;
 pub use drills::{Drills, FinishedDrill, RunningDrill};
 pub use exports::StoredExport;
+pub use external::{ExternalRefusal, ExternalTrust};
 pub use members::{Admission, IssuedKey, Member};
 pub use operators::Standing;
 pub use refusal::{Class, Refusal};
@@ -195,6 +197,7 @@ impl Entry<'_> {
             Command::RemoveBroker { id } => self.remove_broker(id),
             Command::AddOperator { name } => self.add_operator(name),
             Command::RevokeOperator { name, by } => self.revoke_operator(name, by),
+            Command::External(change) => self.change_external_trust(change),
             Command::Rotate { step, force } => self.rotate(step, force),
             Command::StartDrill { drill, force } => self.start_drill(*drill, force),
             Command::StopDrill { id } => self.stop_drill(id),

@@ -5,6 +5,7 @@
 //! brokers that decode only some of the commands would diverge.
 
 mod command;
+mod external;
 mod format;
 mod messages;
 mod outcome;

@@ -3,6 +3,7 @@
 mod drill;
 mod kubernetes;
 mod traffic;
+mod trust;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ pub(crate) use kubernetes::{
     Meshed, Probe, Upgrade,
 };
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
+pub(crate) use trust::{Ca, InstallChain};
 
 /// Join Kubernetes clusters into one clusterset: export a Service in one cluster, call it by name from all of
 /// them
@@ -167,7 +169,7 @@ pub(crate) enum Command {
     /// Rehearse a failure under measured traffic
     #[command(subcommand)]
     Drill(Drill),
-    /// Show or rotate the clusterset's root certificate
+    /// Show or rotate the clusterset's root certificate, or let your own CA sign it
     #[command(subcommand)]
     Ca(Ca),
     /// Check configuration, manifests, certificates, clocks and connectivity; with --context, the sidecars of a cluster
@@ -509,18 +511,6 @@ pub(crate) enum ResourceKind {
     Imports,
     Endpoints,
     Links,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Ca {
-    /// Show the stage of the rotation and the members that lag behind
-    Status,
-    /// Advance the rotation of the root certificate to the next stage: stage, switch, drop
-    Rotate {
-        /// Advance even if members lag behind
-        #[arg(long)]
-        force: bool,
-    },
 }
 
 /// Parses a number with a unit: `500ms`, `90s`, `30m`, `1h`, `2d`.

@@ -68,6 +68,12 @@ pub fn certs_to_pem<'a>(certs: impl IntoIterator<Item = &'a CertificateDer<'a>>)
         .collect()
 }
 
+/// Writes a signing request as PEM text.
+#[must_use]
+pub fn request_to_pem(der: &[u8]) -> String {
+    section("CERTIFICATE REQUEST", der)
+}
+
 /// Writes a private key as PEM text, with the label for its encoding.
 #[must_use]
 pub fn key_to_pem(key: &PrivateKeyDer<'_>) -> String {

@@ -102,7 +102,7 @@ pub(crate) fn is_ca(cert: &CertificateDer<'_>) -> Result<bool, CertError> {
     Ok(parse(cert)?.is_ca())
 }
 
-fn parse<'a>(cert: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertError> {
+pub(crate) fn parse<'a>(cert: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertError> {
     let (rest, parsed) = X509Certificate::from_der(cert.as_ref()).map_err(|error| malformed(&error))?;
     if rest.is_empty() {
         Ok(parsed)

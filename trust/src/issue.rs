@@ -3,13 +3,15 @@
 //! Names, key usages and the CA flag only come from the arguments. Of a certificate signing request (CSR), only the public key is
 //! used. Its signature proves that the requester has the private key.
 
+mod certify;
 mod content;
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tombolo_clusterset::ClusterId;
@@ -18,6 +20,7 @@ use crate::cert::{self, CertError};
 use crate::fingerprint::Fingerprint;
 use crate::renew::Validity;
 use crate::spiffe::{SpiffeError, SpiffeId, Subject, TrustDomain};
+pub use certify::certify;
 use content::{ca_params, issuer_validity, leaf_params, parse_csr, set_validity, sign, uri};
 
 /// Maximum difference between two clocks of a clusterset: each clock may be wrong by ten minutes, in opposite directions.
@@ -200,6 +203,11 @@ impl Root {
         // The hash distinguishes the two roots of a rotation. Names have at most 64 bytes (RFC 5280 A.1).
         let name = format!("Tombolo root {}", &spki_fingerprint(&key).to_string()[7..23]);
         let mut params = ca_params(&name, serial, BasicConstraints::Constrained(1));
+        // CAs that are written in Go encode every subject this way, so they leave this one unchanged.
+        let printable = name.try_into().map_err(|error| crypto(&error))?;
+        params
+            .distinguished_name
+            .push(DnType::CommonName, DnValue::PrintableString(printable));
         set_validity(&mut params, now, ROOT_TTL, None);
         let cert = params.self_signed(&key).map_err(|error| crypto(&error))?;
         Ok(Self {

@@ -13,10 +13,12 @@
 
 pub mod bundle;
 pub mod cert;
+pub mod chain;
 pub mod fingerprint;
 pub mod issue;
 pub mod permit;
 pub mod renew;
+pub mod saved;
 pub mod shell;
 pub mod spiffe;
 pub mod state;

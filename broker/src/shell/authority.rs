@@ -108,12 +108,20 @@ impl Authority {
         {
             return Ok(Arc::clone(root));
         }
-        let key = unwrap(&trust.signing.wrapped, &self.kek)?;
-        let key = PrivateKeyDer::try_from(key).map_err(AuthorityError::KeyForm)?;
-        let certificate = CertificateDer::from(trust.signing.certificate.to_vec());
-        let root = Arc::new(Root::load(trust.trust_domain.clone(), certificate, &key)?);
+        let root = Arc::new(self.decrypt(trust, &trust.signing)?);
         *unwrapped = Some((trust.signing.key, Arc::clone(&root)));
         Ok(root)
+    }
+
+    /// Any root of `trust`.
+    ///
+    /// # Errors
+    /// Like [`Authority::root`].
+    pub fn decrypt(&self, trust: &Trust, root: &RootRecord) -> Result<Root, AuthorityError> {
+        let key = unwrap(&root.wrapped, &self.kek)?;
+        let key = PrivateKeyDer::try_from(key).map_err(AuthorityError::KeyForm)?;
+        let certificate = CertificateDer::from(root.certificate.to_vec());
+        Ok(Root::load(trust.trust_domain.clone(), certificate, &key)?)
     }
 
     /// Creates a new root of the same trust domain, for a rotation.

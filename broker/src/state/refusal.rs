@@ -132,6 +132,8 @@ pub enum Refusal {
     EmptyReservation(Namespace),
 
     // Trust.
+    #[error(transparent)]
+    External(#[from] super::ExternalRefusal),
     #[error("the root cannot be {asked}: the rotation is {stage}; {next}")]
     RotationStep {
         asked: &'static str,
@@ -230,6 +232,7 @@ impl Refusal {
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
+            Self::External(refusal) => refusal.class(),
             Self::TokenUnknown(_)
             | Self::TokenUsed(_)
             | Self::TokenExpired(..)

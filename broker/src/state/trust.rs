@@ -5,7 +5,7 @@ use tombolo_trust::{CLOCK_SKEW_MAX, Fingerprint, TrustDomain};
 
 use super::members::IssuedKey;
 use super::tokens::millis;
-use super::{Entry, EntryKey, Refusal, State, Verdict};
+use super::{Entry, EntryKey, ExternalTrust, Refusal, State, Verdict};
 use crate::command::{Reply, RootRecord, RotationStep};
 use crate::limits::LAGGING_MAX_BYTES;
 
@@ -59,6 +59,8 @@ pub struct Trust {
     pub revision: u64,
     /// Log index of the last rotation step. Members must acknowledge it before the next step.
     pub stepped: u64,
+    /// Trust beyond the clusterset.
+    pub external: ExternalTrust,
 }
 
 impl Trust {
@@ -70,6 +72,7 @@ impl Trust {
             denied: Vec::new(),
             revision: index,
             stepped: index,
+            external: ExternalTrust::default(),
         }
     }
 
@@ -160,11 +163,15 @@ impl Entry<'_> {
             (Stage::Steady, RotationStep::Stage(new)) => Stage::Staged(new),
             (Stage::Staged(new), RotationStep::Switch) => {
                 check_lagging("switched", &lagging, force)?;
+                if !force {
+                    trust.external.check_switch(&trust.signing.key, &new.key)?;
+                }
                 let old = std::mem::replace(&mut trust.signing, new.clone());
                 Stage::Switched(old)
             }
-            (Stage::Switched(_), RotationStep::Drop) => {
+            (Stage::Switched(old), RotationStep::Drop) => {
                 check_lagging("dropped", &lagging, force)?;
+                trust.external.chains.remove(&old.key);
                 Stage::Steady
             }
             (_, RotationStep::Stage(_)) => return wrong("staged", "finish that rotation first"),

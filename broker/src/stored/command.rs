@@ -182,6 +182,7 @@ fn store(command: &Command) -> stored::Command {
             name: name.to_string(),
             by: by.to_string(),
         }),
+        Command::External(change) => Body::External(change.into()),
         Command::Rotate { step, force } => {
             let (step, root) = match step {
                 RotationStep::Stage(root) => (1, Some(root.into())),
@@ -331,6 +332,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 name: load_operator(&revoke.name)?,
                 by: load_operator(&revoke.by)?,
             },
+            Body::External(change) => Command::External(change.try_into()?),
             Body::Rotate(rotate) => {
                 let step = match rotate.step {
                     1 => RotationStep::Stage(required("root", rotate.root)?.try_into()?),

@@ -7,6 +7,7 @@
 //! | 3 | positions in publish streams: `OpenStream`, `InStream`, `Member::said` |
 //! | 4 | drills of kind `http-fault` |
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
+//! | 6 | trust beyond the clusterset: `External`, `Trust::external` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -18,7 +19,7 @@ use tombolo_clusterset::{Drill, DrillKind};
 
 use super::Outcome;
 use crate::command::Command;
-use crate::state::{Member, Refusal, State};
+use crate::state::{ExternalRefusal, Member, Refusal, State};
 
 /// The format that every release reads.
 pub const FIRST: u32 = 1;
@@ -35,8 +36,11 @@ const HTTP_FAULTS: u32 = 4;
 /// Adds operators that were created or revoked.
 const OPERATORS: u32 = 5;
 
+/// Adds trust beyond the clusterset.
+const EXTERNAL_TRUST: u32 = 6;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = OPERATORS;
+pub const FORMAT: u32 = EXTERNAL_TRUST;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -70,6 +74,7 @@ fn of_command(command: &Command) -> u32 {
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
         Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
+        Command::External(_) => EXTERNAL_TRUST,
         _ => FIRST,
     }
 }
@@ -100,7 +105,17 @@ pub fn format_of_state(state: &State) -> u32 {
     let drills = running.chain(finished).map(of_drill);
     let members = state.members.values().map(of_member);
     let operators = (!state.operators.is_empty()).then_some(OPERATORS);
-    members.chain(drills).chain(operators).max().unwrap_or(FIRST)
+    let external = state
+        .trust
+        .iter()
+        .filter(|trust| !trust.external.is_empty())
+        .map(|_| EXTERNAL_TRUST);
+    members
+        .chain(drills)
+        .chain(operators)
+        .chain(external)
+        .max()
+        .unwrap_or(FIRST)
 }
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
@@ -122,6 +137,7 @@ pub fn limit(command: &mut Command, format: u32) {
 pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
     let refused = |command: &Command| {
         Outcome::from(Err(match of_command(command) {
+            _ if matches!(command, Command::External(_)) => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
             _ => Refusal::DrillNeedsUpgrade,
         }))

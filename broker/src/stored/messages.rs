@@ -18,7 +18,7 @@ pub(super) struct Batch {
 pub(super) struct Command {
     #[prost(
         oneof = "Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 40"
     )]
     pub body: Option<Body>,
 }
@@ -79,6 +79,8 @@ pub(super) enum Body {
     AddOperator(String),
     #[prost(message, tag = "27")]
     RevokeOperator(RevokeOperator),
+    #[prost(message, tag = "40")]
+    External(super::external::Change),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -418,6 +420,8 @@ pub(super) struct Trust {
     pub revision: u64,
     #[prost(uint64, tag = "7")]
     pub stepped: u64,
+    #[prost(message, optional, tag = "8")]
+    pub external: Option<super::external::External>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -294,6 +294,7 @@ impl From<&Trust> for stored::Trust {
             denied: denied.collect(),
             revision: trust.revision,
             stepped: trust.stepped,
+            external: (!trust.external.is_empty()).then(|| (&trust.external).into()),
         }
     }
 }
@@ -326,6 +327,7 @@ impl TryFrom<stored::Trust> for Trust {
             denied: denied.collect::<Result<_, _>>()?,
             revision: trust.revision,
             stepped: trust.stepped,
+            external: trust.external.unwrap_or_default().try_into()?,
         })
     }
 }

@@ -46,9 +46,10 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.list_operators(v1::ListOperatorsRequest {}).await),
         code(client.view(v1::ViewRequest::default()).await),
         code(client.rotate_root(v1::RotateRootRequest::default()).await),
+        code(client.external_trust(v1::ExternalTrustRequest {}).await),
         issue(&reader, api, "operator/kim.read-only").await,
     ];
-    assert_eq!(allowed, [None; 6]);
+    assert_eq!(allowed, [None; 7]);
     let stage = v1::RotateRootRequest {
         step: Step::Stage.into(),
         force: false,
@@ -63,6 +64,9 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.remove_broker(v1::RemoveBrokerRequest::default()).await),
         code(client.backup(v1::BackupRequest::default()).await),
         code(client.rotate_root(stage).await),
+        code(client.request_chain(v1::RequestChainRequest {}).await),
+        code(client.install_chain(v1::InstallChainRequest::default()).await),
+        code(client.uninstall_chains(v1::UninstallChainsRequest {}).await),
         code(client.start_drill(v1::StartDrillRequest::default()).await),
         code(client.stop_drill(v1::StopDrillRequest::default()).await),
         code(client.revoke_operator(v1::RevokeOperatorRequest::default()).await),
@@ -70,7 +74,7 @@ async fn a_read_only_operator_changes_nothing() {
         issue(&reader, api, "operator/kim").await,
         issue(&reader, api, "broker/2").await,
     ];
-    assert_eq!(refused, [Some(Code::PermissionDenied); 15]);
+    assert_eq!(refused, [Some(Code::PermissionDenied); 18]);
     broker.node.stop().await;
 }
 

@@ -3,6 +3,7 @@
 
 mod commands;
 mod drills;
+mod external;
 mod group;
 mod joining;
 mod log;

@@ -1,11 +1,16 @@
 //! `tombolo ca`: the root certificate of the clusterset and its rotation in stages.
 
+mod chain;
+mod sources;
+
 use anyhow::{Result, bail};
 use serde::Serialize;
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 
+pub(crate) use self::chain::Chain;
 use crate::args::{Ca, Target};
+use crate::operator::external::external_trust;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{Tone, paint, print};
 
@@ -19,6 +24,8 @@ struct Rotation {
     lagging: Vec<String>,
     /// What the next `ca rotate` does.
     next: &'static str,
+    /// The chains from the user's CA.
+    chains: Vec<Chain>,
 }
 
 impl From<v1::RotateRootReply> for Rotation {
@@ -29,15 +36,20 @@ impl From<v1::RotateRootReply> for Rotation {
             trust_revision: reply.trust_revision,
             lagging: reply.lagging,
             next,
+            chains: Vec::new(),
         }
     }
 }
 
 pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
-    let status = rotate(&connector, Step::Status, false).await?;
-    let rotation = match command {
+    let mut rotation = match command {
+        Ca::Request => return chain::request(&connector, target.output).await,
+        Ca::Install(args) => return chain::install(&connector, target.output, &args).await,
+        Ca::Uninstall => return chain::uninstall(&connector, target.output).await,
+        Ca::Bundle { own_roots } => return chain::bundle(&connector, target.output, own_roots).await,
         Ca::Status => {
+            let status = rotate(&connector, Step::Status, false).await?;
             // The operator must receive the new root too. Otherwise the next step would lock out this
             // identity.
             if status.stage != "steady" {
@@ -46,6 +58,7 @@ pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
             status
         }
         Ca::Rotate { force } => {
+            let status = rotate(&connector, Step::Status, false).await?;
             let Some((step, _)) = next(&status.stage) else {
                 bail!(
                     "the rotation is at stage '{}', which this version does not support; use a newer version of tombolo",
@@ -65,6 +78,7 @@ pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
             rotation
         }
     };
+    rotation.chains = Chain::all(&external_trust(&connector).await?.roots)?;
     print(target.output, "ca", &rotation, text)
 }
 
@@ -134,6 +148,7 @@ fn text(rotation: &Rotation) -> String {
         trust_revision,
         lagging,
         next,
+        chains,
     } = rotation;
     let meaning = match stage.as_str() {
         "steady" => "one root is trusted",
@@ -145,6 +160,7 @@ fn text(rotation: &Rotation) -> String {
         "{}: {meaning} (trust revision {trust_revision})",
         paint(Tone::Bold, stage)
     )];
+    lines.extend(chains.iter().map(Chain::text));
     if !lagging.is_empty() {
         lines.push("waiting for:".to_owned());
         lines.extend(

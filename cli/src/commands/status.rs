@@ -1,5 +1,6 @@
 //! `tombolo status`: the health of the clusterset. The exit code is 1 if there is a problem.
 
+mod external;
 pub(super) mod findings;
 pub(super) mod services;
 mod text;
@@ -119,15 +120,19 @@ const QUORUM_AGE_MAX_MS: u64 = 5_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(target: &Target) -> Result<ExitCode> {
-    let (view, groups, rotation, processes) = tokio::join!(
+    let (view, groups, rotation, processes, external) = tokio::join!(
         View::gather(target),
         groups(target),
         rotation(target),
-        processes(target)
+        processes(target),
+        external::findings(target)
     );
     let mut view = view?;
     view.query_listeners().await;
-    let status = Status::of(&view, &groups, rotation.as_ref(), processes);
+    let mut status = Status::of(&view, &groups, rotation.as_ref(), processes);
+    status.healthy &= !external.iter().any(Finding::is_problem);
+    status.findings.extend(external);
+    status.findings.sort_by_key(|finding| finding.severity);
     print(target.output, "status", &status, text)?;
     Ok(if status.healthy {
         ExitCode::SUCCESS

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 mod broker;
 pub(crate) mod counting;
 pub(crate) mod dns;
+pub(crate) mod external;
 pub(crate) mod lagging;
 pub(crate) mod listeners;
 pub(crate) mod local;

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod apply;
+pub mod authority;
 pub mod brokers;
 pub mod capture;
 pub mod cluster;

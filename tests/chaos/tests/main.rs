@@ -2,6 +2,7 @@
 
 mod access;
 mod brokers;
+mod ca;
 mod client;
 mod drills;
 mod first_use;

@@ -5,6 +5,7 @@ mod clusterset;
 pub mod fixtures;
 pub mod go;
 mod net;
+pub mod openssl;
 mod wait;
 
 pub use clusterset::{Clusterset, Finished, Running, binary, commit, faketime, repository};

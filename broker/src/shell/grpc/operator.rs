@@ -1,5 +1,6 @@
 //! The Operator service, for operators and their tools.
 
+mod chains;
 mod operators;
 mod root;
 
@@ -293,6 +294,41 @@ impl Operator for OperatorService {
             false => administrator(&self.broker, &request).await?,
         };
         self.rotate(&name, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn external_trust(
+        &self,
+        request: Request<v1::ExternalTrustRequest>,
+    ) -> Result<Response<v1::ExternalTrustReply>, Status> {
+        operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        self.external().map(Response::new)
+    }
+
+    async fn request_chain(
+        &self,
+        request: Request<v1::RequestChainRequest>,
+    ) -> Result<Response<v1::RequestChainReply>, Status> {
+        administrator(&self.broker, &request).await?;
+        self.chain_request().map(Response::new)
+    }
+
+    async fn install_chain(
+        &self,
+        request: Request<v1::InstallChainRequest>,
+    ) -> Result<Response<v1::CertifiedRoot>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.install(&by, &request.get_ref().certificates)
+            .await
+            .map(Response::new)
+    }
+
+    async fn uninstall_chains(
+        &self,
+        request: Request<v1::UninstallChainsRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.uninstall(&by).await.map(Response::new)
     }
 
     async fn issue_certificate(

@@ -1,0 +1,72 @@
+//! Trust beyond the clusterset: the chains from its roots to the user's CA.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tombolo_trust::Fingerprint;
+
+use super::{Class, Entry, Refusal, Verdict};
+use crate::command::{ExternalChange, Reply};
+
+/// What connects the clusterset with other authorities.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExternalTrust {
+    /// The certificates that lead from the key of a trusted root to the user's CA, DER. Members never get them.
+    pub chains: BTreeMap<Fingerprint, Vec<Bytes>>,
+}
+
+/// Why a change of the external trust was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant's message is its documentation")]
+pub enum ExternalRefusal {
+    #[error("the chain is for a root that was dropped; let the CA sign a new `tombolo ca request`")]
+    RootDropped,
+    #[error(
+        "the new root has no chain from your CA, so others could not verify workloads; run `tombolo ca install` first, or force it"
+    )]
+    ChainMissing,
+    #[error(
+        "this needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+    )]
+    NeedsUpgrade,
+}
+
+impl ExternalRefusal {
+    pub(super) fn class(&self) -> Class {
+        match self {
+            Self::RootDropped | Self::ChainMissing | Self::NeedsUpgrade => Class::Precondition,
+        }
+    }
+}
+
+impl ExternalTrust {
+    /// Whether brokers of earlier releases lose nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Fails if the root `new` would lose the place below the user's CA that `old` has.
+    pub(super) fn check_switch(&self, old: &Fingerprint, new: &Fingerprint) -> Result<(), ExternalRefusal> {
+        match self.chains.contains_key(old) && !self.chains.contains_key(new) {
+            true => Err(ExternalRefusal::ChainMissing),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Entry<'_> {
+    pub(super) fn change_external_trust(&mut self, change: ExternalChange) -> Verdict {
+        let trust = self.state.trust.as_mut().ok_or(Refusal::ClustersetMissing)?;
+        match change {
+            ExternalChange::InstallChain { root, chain } => {
+                if trust.roots().iter().all(|trusted| trusted.key != root) {
+                    return Err(ExternalRefusal::RootDropped.into());
+                }
+                trust.external.chains.insert(root, chain);
+            }
+            ExternalChange::UninstallChains => trust.external.chains.clear(),
+        }
+        Ok(Reply::Done)
+    }
+}
