@@ -81,6 +81,7 @@ impl Agent for Served {
                 trust_domain: signer.trust_domain().to_string(),
                 roots: vec![signer.root().to_vec().into()],
                 denied: Vec::new(),
+                foreign: Default::default(),
                 revision: 1,
             }),
             not_after_unix_ms: unix_ms(std::time::SystemTime::now() + LEAF_TTL),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
 
-pub use external::ExternalChange;
+pub use external::{BundleEndpoint, ExternalChange};
 
 /// The commands of one log entry, applied in order.
 #[derive(Debug, Clone, PartialEq)]

@@ -28,6 +28,12 @@ pub const GRANTS_MAX: usize = 20_000;
 pub const RESERVATIONS_MAX: usize = 10_000;
 /// Operators that can be created, revoked ones included: those of a large team over many years.
 pub const OPERATORS_MAX: usize = 5_000;
+
+/// Other trust domains. Every sidecar gets all their roots.
+pub const FOREIGN_DOMAINS_MAX: usize = 16;
+
+/// Length of the URL of a bundle, bytes.
+pub const BUNDLE_URL_MAX: usize = 2_048;
 /// Gateways one member may advertise.
 pub const GATEWAYS_MAX: usize = tombolo_clusterset::snapshot::GATEWAYS_MAX;
 /// Brokers of one group: five voters, and two more while some are replaced.

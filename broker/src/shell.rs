@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub mod boot;
+mod bundles;
 pub mod config;
 pub mod connect;
 pub mod grpc;

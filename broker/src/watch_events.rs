@@ -119,12 +119,17 @@ fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
 
 /// The changes that a watcher at `revision` does not have yet. A new stream always gets two entries: the running
 /// drill, which clients do not cache, and the broker list, because the client may have it from a broker of an older
-/// release.
+/// release. It also gets the bundles of other trust domains, which an agent of an older release has not cached.
 #[must_use]
 pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
     if let (CatchUp::Changes(keys), true) = (&mut missed, is_new_stream) {
         keys.insert(EntryKey::Brokers);
+        let with_domains = state
+            .trust
+            .iter()
+            .filter(|trust| !trust.external.domains.is_empty());
+        keys.extend(with_domains.map(|_| EntryKey::Trust));
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));
     }
@@ -165,6 +170,14 @@ pub fn all_keys(state: &State) -> BTreeSet<EntryKey> {
 /// The trust bundle for members.
 #[must_use]
 pub fn bundle(trust: &Trust) -> v1::TrustBundle {
+    let foreign = trust
+        .external
+        .domains
+        .iter()
+        .map(|(domain, record)| v1::ForeignBundle {
+            domain: domain.to_string(),
+            roots: record.roots.clone(),
+        });
     v1::TrustBundle {
         trust_domain: trust.trust_domain.to_string(),
         roots: trust
@@ -178,6 +191,7 @@ pub fn bundle(trust: &Trust) -> v1::TrustBundle {
             .map(|denied| Bytes::copy_from_slice(denied.key.as_bytes()))
             .collect(),
         revision: trust.revision,
+        foreign: foreign.collect(),
     }
 }
 

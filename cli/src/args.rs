@@ -20,7 +20,7 @@ pub(crate) use kubernetes::{
     Meshed, Probe, Upgrade,
 };
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
-pub(crate) use trust::{Ca, InstallChain};
+pub(crate) use trust::{Ca, InstallChain, Trust};
 
 /// Join Kubernetes clusters into one clusterset: export a Service in one cluster, call it by name from all of
 /// them
@@ -172,6 +172,9 @@ pub(crate) enum Command {
     /// Show or rotate the clusterset's root certificate, or let your own CA sign it
     #[command(subcommand)]
     Ca(Ca),
+    /// Add, list and remove other SPIFFE trust domains
+    #[command(subcommand)]
+    Trust(Trust),
     /// Check configuration, manifests, certificates, clocks and connectivity; with --context, the sidecars of a cluster
     Check {
         /// The cluster.toml to check; default: all clusters in --data-dir

@@ -90,6 +90,9 @@ spec:
                           serviceAccount:
                             minLength: 1
                             type: string
+                          spiffeId:
+                            minLength: 1
+                            type: string
                         type: object
                       type: array
                     headers:

@@ -28,6 +28,7 @@ pub mod export;
 #[cfg(test)]
 mod fixtures;
 pub mod fnv;
+pub mod foreign;
 pub mod health;
 pub mod link;
 pub mod listed;

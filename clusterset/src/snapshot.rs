@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol};
 use crate::export::{ServicePort, ServiceSpec};
+use crate::foreign::ForeignBundles;
 use crate::locality::Locality;
 use crate::name::{ClusterId, Label, ServiceKey};
 use crate::policy::LossPolicy;
@@ -213,6 +214,8 @@ pub struct Snapshot {
     pub roots: Vec<Vec<u8>>,
     /// SHA-256 hashes of the subject public key info of all denied intermediates.
     pub denied: Vec<[u8; 32]>,
+    /// The roots of other trust domains.
+    pub foreign: ForeignBundles,
     /// Trust domain of the clusterset.
     pub trust_domain: String,
 }
@@ -234,6 +237,7 @@ impl Snapshot {
             policies: SharedMap::new(),
             roots: Vec::new(),
             denied: Vec::new(),
+            foreign: ForeignBundles::default(),
             trust_domain: String::new(),
         }
     }
@@ -252,6 +256,7 @@ impl Snapshot {
             trust_domain: self.trust_domain.clone(),
             roots: self.roots.clone(),
             denied: self.denied.clone(),
+            foreign: self.foreign.clone(),
         }
     }
 

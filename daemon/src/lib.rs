@@ -5,7 +5,7 @@
 //!   connections), [`ready`] (readiness), [`shutdown`] (draining).
 //! - [`relay`]: forwards bytes between two connections.
 //! - [`seam`]: network, disk, clock and entropy as traits, so that tests can replace them.
-//! - `shell`: modules with I/O: [`admin`], [`config`], [`pktinfo`], [`signals`], [`startup`], [`supervise`],
+//! - `shell`: modules with I/O: [`admin`], [`config`], [`download`], [`pktinfo`], [`signals`], [`startup`], [`supervise`],
 //!   [`telemetry`], [`uds`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -32,4 +32,4 @@ pub use shutdown::Shutdown;
 /// `async fn` would be generated again in each program and test that awaits it.
 pub type Role<E> = futures_util::future::BoxFuture<'static, Result<(), E>>;
 
-pub use shell::{admin, config, pktinfo, signals, startup, supervise, telemetry, uds};
+pub use shell::{admin, config, download, pktinfo, signals, startup, supervise, telemetry, uds};

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod config;
+pub mod download;
 pub mod pktinfo;
 pub mod signals;
 pub mod startup;

@@ -188,6 +188,7 @@ impl ImportView {
             policies: SharedMap::new(),
             roots: watched.trust.roots.clone(),
             denied: watched.trust.denied.clone(),
+            foreign: watched.trust.foreign.clone(),
             trust_domain: watched.trust.trust_domain.clone(),
         }
     }

@@ -1,7 +1,6 @@
 //! The keys of token issuers: when to fetch them, and which ones to keep. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::Namespace;
@@ -172,19 +171,6 @@ fn usable(answer: String) -> Result<String, String> {
     }
 }
 
-/// Whether keys may come from `address`. The author of a policy must not reach the metadata service of a cloud through the agent.
-#[must_use]
-pub fn may_fetch_from(address: IpAddr) -> bool {
-    const METADATA_OF_AWS: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
-    const METADATA_OF_GOOGLE: Ipv6Addr = Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254);
-    match address.to_canonical() {
-        IpAddr::V4(address) => !address.is_link_local(),
-        IpAddr::V6(address) => {
-            !address.is_unicast_link_local() && ![METADATA_OF_AWS, METADATA_OF_GOOGLE].contains(&address)
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -252,19 +238,5 @@ mod tests {
             problem.contains("a.example/016 are not fetched for the namespace other"),
             "{problem}"
         );
-    }
-
-    #[test]
-    fn metadata_services_are_not_asked() {
-        for (address, may) in [
-            ("169.254.169.254", false),
-            ("::ffff:169.254.169.254", false),
-            ("fe80::1", false),
-            ("fd00:ec2::254", false),
-            ("10.0.0.1", true),
-            ("2001:db8::1", true),
-        ] {
-            assert_eq!(may_fetch_from(address.parse().unwrap()), may, "{address}");
-        }
     }
 }

@@ -28,6 +28,8 @@ pub struct Trust {
     pub roots: Vec<Vec<u8>>,
     /// SHA-256 of the public key of each denied intermediate.
     pub denied: Vec<[u8; 32]>,
+    /// The roots of other trust domains.
+    pub foreign: tombolo_clusterset::foreign::ForeignBundles,
     /// Log index of the last change.
     pub revision: u64,
 }
@@ -259,6 +261,7 @@ impl Trust {
                 .iter()
                 .map(|key| bytes::Bytes::copy_from_slice(key))
                 .collect(),
+            foreign: tombolo_wire::convert::foreign::encode(&self.foreign),
             revision: self.revision,
         }
     }
@@ -280,6 +283,7 @@ pub fn trust(bundle: &v1::TrustBundle) -> Result<Trust, InvalidField> {
         trust_domain: bundle.trust_domain.clone(),
         denied: denied.collect::<Result<_, _>>()?,
         roots: bundle.roots.iter().map(|root| root.to_vec()).collect(),
+        foreign: tombolo_wire::convert::foreign::decode(&bundle.foreign)?,
         revision: bundle.revision,
     })
 }

@@ -197,6 +197,7 @@ pub(crate) fn snapshot() -> Snapshot {
             .collect(),
         roots: Vec::new(),
         denied: Vec::new(),
+        foreign: Default::default(),
         services: Default::default(),
         addresses: Default::default(),
         policies: Default::default(),

@@ -151,8 +151,9 @@ impl Labels {
             .unwrap_or_default()
     }
 
-    /// Inbound: namespace and service account of a caller that is a workload.
+    /// Inbound: namespace and service account of a caller that is a workload of a cluster.
     pub(crate) fn calling_account(&self) -> Option<(&str, &str)> {
+        self.cluster.as_ref()?;
         self.caller.as_deref()?.split_once("/ns/")?.1.split_once("/sa/")
     }
 }

@@ -16,6 +16,8 @@ const CALLS_MAX: usize = 2_000;
 pub struct InboundCall<'a> {
     /// The SPIFFE id that the caller has proven.
     pub caller: Option<&'a str>,
+    /// Whether that id is of another trust domain. Its path may look like that of a member, so it keeps the domain.
+    pub is_foreign: bool,
     /// Whether the caller used mTLS.
     pub is_authenticated: bool,
     /// Where the call came from.
@@ -52,6 +54,7 @@ impl CallLog {
         let (method, status) = call.request.unwrap_or_default();
         let counted = Call {
             caller: match call.caller {
+                Some(id) if call.is_foreign => id.to_owned(),
                 Some(id) => without_trust_domain(id).to_owned(),
                 None => call.client.to_string(),
             },
@@ -114,6 +117,7 @@ mod tests {
         let log = CallLog::default();
         let call = InboundCall {
             caller: Some("spiffe://example.org/cluster/east/ns/shop/sa/cart"),
+            is_foreign: false,
             is_authenticated: true,
             client: [10, 0, 0, 7].into(),
             service: None,

@@ -72,7 +72,7 @@ impl Call<'_> {
     /// The rule that allows the call. It is empty if no rule concerns the call.
     pub(crate) fn check(&self, rules: &Rules, request: Option<&RequestHead>) -> Result<Box<str>, Rejection> {
         let verdict = match self.asks_authorizers {
-            _ if rules.is_empty() => Verdict::Free,
+            _ if rules.is_empty() && !self.is_foreign() => Verdict::Free,
             true => decide_after_authorizers(rules, &self.caller(), self.facts(request)),
             false => decide(rules, &self.caller(), self.facts(request)),
         };
@@ -81,6 +81,11 @@ impl Call<'_> {
             Verdict::Allowed(decider) => Ok(decider.name()),
             Verdict::Denied(why, decider) => Err(Rejection::new(why, why.as_str(), decider.name())),
         }
+    }
+
+    /// Whether the caller is of another trust domain. It needs a rule even where others do not.
+    pub(crate) fn is_foreign(&self) -> bool {
+        matches!(self.peer, Peer::Foreign(_))
     }
 
     pub(crate) fn caller(&self) -> access::Caller {
@@ -128,6 +133,7 @@ impl Call<'_> {
     pub(crate) fn count_connection(&self, rule: &str, is_refused: bool) {
         self.telemetry.observer.calls.count(&InboundCall {
             caller: self.name,
+            is_foreign: self.is_foreign(),
             is_authenticated: self.name.is_some(),
             client: self.client.ip().to_canonical(),
             service: self.service.map(|id| &id.service),

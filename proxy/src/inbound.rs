@@ -161,7 +161,8 @@ impl Inbound {
     /// A failed handshake counts as a refused call.
     async fn handshake(&self, stream: Stream, client: SocketAddr) -> Result<(Stream, Caller), FlowError> {
         let _unidentified = self.unidentified.admit(source_of(client.ip()))?;
-        let identified = Caller::of_handshake(&self.upstream().process.identity, stream).await;
+        let ends_all_tls = self.policy().is_some_and(|policy| policy.ends_all_tls);
+        let identified = Caller::of_handshake(&self.upstream().process, stream, ends_all_tls).await;
         identified.inspect_err(|error| {
             if error.kind == ErrorKind::Unauthenticated {
                 let (nobody, policy) = (Caller::default(), self.policy());
@@ -259,9 +260,11 @@ impl Inbound {
     }
 
     fn expectation(&self, caller: &Caller) -> Expectation {
+        let policy = self.policy();
         Expectation {
             mtls: !caller.is_authenticated(),
-            expects_http: self.policy().is_some_and(|policy| policy.expects_http),
+            any_tls: policy.as_ref().is_some_and(|policy| policy.ends_all_tls),
+            expects_http: policy.is_some_and(|policy| policy.expects_http),
             hosts: None,
         }
     }

@@ -9,7 +9,7 @@
 //! upstream                        endpoints, their health and their connections; the same for TCP and HTTP
 //! access                          asks access rules about a call
 //! telemetry                       one record for a flow or a request
-//! codec, mtls, mux                protocols
+//! codec, foreign, mtls, mux       protocols
 //! process                         clock, identity, snapshot and policies
 //! ```
 #![cfg_attr(
@@ -27,6 +27,7 @@ pub mod codec;
 pub mod drill;
 mod faults;
 mod flow;
+mod foreign;
 pub mod gateway;
 mod http;
 pub mod inbound;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{StartHandshake, TlsConnector};
 use tombolo_clusterset::Namespace;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::cert::spiffe_id;
@@ -76,6 +76,13 @@ pub fn is_plain(error: &io::Error) -> bool {
     matches!(source, Some(rustls::Error::InvalidMessage(_)))
 }
 
+/// Whether a ClientHello is that of a sidecar or a gateway.
+pub(crate) fn is_own(hello: &rustls::server::ClientHello<'_>) -> bool {
+    hello
+        .alpn()
+        .is_some_and(|mut offered| offered.any(|name| name == ALPN))
+}
+
 /// An accepted connection.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -95,7 +102,10 @@ pub(crate) struct Session {
 ///
 /// # Errors
 /// The caller did not prove such an identity.
-pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Result<Session> {
+pub(crate) async fn accept(
+    identity: &LocalIdentity,
+    start: StartHandshake<ReadAhead<Stream>>,
+) -> io::Result<Session> {
     let own = identity.id().cluster().cloned();
     let permit = Permit::custom("a workload, a sidecar or a gateway of this cluster", move |id| {
         let may_call = matches!(
@@ -108,9 +118,8 @@ pub(crate) async fn accept(identity: &LocalIdentity, stream: Stream) -> io::Resu
         );
         may_call && id.cluster() == own.as_ref()
     });
-    let acceptor =
-        TlsAcceptor::from(identity.server_tls(permit, &[FORWARDED_SHARED, FORWARDED, SHARED, ALPN]));
-    let mut stream = acceptor.accept(ReadAhead::new(stream)).await?;
+    let config = identity.server_tls(permit, &[FORWARDED_SHARED, FORWARDED, SHARED, ALPN]);
+    let mut stream = start.into_stream(config).await?;
     let chain = stream
         .get_ref()
         .1

@@ -18,7 +18,7 @@ mod preview;
 mod rule;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 pub use self::authorizer::Authorizer;
 use self::call::Facts;
@@ -31,7 +31,16 @@ use self::prefilter::{Prefilter, PrefilterInput};
 pub use self::preview::{Preview, preview, preview_after_authorizers};
 pub(crate) use self::rule::{Action, Policy, Rule};
 use crate::mtls::Workload;
-use crate::object::ObjectName;
+use crate::object::{Kind, ObjectName};
+
+/// Stands for the policy that a caller of another trust domain would need.
+static NO_POLICY: LazyLock<ObjectName> = LazyLock::new(|| ObjectName {
+    kind: Kind::AccessPolicy,
+    namespace: crate::kinds::access_policy::ROOT_NAMESPACE
+        .parse()
+        .expect("a valid name"),
+    name: "(none)".into(),
+});
 
 /// The access rules of one workload.
 #[derive(Debug, Clone, Default)]
@@ -196,6 +205,13 @@ impl Rules {
         lists.iter().all(|list| list.is_empty()) && self.trial.is_none()
     }
 
+    /// Whether a rule allows ids of other trust domains at `port`. The sidecar then ends all TLS there.
+    #[must_use]
+    pub fn invite_foreign_ids(&self, port: u16) -> bool {
+        let mut rules = self.allowing.iter().flat_map(|applied| &applied.policy.rules);
+        rules.any(|rule| rule.invites_foreign_ids(port))
+    }
+
     /// The external authorizers that must allow the call. [`decide_after_authorizers`] judges it then.
     #[must_use]
     pub fn authorizers(&self, caller: &Caller, call: Call<'_>) -> Vec<(Decider<'_>, &Authorizer)> {
@@ -222,7 +238,16 @@ impl Rules {
             }
         }
         let Some(first) = self.allowing.first() else {
-            return Verdict::Free;
+            return match to_allow.caller.peer {
+                Peer::Foreign(_) => Verdict::Denied(
+                    Denial::NotAllowed,
+                    Decider {
+                        object: &NO_POLICY,
+                        rule: None,
+                    },
+                ),
+                _ => Verdict::Free,
+            };
         };
         let mut allowing = self.allowing.iter();
         match allowing.find_map(|applied| applied.first(to_allow, Holds::Yes)) {
@@ -260,6 +285,11 @@ impl WorkloadPolicy {
         rules.find_map(|(at, (rule, prefilter))| {
             if !prefilter.passes(&call) {
                 debug_assert_eq!(rule.holds(facts), Holds::No, "{rule:?}");
+                return None;
+            }
+            let needs_name =
+                self.policy.action == Action::Allow && matches!(facts.caller.peer, Peer::Foreign(_));
+            if needs_name && !rule.invites_foreign_ids(facts.call.to.port()) {
                 return None;
             }
             let holds = rule.holds(facts).min(self.covers);

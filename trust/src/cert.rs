@@ -41,7 +41,11 @@ pub enum CertError {
 /// # Errors
 /// If the certificate cannot be parsed or does not have exactly one URI SAN.
 pub fn spiffe_id(cert: &CertificateDer<'_>) -> Result<SpiffeId, CertError> {
-    let parsed = parse(cert)?;
+    Ok(SpiffeId::parse(only_uri(&parse(cert)?)?)?)
+}
+
+/// The one URI among the names of a certificate.
+pub(crate) fn only_uri<'a>(parsed: &X509Certificate<'a>) -> Result<&'a str, CertError> {
     let names = parsed
         .subject_alternative_name()
         .map_err(|error| malformed(&error))?;
@@ -53,7 +57,7 @@ pub fn spiffe_id(cert: &CertificateDer<'_>) -> Result<SpiffeId, CertError> {
         _ => None,
     });
     match (uris.next(), uris.count()) {
-        (Some(uri), 0) => Ok(SpiffeId::parse(uri)?),
+        (Some(uri), 0) => Ok(uri),
         (first, more) => Err(CertError::NotOneUri {
             count: usize::from(first.is_some()) + more,
         }),

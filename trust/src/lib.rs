@@ -15,6 +15,7 @@ pub mod bundle;
 pub mod cert;
 pub mod chain;
 pub mod fingerprint;
+pub mod foreign;
 pub mod issue;
 pub mod permit;
 pub mod renew;

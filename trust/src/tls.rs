@@ -116,12 +116,21 @@ fn server(
     certs: Arc<CertStore>,
     alpn: &[&[u8]],
 ) -> Arc<ServerConfig> {
-    let clock = time_provider(trust.clock().cloned());
+    let clock = trust.clock().cloned();
     let verifier = SpiffeVerifier::new(Anchor::Store(trust), permit, client_required);
-    let mut config = ServerConfig::builder_with_details(Arc::new(provider()), clock)
+    server_with(Arc::new(verifier), clock, certs, alpn)
+}
+
+pub(crate) fn server_with(
+    verifier: Arc<dyn ClientCertVerifier>,
+    clock: Option<WallClock>,
+    certs: Arc<CertStore>,
+    alpn: &[&[u8]],
+) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_details(Arc::new(provider()), time_provider(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has TLS 1.3 cipher suites")
-        .with_client_cert_verifier(Arc::new(verifier))
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(certs);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -130,7 +139,7 @@ fn server(
     Arc::new(config)
 }
 
-fn client_builder(
+pub(crate) fn client_builder(
     verifier: Arc<dyn ServerCertVerifier>,
     clock: Option<WallClock>,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
@@ -141,7 +150,7 @@ fn client_builder(
         .with_custom_certificate_verifier(verifier)
 }
 
-fn client(mut config: ClientConfig, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+pub(crate) fn client(mut config: ClientConfig, alpn: &[&[u8]]) -> Arc<ClientConfig> {
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     config.enable_sni = false;
@@ -150,7 +159,7 @@ fn client(mut config: ClientConfig, alpn: &[&[u8]]) -> Arc<ClientConfig> {
 }
 
 /// The order of the client's cipher suites decides. AES-128 comes first because it takes less time than AES-256.
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let is_other = |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(is_other);
@@ -326,7 +335,7 @@ fn refuse(error: TrustError) -> Error {
     CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
-fn only_tls13() -> Error {
+pub(crate) fn only_tls13() -> Error {
     Error::General("TLS 1.2 was negotiated, but only TLS 1.3 is supported".to_owned())
 }
 

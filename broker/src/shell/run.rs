@@ -238,6 +238,14 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         "log-size",
         infallible(limit_log_size(Arc::clone(&group), log, shutdown.clone())),
     );
+    tasks.companion(
+        "bundles",
+        infallible(super::bundles::follow(
+            Arc::clone(&group),
+            seams.clone(),
+            shutdown.clone(),
+        )),
+    );
     tasks.companion("batches", infallible(write_batches));
     tasks.companion("reads", infallible(answer_reads));
     tasks.companion("renewals", infallible(forward_renewals));

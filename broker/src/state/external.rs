@@ -1,11 +1,12 @@
-//! Trust beyond the clusterset: the chains from its roots to the user's CA.
+//! Trust beyond the clusterset: the chains from its roots to the user's CA, and other trust domains.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tombolo_clusterset::foreign::ForeignDomain;
 use tombolo_trust::Fingerprint;
 
-use super::{Class, Entry, Refusal, Verdict};
+use super::{Class, Entry, ForeignRecord, Refusal, Verdict};
 use crate::command::{ExternalChange, Reply};
 
 /// What connects the clusterset with other authorities.
@@ -13,6 +14,8 @@ use crate::command::{ExternalChange, Reply};
 pub struct ExternalTrust {
     /// The certificates that lead from the key of a trusted root to the user's CA, DER. Members never get them.
     pub chains: BTreeMap<Fingerprint, Vec<Bytes>>,
+    /// The other trust domains.
+    pub domains: BTreeMap<ForeignDomain, ForeignRecord>,
 }
 
 /// Why a change of the external trust was refused.
@@ -29,12 +32,21 @@ pub enum ExternalRefusal {
         "this needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
     )]
     NeedsUpgrade,
+    #[error("{0} is the trust domain of this clusterset; name the other one")]
+    OwnDomain(ForeignDomain),
+    #[error("the trust domain {0} is not trusted; see `tombolo trust list`")]
+    UnknownDomain(ForeignDomain),
+    #[error("{most} other domains are trusted, the maximum; remove one with `tombolo trust remove`", most = crate::limits::FOREIGN_DOMAINS_MAX)]
+    TooManyDomains,
 }
 
 impl ExternalRefusal {
     pub(super) fn class(&self) -> Class {
         match self {
             Self::RootDropped | Self::ChainMissing | Self::NeedsUpgrade => Class::Precondition,
+            Self::OwnDomain(_) => Class::Invalid,
+            Self::UnknownDomain(_) => Class::NotFound,
+            Self::TooManyDomains => Class::Exhausted,
         }
     }
 }
@@ -66,6 +78,17 @@ impl Entry<'_> {
                 trust.external.chains.insert(root, chain);
             }
             ExternalChange::UninstallChains => trust.external.chains.clear(),
+            ExternalChange::AddDomain {
+                domain,
+                roots,
+                endpoint,
+            } => return self.add_domain(domain, roots, endpoint),
+            ExternalChange::RefreshDomain {
+                domain,
+                based_on,
+                fetched,
+            } => return self.refresh_domain(&domain, based_on, fetched),
+            ExternalChange::RemoveDomain(domain) => return self.remove_domain(domain),
         }
         Ok(Reply::Done)
     }

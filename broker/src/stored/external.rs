@@ -2,17 +2,18 @@
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
+use tombolo_clusterset::foreign::{ForeignDomain, ForeignNameError};
 use tombolo_trust::Fingerprint;
 
 use super::messages::Tick;
 use super::records::load_fingerprint;
 use super::{Corrupt, required};
-use crate::command::ExternalChange;
-use crate::state::ExternalTrust;
+use crate::command::{BundleEndpoint, ExternalChange};
+use crate::state::{ExternalTrust, ForeignRecord};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Change {
-    #[prost(oneof = "Body", tags = "1, 2")]
+    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5")]
     body: Option<Body>,
 }
 
@@ -22,12 +23,37 @@ enum Body {
     InstallChain(Chain),
     #[prost(message, tag = "2")]
     UninstallChains(Tick),
+    #[prost(message, tag = "3")]
+    AddDomain(Domain),
+    #[prost(message, tag = "4")]
+    RefreshDomain(Domain),
+    #[prost(string, tag = "5")]
+    RemoveDomain(String),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct External {
     #[prost(message, repeated, tag = "1")]
     chains: Vec<Chain>,
+    #[prost(message, repeated, tag = "2")]
+    domains: Vec<Domain>,
+}
+
+/// Commands leave the fields empty that they do not have.
+#[derive(Clone, PartialEq, Message)]
+struct Domain {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    roots: Vec<Bytes>,
+    #[prost(string, optional, tag = "3")]
+    url: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    endpoint_id: Option<String>,
+    #[prost(string, optional, tag = "5")]
+    failure: Option<String>,
+    #[prost(uint64, tag = "6")]
+    revision: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -43,6 +69,21 @@ impl From<&ExternalChange> for Change {
         let body = match change {
             ExternalChange::InstallChain { root, chain } => Body::InstallChain(store_chain((root, chain))),
             ExternalChange::UninstallChains => Body::UninstallChains(Tick {}),
+            ExternalChange::AddDomain {
+                domain,
+                roots,
+                endpoint,
+            } => Body::AddDomain(store_domain(domain, roots, endpoint.as_ref())),
+            ExternalChange::RefreshDomain {
+                domain,
+                based_on,
+                fetched,
+            } => Body::RefreshDomain(Domain {
+                failure: fetched.as_ref().err().cloned(),
+                revision: *based_on,
+                ..store_domain(domain, fetched.as_deref().unwrap_or_default(), None)
+            }),
+            ExternalChange::RemoveDomain(domain) => Body::RemoveDomain(domain.to_string()),
         };
         Self { body: Some(body) }
     }
@@ -58,6 +99,20 @@ impl TryFrom<Change> for ExternalChange {
                     Self::InstallChain { root, chain }
                 }
                 Body::UninstallChains(Tick {}) => Self::UninstallChains,
+                Body::AddDomain(domain) => {
+                    let (domain, ForeignRecord { roots, endpoint, .. }) = load_domain(domain)?;
+                    Self::AddDomain {
+                        domain,
+                        roots,
+                        endpoint,
+                    }
+                }
+                Body::RefreshDomain(domain) => Self::RefreshDomain {
+                    domain: domain.name.parse()?,
+                    based_on: domain.revision,
+                    fetched: domain.failure.map_or(Ok(domain.roots), Err),
+                },
+                Body::RemoveDomain(domain) => Self::RemoveDomain(domain.parse()?),
             },
         )
     }
@@ -65,8 +120,14 @@ impl TryFrom<Change> for ExternalChange {
 
 impl From<&ExternalTrust> for External {
     fn from(external: &ExternalTrust) -> Self {
+        let domains = external.domains.iter().map(|(domain, record)| Domain {
+            failure: Some(record.failure.clone()),
+            revision: record.revision,
+            ..store_domain(domain, &record.roots, record.endpoint.as_ref())
+        });
         Self {
             chains: external.chains.iter().map(store_chain).collect(),
+            domains: domains.collect(),
         }
     }
 }
@@ -79,6 +140,11 @@ impl TryFrom<External> for ExternalTrust {
                 .chains
                 .into_iter()
                 .map(load_chain)
+                .collect::<Result<_, _>>()?,
+            domains: external
+                .domains
+                .into_iter()
+                .map(load_domain)
                 .collect::<Result<_, _>>()?,
         })
     }
@@ -93,4 +159,33 @@ fn store_chain((root, certificates): (&Fingerprint, &Vec<Bytes>)) -> Chain {
 
 fn load_chain(chain: Chain) -> Result<(Fingerprint, Vec<Bytes>), Corrupt> {
     Ok((load_fingerprint("root", &chain.root)?, chain.certificates))
+}
+
+fn store_domain(domain: &ForeignDomain, roots: &[Bytes], endpoint: Option<&BundleEndpoint>) -> Domain {
+    Domain {
+        name: domain.to_string(),
+        roots: roots.to_vec(),
+        url: endpoint.map(|endpoint| endpoint.url.clone()),
+        endpoint_id: endpoint
+            .and_then(|endpoint| endpoint.id.as_ref())
+            .map(ToString::to_string),
+        ..Domain::default()
+    }
+}
+
+fn load_domain(domain: Domain) -> Result<(ForeignDomain, ForeignRecord), Corrupt> {
+    let id = domain.endpoint_id.map(|id| id.parse()).transpose()?;
+    let record = ForeignRecord {
+        roots: domain.roots,
+        endpoint: domain.url.map(|url| BundleEndpoint { url, id }),
+        failure: domain.failure.unwrap_or_default(),
+        revision: domain.revision,
+    };
+    Ok((domain.name.parse()?, record))
+}
+
+impl From<ForeignNameError> for Corrupt {
+    fn from(error: ForeignNameError) -> Self {
+        Self::new("stored name", error)
+    }
 }

@@ -67,6 +67,8 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.request_chain(v1::RequestChainRequest {}).await),
         code(client.install_chain(v1::InstallChainRequest::default()).await),
         code(client.uninstall_chains(v1::UninstallChainsRequest {}).await),
+        code(client.add_domain(v1::AddDomainRequest::default()).await),
+        code(client.remove_domain(v1::RemoveDomainRequest::default()).await),
         code(client.start_drill(v1::StartDrillRequest::default()).await),
         code(client.stop_drill(v1::StopDrillRequest::default()).await),
         code(client.revoke_operator(v1::RevokeOperatorRequest::default()).await),
@@ -74,7 +76,7 @@ async fn a_read_only_operator_changes_nothing() {
         issue(&reader, api, "operator/kim").await,
         issue(&reader, api, "broker/2").await,
     ];
-    assert_eq!(refused, [Some(Code::PermissionDenied); 18]);
+    assert_eq!(refused, [Some(Code::PermissionDenied); 20]);
     broker.node.stop().await;
 }
 

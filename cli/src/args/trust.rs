@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args as ClapArgs, Subcommand};
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::foreign::{ForeignDomain, ForeignId};
 
 use super::parse_duration;
 
@@ -21,7 +22,7 @@ pub(crate) enum Ca {
     /// Print a certificate request for the key of the root, for your CA to sign
     Request,
     /// Store the chain from your CA. No connection fails, and no pod restarts
-    Install(InstallChain),
+    Install(Box<InstallChain>),
     /// Remove the chain from your CA
     Uninstall,
     /// Print the certificates that others need to verify workloads of the clusterset
@@ -65,4 +66,29 @@ pub(crate) struct InstallChain {
     /// Kubeconfig file; default: KUBECONFIG, then ~/.kube/config
     #[arg(long, value_name = "FILE", requires = "context")]
     pub(crate) kubeconfig: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Trust {
+    /// Trust a domain, or replace its bundle. Its workloads get nothing until a policy names them
+    Add {
+        /// The trust domain, for example example.org
+        domain: ForeignDomain,
+        /// File with its roots, as PEM or as SPIFFE's JSON; `-` is standard input
+        #[arg(long, value_name = "FILE", required_unless_present = "url")]
+        bundle: Option<PathBuf>,
+        /// Its bundle endpoint, from which the brokers keep the roots up to date
+        #[arg(long)]
+        url: Option<String>,
+        /// The SPIFFE id of the endpoint, if it has no certificate from a public authority. --bundle verifies its first answer
+        #[arg(long, value_name = "ID", requires_all = ["url", "bundle"])]
+        endpoint_id: Option<ForeignId>,
+    },
+    /// List the trusted domains
+    List,
+    /// Stop trusting a domain, and close its connections
+    Remove {
+        /// The trust domain
+        domain: ForeignDomain,
+    },
 }

@@ -24,6 +24,7 @@ mod status;
 mod tap;
 mod test;
 mod token;
+mod trust;
 
 pub(crate) use kubernetes::probe::pod_resolver;
 
@@ -120,6 +121,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Convert { files } => return convert::run(&files),
         Command::Drill(command) => return drill::run(&target, command).await,
         Command::Ca(command) => ca::run(&target, command).await?,
+        Command::Trust(command) => trust::run(&target, command).await?,
         Command::Check { files, .. } if !files.is_empty() => return check::run_files(&target, &files),
         Command::Check {
             mesh,

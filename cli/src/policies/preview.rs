@@ -69,7 +69,7 @@ fn peer(call: &Call, trust_domain: &str) -> Peer {
         },
         // A gateway names itself for clients without a sidecar.
         ["cluster", _, "role", "gateway"] => Peer::Nobody,
-        _ => Peer::Hidden,
+        _ => call.caller.parse().map_or(Peer::Hidden, Peer::Foreign),
     }
 }
 

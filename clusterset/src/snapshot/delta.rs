@@ -27,7 +27,7 @@ impl<K, V> Change<K, V> {
     }
 }
 
-/// The trust settings of a clusterset. They are sent as a whole, because they only change with a root rotation or an eviction.
+/// The trust settings of a clusterset. They are sent as a whole, because they only change with a root rotation, an eviction or a foreign bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trust {
     /// [`Snapshot::trust_domain`].
@@ -36,6 +36,8 @@ pub struct Trust {
     pub roots: Vec<Vec<u8>>,
     /// [`Snapshot::denied`].
     pub denied: Vec<[u8; 32]>,
+    /// [`Snapshot::foreign`].
+    pub foreign: crate::foreign::ForeignBundles,
 }
 
 /// The changes from one snapshot to the next.
@@ -158,6 +160,7 @@ pub fn apply(old: &Snapshot, delta: Delta) -> Result<Snapshot, WrongBase> {
         trust_domain,
         roots,
         denied,
+        foreign,
     } = delta.trust.unwrap_or_else(|| old.trust());
     let mut clusters = old.clusters.clone();
     for change in delta.clusters {
@@ -179,6 +182,7 @@ pub fn apply(old: &Snapshot, delta: Delta) -> Result<Snapshot, WrongBase> {
         policies: changed(&old.policies, delta.policies),
         roots,
         denied,
+        foreign,
         trust_domain,
     })
 }

@@ -175,7 +175,7 @@ impl ClusterIdentity {
             trust_domain: state.trust_domain().to_string(),
             roots: state.roots().iter().map(|root| root.to_vec()).collect(),
             revision: state.revision(),
-            denied: Vec::new(),
+            ..Trust::default()
         }
     }
 

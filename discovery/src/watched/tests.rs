@@ -293,6 +293,7 @@ fn state_round_trips_through_entries_except_drills() {
         trust_domain: "d-aaaa2222".into(),
         roots: vec![vec![1].into()],
         denied: vec![vec![2; 32].into()],
+        foreign: Default::default(),
         revision: 4,
     };
     let entries = [

@@ -208,6 +208,7 @@ impl Core {
             trust_domain: self.root.trust_domain().to_string(),
             roots: vec![self.root.cert().to_vec().into()],
             denied: Vec::new(),
+            foreign: Default::default(),
             revision: 1,
         }
     }

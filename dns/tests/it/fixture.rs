@@ -146,6 +146,7 @@ pub(crate) fn snapshot(imports: impl IntoIterator<Item = Import>) -> Snapshot {
         exports: Default::default(),
         roots: vec![],
         denied: vec![],
+        foreign: Default::default(),
         services: Default::default(),
         addresses: Default::default(),
         policies: Default::default(),

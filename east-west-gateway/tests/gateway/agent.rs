@@ -111,6 +111,7 @@ impl Agent for Served {
             trust_domain: domain.to_string(),
             roots: snapshot.roots.iter().map(|root| root.clone().into()).collect(),
             denied: Vec::new(),
+            foreign: Default::default(),
             revision: 1,
         };
         let chain = [&leaf, self.intermediate.cert()].map(|cert| cert.as_ref().to_vec().into());

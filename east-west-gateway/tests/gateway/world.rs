@@ -208,6 +208,7 @@ impl World {
                 .collect(),
             roots: vec![self.root.cert().as_ref().to_vec()],
             denied: Vec::new(),
+            foreign: Default::default(),
             services: Default::default(),
             addresses: Default::default(),
             policies: Default::default(),

@@ -119,6 +119,7 @@ impl Agent for TestAgent {
                 trust_domain: snapshot.trust_domain,
                 roots: snapshot.roots.into_iter().map(Into::into).collect(),
                 denied: Vec::new(),
+                foreign: Default::default(),
                 revision: snapshot.version.revision,
             }),
             not_after_unix_ms: 0,

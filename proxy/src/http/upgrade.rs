@@ -41,7 +41,7 @@ async fn refuse_requests(client: &mut Stream, first: &mut BytesMut, backend: &mu
                     "requests within a CONNECT would avoid the policies of the service",
                 ));
             }
-            Some(Guess::Mtls | Guess::Other) => return Ok(()),
+            Some(Guess::Mtls | Guess::Tls | Guess::Other) => return Ok(()),
             None => {}
         }
         first.reserve(READ_SIZE);

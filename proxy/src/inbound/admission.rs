@@ -91,7 +91,7 @@ impl<'a> Admitter<'a> {
             if let Some((status, reason)) = self.refusal(head, version) {
                 return Err(answer::error(head, status, reason).into());
             }
-            if self.policy.is_none_or(InboundPolicy::restricts_callers) {
+            if self.call.is_foreign() || self.policy.is_none_or(InboundPolicy::restricts_callers) {
                 (admission.rule, changes) =
                     Box::pin(self.authorize(head, version)).await.map_err(|refusal| {
                         let (rejection, answer) = *refusal;

@@ -6,19 +6,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::foreign::ForeignId;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::call::{Direction, Labels};
 use tombolo_traffic::access::Peer;
 use tombolo_trust::{CertificateDer, TrustError, denied_in_chain};
-use tombolo_tunnel::LocalIdentity;
 use tombolo_tunnel::limits::TRUST_CHECK_EVERY;
+use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
 use crate::access::peer;
 use crate::callee::PortId;
-use crate::mtls;
+use crate::process::Process;
 use crate::telemetry::{ErrorKind, FlowError};
+use crate::{foreign, mtls};
 
 /// Time limit for a TLS handshake: ten round trips of 200 ms and the cryptography.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,17 +37,28 @@ pub(super) struct Caller {
     pub(super) peer: Peer,
     /// Whether its connection carries many streams.
     pub(super) shares_connection: bool,
+    /// Empty for a caller of another trust domain, whose connection watches its own trust.
     chain: Arc<[CertificateDer<'static>]>,
 }
 
 impl Caller {
-    /// Accepts mTLS. The caller must prove an identity of this cluster.
+    /// Accepts mTLS. The caller must prove an identity of this cluster, or with `may_be_foreign` one of a trusted domain.
     pub(super) async fn of_handshake(
-        identity: &LocalIdentity,
+        process: &Process,
         stream: Stream,
+        may_be_foreign: bool,
     ) -> Result<(Stream, Self), FlowError> {
-        let handshake = timeout(HANDSHAKE_TIMEOUT, mtls::accept(identity, stream)).await;
-        let session = handshake.map_err(io::Error::from).flatten().map_err(|error| {
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+            match may_be_foreign && !mtls::is_own(&start.client_hello()) {
+                true => foreign::accept(process, start)
+                    .await
+                    .map(|(stream, id)| (stream, Self::of_foreign(id))),
+                false => mtls::accept(&process.identity, start).await.map(Self::of_session),
+            }
+        };
+        let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        handshake.map_err(io::Error::from).flatten().map_err(|error| {
             let kind = match error.kind() {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => ErrorKind::PortCheck,
                 _ => ErrorKind::Unauthenticated,
@@ -53,7 +68,18 @@ impl Caller {
                 kind,
                 format_args!("the caller has no identity of this cluster: {error}; {advice}"),
             )
-        })?;
+        })
+    }
+
+    fn of_foreign(id: ForeignId) -> Self {
+        Self {
+            name: Some(id.as_str().into()),
+            peer: Peer::Foreign(id),
+            ..Self::default()
+        }
+    }
+
+    fn of_session(session: mtls::Session) -> (Stream, Self) {
         let id = session.caller.as_ref();
         let caller = Self {
             cluster: id.and_then(|id| id.cluster().cloned()),
@@ -62,7 +88,7 @@ impl Caller {
             shares_connection: session.is_shared,
             chain: session.chain.into(),
         };
-        Ok((session.stream, caller))
+        (session.stream, caller)
     }
 
     /// The labels of its calls to `service`.
@@ -86,18 +112,18 @@ impl Caller {
         let name = self
             .name
             .as_ref()
-            .filter(|_| matches!(self.peer, Peer::Workload(_)))?;
+            .filter(|_| matches!(self.peer, Peer::Workload(_) | Peer::Foreign(_)))?;
         Some(format!("By={};URI={name}", own.id()).into())
     }
 
     /// Whether the caller authenticated itself to this process over mTLS.
     pub(super) fn is_authenticated(&self) -> bool {
-        !self.chain.is_empty()
+        !self.chain.is_empty() || matches!(self.peer, Peer::Foreign(_))
     }
 
     /// Resolves when the caller's certificate is revoked because its cluster was evicted.
     pub(super) async fn revoked(&self, identity: &LocalIdentity) -> TrustError {
-        if !self.is_authenticated() {
+        if self.chain.is_empty() {
             return std::future::pending().await;
         }
         let mut ticks = interval(TRUST_CHECK_EVERY);

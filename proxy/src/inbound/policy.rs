@@ -37,6 +37,8 @@ pub(super) struct InboundPolicy {
     pub(super) expects_http: bool,
     /// Whether callers need mTLS.
     pub(super) is_strict: bool,
+    /// Whether clients of other trust domains may call, so that all TLS at this port is for the sidecar.
+    pub(super) ends_all_tls: bool,
     /// Who may call.
     pub(super) access: Rules,
     /// The tokens that requests may have.
@@ -109,6 +111,7 @@ impl PolicyCache {
         let workload = Workload::at(&snapshot, compiled.policies.caller(), application.listen);
         let workload = compiled.policies.with_own_labels(workload);
         let limiters: Vec<_> = limiters.map(keep).collect();
+        let access = compiled.policies.access(&workload);
         let policy = Arc::new(InboundPolicy {
             expects_http: found.as_ref().is_some_and(|(_, declared, _)| match declared {
                 AppProtocol::Http => true,
@@ -116,7 +119,8 @@ impl PolicyCache {
                 AppProtocol::Other => false,
             }),
             is_strict: application.is_strict || compiled.policies.mtls(&workload).0 == MtlsMode::Strict,
-            access: compiled.policies.access(&workload),
+            ends_all_tls: access.invite_foreign_ids(workload.port),
+            access,
             tokens: compiled.policies.tokens(&workload),
             limiters,
             service: found.map(|(id, ..)| id),

@@ -296,6 +296,7 @@ impl Drop for Record<'_> {
         if let Some(admission) = &self.admission {
             telemetry.observer.calls.count(&InboundCall {
                 caller: labels.caller.as_deref(),
+                is_foreign: labels.cluster.is_none(),
                 is_authenticated: labels.security == Security::Mtls,
                 client: self.client.ip().to_canonical(),
                 service: labels.service.as_ref(),

@@ -240,7 +240,10 @@ fn peer(compiled: &PolicySet, id: &PortId) -> Result<Peer, NoRoute> {
     };
     let name = tls.name.as_deref().unwrap_or(id.service.name.as_str());
     ServerName::try_from(name).map_err(|_| NoRoute::NoServerName(name.to_owned()))?;
-    Ok(Peer::Host(name.into()))
+    Ok(match tls.spiffe_ids.is_empty() {
+        true => Peer::Host(name.into()),
+        false => Peer::Foreign(name.into(), Arc::clone(&tls.spiffe_ids)),
+    })
 }
 
 fn keep(

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_trust::SpiffeId;
 
@@ -72,6 +73,8 @@ pub enum Peer {
     Workload(Namespace),
     /// A host outside the clusterset, over TLS.
     Host(Arc<str>),
+    /// A host with one of these ids of other trust domains, over mTLS.
+    Foreign(Arc<str>, Arc<[ForeignId]>),
 }
 
 impl Attempt {

@@ -4,6 +4,7 @@ mod access;
 mod brokers;
 mod ca;
 mod client;
+mod domains;
 mod drills;
 mod first_use;
 mod manifests;

@@ -26,6 +26,11 @@ pub(crate) struct Shop {
 
 impl Shop {
     pub(crate) fn start() -> Self {
+        Self::start_with(|_| ())
+    }
+
+    /// `prepare` changes the clusterset before it starts.
+    pub(crate) fn start_with(prepare: impl FnOnce(&mut Clusterset)) -> Self {
         let mut clusterset = Clusterset::prepared();
         let with_sidecar = "spec: {exportedAnnotations: {tombolo.io/mtls: required}}\n";
         for (cluster, block, name) in [(EKS, 12, "front"), (GKE, 13, "back")] {
@@ -72,6 +77,7 @@ inbound = [{{ listen = "{endpoint}:8095", target = "{endpoint}:18095" }}]
                 .arg(config),
         );
         eventually(LIMIT, "nginx listens", || TcpStream::connect(BARE).is_ok());
+        prepare(&mut clusterset);
         clusterset.up();
         Self {
             clusterset,

@@ -129,6 +129,7 @@ pub fn trust(root: u8, revision: u64) -> v1::TrustBundle {
         trust_domain: "demo-1a2b".to_owned(),
         roots: vec![vec![root; 8].into()],
         denied: vec![vec![root; 32].into()],
+        foreign: Default::default(),
         revision,
     }
 }

@@ -164,6 +164,11 @@ impl Clusterset {
         }
     }
 
+    /// Sets an environment variable of all processes that start from now on.
+    pub fn set_variable(&mut self, name: &'static str, value: String) {
+        self.environment.push((name, value));
+    }
+
     /// Starts `up` again with the same data directory.
     ///
     /// # Panics

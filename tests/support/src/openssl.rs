@@ -52,6 +52,12 @@ impl Authority {
         )
     }
 
+    /// The folder with its `cert.pem` and `key.pem`.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
     /// Its key in the traditional form, as the scripts of Istio write it.
     #[must_use]
     pub fn key(&self) -> String {

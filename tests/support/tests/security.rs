@@ -1,4 +1,4 @@
-//! Checks `docs/security.md`: the tests that it names exist, and its limits equal those in the code.
+//! Checks `docs/security-tests.md`: the tests that it names exist, and its limits equal those in the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::fs;
 use tombolo_test_support::repository;
 
 fn page() -> String {
-    fs::read_to_string(repository().join("docs/security.md")).expect("the page is readable")
+    fs::read_to_string(repository().join("docs/security-tests.md")).expect("the page is readable")
 }
 
 /// All pairs `` `name` (`path`) `` in a text.

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
 
 use super::holds::Holds;
@@ -33,6 +34,8 @@ pub enum Peer {
     Hidden,
     /// A workload.
     Workload(Arc<Identity>),
+    /// A workload of another trust domain. Only a rule that names it allows its calls.
+    Foreign(ForeignId),
 }
 
 /// A workload's identity.

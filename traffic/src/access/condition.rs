@@ -59,6 +59,8 @@ pub(crate) struct Workload {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) namespace: Option<Namespace>,
     pub(crate) service_account: Option<Box<str>>,
+    /// Ids of another trust domain, instead of workloads of the clusterset.
+    pub(crate) foreign: Option<Pattern>,
 }
 
 impl Workload {
@@ -67,8 +69,10 @@ impl Workload {
             cluster,
             namespace,
             service_account,
+            foreign,
         } = self;
-        cluster.as_ref().is_none_or(|own| *own == identity.cluster)
+        foreign.is_none()
+            && cluster.as_ref().is_none_or(|own| *own == identity.cluster)
             && namespace.as_ref().is_none_or(|own| *own == identity.namespace)
             && service_account
                 .as_ref()
@@ -126,8 +130,16 @@ impl On {
         let call = facts.call;
         let of_request = |holds: &dyn Fn(&dyn Request) -> Holds| call.request.map_or(Holds::Unknown, holds);
         match self {
-            Self::Workload(_) if matches!(facts.caller.peer, Peer::Nobody) => Holds::Unknown,
-            Self::Workload(wanted) => identity(facts, |id| wanted.iter().any(|wanted| wanted.is(id))),
+            Self::Workload(wanted) => match &facts.caller.peer {
+                Peer::Nobody => Holds::Unknown,
+                Peer::Foreign(id) => {
+                    let mut patterns = wanted.iter().filter_map(|wanted| wanted.foreign.as_ref());
+                    patterns
+                        .any(|pattern| pattern.matches(id.as_str().as_bytes()))
+                        .into()
+                }
+                _ => identity(facts, |id| wanted.iter().any(|wanted| wanted.is(id))),
+            },
             Self::Principal { own, foreign } => {
                 let is = |patterns| {
                     identity(facts, |id| {
@@ -192,7 +204,8 @@ fn contains(networks: &[IpNet], address: IpAddr) -> Holds {
 fn identity(facts: &Facts<'_>, holds: impl FnOnce(&Identity) -> bool) -> Holds {
     match &facts.caller.peer {
         Peer::Nobody => Holds::No,
-        Peer::Hidden => Holds::Unknown,
+        // The path of a foreign id may mean any namespace and account.
+        Peer::Hidden | Peer::Foreign(_) => Holds::Unknown,
         Peer::Workload(identity) => holds(identity).into(),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::authorizer::Authorizer;
 use super::call::{Facts, Unknown};
-use super::condition::Condition;
+use super::condition::{Condition, On};
 use super::holds::Holds;
 use crate::mtls::{Covers, Workload};
 use crate::object::ObjectName;
@@ -78,6 +78,14 @@ impl Rule {
         };
         let parts = [&self.from, &self.to].into_iter().map(one_of);
         Holds::all(parts.chain([all(&self.when), most]))
+    }
+
+    /// Whether the rule names ids of other trust domains for calls to `port`. It then holds for no other foreign id.
+    pub(super) fn invites_foreign_ids(&self, port: u16) -> bool {
+        let has =
+            |is_it: &dyn Fn(&On) -> bool| self.when.iter().any(|one| !one.is_inverted && is_it(&one.on));
+        has(&|on| matches!(on, On::Workload(wanted) if wanted.iter().any(|one| one.foreign.is_some())))
+            && has(&|on| matches!(on, On::Port(ports) if ports.contains(&port)))
     }
 
     /// Whether only requests can meet the rule.

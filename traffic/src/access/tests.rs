@@ -1,6 +1,7 @@
 //! Tables of verdicts, and laws.
 
 mod authorizers;
+mod foreign;
 mod laws;
 mod own;
 mod spellings;

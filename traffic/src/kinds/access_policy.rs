@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value;
+use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 
 use super::access::{is_trial, listed, texts};
@@ -55,6 +56,7 @@ pub(crate) const FIELDS: &[Field] = &[
                     applied("cluster", Shape::Name),
                     applied("namespace", Shape::Name),
                     applied("serviceAccount", Shape::Name).not(&["principal"]),
+                    applied("spiffeId", Shape::Name),
                 ]),
             ),
             applied("ports", Shape::Counts),
@@ -153,7 +155,7 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
         );
     }
     let rules = rules.iter().enumerate();
-    let rules = rules.map(|(at, value)| rule(value, &format!("spec.rules[{at}]"), findings));
+    let rules = rules.map(|(at, value)| rule(value, action, &format!("spec.rules[{at}]"), findings));
     Some(Policy {
         object: object.name.clone(),
         rules: rules.collect(),
@@ -216,7 +218,7 @@ fn covered(spec: &Spec, namespace: &Namespace, findings: &mut Findings) -> Vec<C
 }
 
 /// A rule at `path`. All that it names must be true.
-fn rule(value: &Value, path: &str, findings: &mut Findings) -> Rule {
+fn rule(value: &Value, action: Action, path: &str, findings: &mut Findings) -> Rule {
     let mut when = Vec::new();
     let mut add = |on: On| {
         when.push(Condition {
@@ -233,6 +235,12 @@ fn rule(value: &Value, path: &str, findings: &mut Findings) -> Rule {
                 .ok()
         })
         .collect();
+    if action == Action::Allow && from.iter().any(|one| one.foreign.is_some()) && value.get("ports").is_none()
+    {
+        let text =
+            "is missing; a rule that allows a `spiffeId` names the ports at which the sidecar ends TLS";
+        findings.problem(&format!("{path}.ports"), text);
+    }
     if !from.is_empty() {
         add(On::Workload(from));
     }
@@ -291,12 +299,20 @@ fn workload(value: &Value) -> Result<WorkloadMatch, String> {
         cluster: cluster.map_err(|error| invalid("cluster", &error))?,
         namespace: namespace.map_err(|error| invalid("namespace", &error))?,
         service_account: text("serviceAccount").map(Into::into),
+        foreign: text("spiffeId")
+            .map(foreign_ids)
+            .transpose()
+            .map_err(|error| invalid("spiffeId", &error))?,
     };
     match found {
+        WorkloadMatch { foreign: Some(_), .. } if ["cluster", "namespace", "serviceAccount"].into_iter().any(|field| text(field).is_some()) => {
+            Err("has a `spiffeId` of another trust domain beside a workload of the clusterset; give each its own entry".to_owned())
+        }
         WorkloadMatch {
             cluster: None,
             namespace: None,
             service_account: None,
+            foreign: None,
         } => Err("is empty; leave `from` out if any caller is meant".to_owned()),
         WorkloadMatch {
             namespace: None,
@@ -304,6 +320,19 @@ fn workload(value: &Value) -> Result<WorkloadMatch, String> {
             ..
         } => Err("has a `serviceAccount` without its `namespace`".to_owned()),
         found => Ok(found),
+    }
+}
+
+/// One id, or with `/*` at its end all ids below a path of one domain.
+fn foreign_ids(text: &str) -> Result<Pattern, String> {
+    let example = text
+        .strip_suffix("/*")
+        .map_or_else(|| text.to_owned(), |above| format!("{above}/any"));
+    match example.parse::<ForeignId>() {
+        Ok(_) => Ok(Pattern::new(text)),
+        Err(_) => Err(format!(
+            "'{text:.80}' is neither spiffe://DOMAIN/PATH nor its beginning with `/*`"
+        )),
     }
 }
 

@@ -42,11 +42,14 @@ pub struct ServicePolicy {
     pub refusal: Option<Arc<str>>,
 }
 
-/// TLS to a host outside the clusterset. The server must have a certificate from a public authority.
+/// TLS to a host outside the clusterset.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The name that the certificate must have. None: that of the host.
+    /// The name of the server. None: that of the host.
     pub name: Option<Arc<str>>,
+    /// The ids of other trust domains of which the server must prove one; the sidecar proves its own. Empty: the server needs a
+    /// certificate for its name from a public authority.
+    pub spiffe_ids: Arc<[tombolo_clusterset::foreign::ForeignId]>,
 }
 
 /// When an endpoint is left alone for a while.

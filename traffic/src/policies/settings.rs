@@ -161,7 +161,9 @@ impl Policies {
             );
         };
         let (entry, _) = self.externals.find(host, port)?;
-        let is_accepted = accepts_name(&entry.subject_alt_names, tls.name.as_deref().unwrap_or(host));
+        // As in Istio, the ids of the rule replace the names of the entry.
+        let is_accepted = !tls.spiffe_ids.is_empty()
+            || accepts_name(&entry.subject_alt_names, tls.name.as_deref().unwrap_or(host));
         (!is_accepted).then(|| {
             format!(
                 "{} asks for subjectAltNames that sidecars cannot check",

@@ -181,6 +181,21 @@ fn requests_fail_without_the_trust_that_a_rule_asks_for() {
         (simple(json!({})), json!(["b.example"]), true),
         (json!({ "mode": "MUTUAL" }), json!([]), true),
         (json!({ "mode": "ISTIO_MUTUAL" }), json!([]), true),
+        (
+            json!({ "mode": "ISTIO_MUTUAL", "subjectAltNames": ["spiffe://b.example/a"] }),
+            json!([]),
+            false,
+        ),
+        (
+            json!({ "mode": "ISTIO_MUTUAL", "subjectAltNames": ["spiffe://b.example/a", "b.example"] }),
+            json!([]),
+            true,
+        ),
+        (
+            simple(json!({ "subjectAltNames": ["spiffe://b.example/a"] })),
+            json!([]),
+            true,
+        ),
     ];
     for (tls, names, fails) in table {
         let entry = json!({ "hosts": [HOST], "ports": [{ "number": 80, "name": "http", "protocol": "HTTP" }], "subjectAltNames": names });

@@ -102,6 +102,7 @@ fn serve_members(
         trust_domain: world.root.trust_domain().to_string(),
         roots: vec![world.root.cert().to_vec().into()],
         denied: Vec::new(),
+        foreign: Default::default(),
         revision: 1,
     };
     let agent = v1::agent_server::AgentServer::new(Agent {

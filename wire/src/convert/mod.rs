@@ -8,6 +8,7 @@ mod calls;
 mod drill;
 mod edges;
 mod endpoints;
+pub mod foreign;
 mod interest;
 mod listener;
 mod service;

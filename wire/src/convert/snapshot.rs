@@ -242,6 +242,7 @@ pub(crate) fn trust_bundle(trust: &Trust, revision: u64) -> v1::TrustBundle {
         trust_domain: trust.trust_domain.clone(),
         roots: trust.roots.iter().map(|root| root.clone().into()).collect(),
         denied: trust.denied.iter().map(|denied| denied.to_vec().into()).collect(),
+        foreign: super::foreign::encode(&trust.foreign),
         revision,
     }
 }
@@ -403,6 +404,7 @@ impl Pending {
                 });
                 self.trust = Some(Trust {
                     denied: denied.collect::<Result<_, _>>()?,
+                    foreign: super::foreign::decode(&trust.foreign)?,
                     roots: trust.roots.iter().map(|root| root.to_vec()).collect(),
                     trust_domain: text("trust.trust_domain", &trust.trust_domain)?,
                 });

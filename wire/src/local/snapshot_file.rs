@@ -67,9 +67,7 @@ impl SnapshotFile {
             self.store(snapshot).await;
             // An evicted cluster must not return after a restart.
             let has_other_trust = |newest: &Option<Arc<Snapshot>>| {
-                newest
-                    .as_ref()
-                    .is_some_and(|newest| newest.denied != trust.denied || newest.roots != trust.roots)
+                newest.as_ref().is_some_and(|newest| newest.trust() != trust)
             };
             let mut later = snapshots.clone();
             drop(tokio::time::timeout(WRITE_EVERY, later.wait_for(has_other_trust)).await);

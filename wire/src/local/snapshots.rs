@@ -304,6 +304,7 @@ fn publish(sender: &watch::Sender<Option<Arc<Snapshot>>>, mut snapshot: Arc<Snap
             merged.version.revision = newer.version.revision;
             merged.roots.clone_from(&newer.roots);
             merged.denied.clone_from(&newer.denied);
+            merged.foreign.clone_from(&newer.foreign);
         }
         *newest = Some(snapshot);
         true

@@ -1,6 +1,7 @@
 //! The Operator service, for operators and their tools.
 
 mod chains;
+mod domains;
 mod operators;
 mod root;
 
@@ -329,6 +330,26 @@ impl Operator for OperatorService {
     ) -> Result<Response<v1::Committed>, Status> {
         let by = administrator(&self.broker, &request).await?;
         self.uninstall(&by).await.map(Response::new)
+    }
+
+    async fn add_domain(
+        &self,
+        request: Request<v1::AddDomainRequest>,
+    ) -> Result<Response<v1::TrustedDomain>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.trust_domain(&by, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn remove_domain(
+        &self,
+        request: Request<v1::RemoveDomainRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.distrust_domain(&by, &request.get_ref().domain)
+            .await
+            .map(Response::new)
     }
 
     async fn issue_certificate(

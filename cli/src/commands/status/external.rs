@@ -9,6 +9,7 @@ use super::QUERY_TIMEOUT;
 use super::findings::Finding;
 use crate::args::Target;
 use crate::commands::ca::Chain;
+use crate::commands::trust::Domain;
 use crate::operator::BrokerConnector;
 use crate::operator::external::external_trust;
 use crate::operator::view::now_unix_ms;
@@ -20,7 +21,7 @@ pub(super) async fn findings(target: &Target) -> Vec<Finding> {
     let Ok(Ok(trust)) = timeout(QUERY_TIMEOUT, asked).await else {
         return Vec::new();
     };
-    match Chain::all(&trust.roots) {
+    let mut findings = match Chain::all(&trust.roots) {
         Ok(chains) => chains
             .iter()
             .filter_map(|chain| expiry(chain, now_unix_ms()))
@@ -30,10 +31,55 @@ pub(super) async fn findings(target: &Target) -> Vec<Finding> {
             format!("its chain is damaged: {error}"),
             RENEW,
         )],
+    };
+    for trusted in trust.domains {
+        let about = format!("the trust domain {}", trusted.domain);
+        findings.extend(match Domain::of(trusted) {
+            Ok(domain) => of_domain(about, &domain, now_unix_ms()),
+            Err(error) => Some(Finding::problem(
+                about,
+                format!("its bundle is damaged: {error}"),
+                REPLACE,
+            )),
+        });
     }
+    findings
 }
 
 const RENEW: &str = "renew it with `tombolo ca install`, or remove it with `tombolo ca uninstall`";
+
+const REPLACE: &str = "replace its bundle with `tombolo trust add`, or remove it with `tombolo trust remove`";
+
+/// Roots from an endpoint often last for a day, so only those from a file have a warning before they expire.
+fn of_domain(about: String, domain: &Domain, now_ms: u64) -> Option<Finding> {
+    let left_ms = domain.expires_unix_ms.and_then(|at| at.checked_sub(now_ms));
+    match (left_ms, &domain.failure) {
+        (None, _) => Some(Finding::problem(
+            about,
+            "it has no valid root, so its calls fail",
+            REPLACE,
+        )),
+        (Some(left), Some(failure)) => {
+            let message = format!(
+                "its bundle cannot be fetched: {failure}; the last one expires in {}",
+                format_duration(left)
+            );
+            Some(Finding::warning(
+                about,
+                message,
+                "check that the brokers reach the URL in `tombolo trust list`",
+            ))
+        }
+        (Some(left), None) if domain.url.is_none() && Duration::from_millis(left) < EXPIRY_WARNING => {
+            Some(Finding::warning(
+                about,
+                format!("its last root expires in {}", format_duration(left)),
+                REPLACE,
+            ))
+        }
+        (Some(_), None) => None,
+    }
+}
 
 fn expiry(chain: &Chain, now_ms: u64) -> Option<Finding> {
     let about = format!("the chain to '{}'", chain.authority);

@@ -71,6 +71,7 @@ impl Rotation {
             roots: [&self.old, &self.new].map(|root| root.cert().to_vec()).into(),
             revision: 2,
             denied: Vec::new(),
+            foreign: Default::default(),
         };
         for agent in agents {
             agent.install_trust(&trust).unwrap();

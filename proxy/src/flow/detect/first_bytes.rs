@@ -38,6 +38,8 @@ pub(crate) enum Protocol {
 #[derive(Debug, Default)]
 pub(crate) struct Expectation {
     pub(crate) mtls: bool,
+    /// The TLS of other clients counts as mTLS too.
+    pub(crate) any_tls: bool,
     /// Everything counts as a request that a server could read as one.
     pub(crate) expects_http: bool,
     /// Only HTTP/1 requests to these hosts count.
@@ -93,7 +95,9 @@ impl FirstBytes {
             None if is_over => Guess::Other,
             guess => guess?,
         };
-        let Expectation { mtls, hosts, .. } = &mut self.expectation;
+        let Expectation {
+            mtls, any_tls, hosts, ..
+        } = &mut self.expectation;
         let is_for_others = match hosts {
             Some(hosts) if guess == Guess::Http1 => match hosts.know(&self.head) {
                 None if !is_over => return None,
@@ -104,6 +108,7 @@ impl FirstBytes {
         Some(match guess {
             _ if is_for_others => Protocol::Other,
             Guess::Mtls if *mtls => Protocol::Mtls,
+            Guess::Tls if *mtls && *any_tls => Protocol::Mtls,
             Guess::Http1 => Protocol::Http(Version::Http1),
             Guess::Http2 => Protocol::Http(Version::Http2),
             _ => Protocol::Other,

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use tokio_rustls::rustls::server::Acceptor;
 
-use crate::mtls::ALPN;
+use crate::mtls::is_own;
 
 /// HTTP/2 begins with these bytes (RFC 9113 §3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -29,6 +29,8 @@ const HELLO_MAX: usize = 64 * 1024;
 pub(crate) enum Guess {
     /// A ClientHello of a sidecar.
     Mtls,
+    /// Any other ClientHello.
+    Tls,
     /// A request of HTTP/1.
     Http1,
     /// The preface of HTTP/2.
@@ -78,13 +80,11 @@ fn client_hello(head: &[u8]) -> Option<Guess> {
         }
     }
     match acceptor.accept() {
-        Ok(Some(accepted)) => {
-            let hello = accepted.client_hello();
-            let is_ours = hello
-                .alpn()
-                .is_some_and(|mut offered| offered.any(|name| name == ALPN));
-            Some(if is_ours { Guess::Mtls } else { Guess::Other })
-        }
+        Ok(Some(accepted)) => Some(if is_own(&accepted.client_hello()) {
+            Guess::Mtls
+        } else {
+            Guess::Tls
+        }),
         Ok(None) if head.len() < HELLO_MAX => None,
         _ => Some(Guess::Other),
     }
@@ -161,6 +161,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::mtls::ALPN;
 
     #[test]
     fn requests_differ_from_similar_commands() {
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn only_the_hello_of_a_sidecar_is_for_this_process() {
-        for (alpn, expected) in [(ALPN, Guess::Mtls), (b"h2", Guess::Other), (b"", Guess::Other)] {
+        for (alpn, expected) in [(ALPN, Guess::Mtls), (b"h2", Guess::Tls), (b"", Guess::Tls)] {
             let hello = hello(alpn);
             assert_eq!(guess(&hello, false), Some(expected));
             assert_eq!(guess(&hello[..hello.len() - 1], false), None);

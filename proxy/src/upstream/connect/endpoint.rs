@@ -15,9 +15,9 @@ use super::shared::Key;
 use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
-use crate::mtls;
 use crate::upstream::Upstream;
 use crate::upstream::route::{Peer, Route};
+use crate::{foreign, mtls};
 
 /// Time limit for a connection to an address that belongs to no service. There is nothing else to try, and the client has a limit of its
 /// own.
@@ -71,8 +71,11 @@ pub(super) async fn tcp(
         connected
     });
     let (mut stream, own) = connecting.await??;
-    if let Peer::Host(name) = peer {
-        let is_http2 = route.version == Some(Version::Http2);
+    let is_http2 = route.version == Some(Version::Http2);
+    if let Peer::Foreign(name, ids) = peer {
+        let encrypted = Box::pin(foreign::connect(&upstream.process, stream, (name, ids), is_http2)).await;
+        stream = encrypted.map_err(|error| failed(address, &format!("mTLS to {name}"), &error))?;
+    } else if let Peer::Host(name) = peer {
         let encrypted = upstream
             .connector
             .authorities

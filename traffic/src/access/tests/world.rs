@@ -134,6 +134,7 @@ pub(super) fn with_call<T>(text: &str, judge: impl FnOnce(&Caller, Call<'_>) -> 
     let peer = match words.next().unwrap() {
         "plain" => Peer::Nobody,
         "hidden" => Peer::Hidden,
+        id if id.starts_with("spiffe://") => Peer::Foreign(id.parse().unwrap()),
         name => {
             let (cluster, name) = name.split_once(':').unwrap_or(("east", name));
             let (namespace, account) = name.split_once('/').unwrap();

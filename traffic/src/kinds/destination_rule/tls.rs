@@ -1,6 +1,7 @@
 //! The TLS settings of a DestinationRule. Requests fail if sidecars cannot give the trust that a rule asks for.
 
 use serde::Deserialize;
+use tombolo_clusterset::foreign::ForeignId;
 
 use crate::finding::Findings;
 use crate::hosts::{Host, external_name};
@@ -57,7 +58,9 @@ impl Tls {
         findings: &mut Findings,
     ) -> Result<Option<Origination>, String> {
         let mode = self.mode.as_deref().unwrap_or("DISABLE");
-        if mode != "SIMPLE" && self.sni.is_some() {
+        let spiffe_ids = self.spiffe_ids(scope);
+        let begins_tls = mode == "SIMPLE" || !spiffe_ids.is_empty();
+        if !begins_tls && self.sni.is_some() {
             findings.warning(&format!("{path}.sni"), "has no effect without `mode: SIMPLE`");
         }
         if mode == "DISABLE" {
@@ -78,19 +81,32 @@ impl Tls {
         }
         match unmet.first() {
             Some((field, _)) => Err(format!("{path}.{field}")),
-            None => Ok((mode == "SIMPLE").then(|| Origination {
+            None => Ok(begins_tls.then(|| Origination {
+                spiffe_ids: spiffe_ids.into(),
                 name: self.sni.as_deref().map(Into::into),
             })),
         }
     }
 
+    /// The ids of which a host outside the clusterset must prove one. Empty if the rule asks for anything else.
+    fn spiffe_ids(&self, scope: Scope<'_>) -> Vec<ForeignId> {
+        let ids = self.subject_alt_names.iter().map(|name| name.parse().ok());
+        match (self.mode.as_deref(), scope) {
+            (Some("ISTIO_MUTUAL"), Scope::External(_) | Scope::Either(_)) => {
+                ids.collect::<Option<_>>().unwrap_or_default()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// The fields that sidecars cannot follow, each with the reason.
     fn unmet(&self, mode: &str, scope: Scope<'_>) -> Vec<(&'static str, &'static str)> {
+        let is_foreign = !self.spiffe_ids(scope).is_empty();
         let of_mode = match (mode, scope) {
             ("SIMPLE" | "MUTUAL", Scope::Service) => Some("services of a cluster need ISTIO_MUTUAL"),
             ("SIMPLE", Scope::Subset) => Some("only `spec.trafficPolicy` can begin TLS"),
-            ("ISTIO_MUTUAL", Scope::External(_)) => {
-                Some("hosts outside the clusterset have no sidecar, and need SIMPLE")
+            ("ISTIO_MUTUAL", Scope::External(_)) if !is_foreign => {
+                Some("hosts outside the clusterset need SIMPLE, or their SPIFFE ids in `subjectAltNames`")
             }
             ("MUTUAL", _) => Some("sidecars have no certificate for other hosts"),
             _ => None,
@@ -99,9 +115,9 @@ impl Tls {
             ("SIMPLE", Scope::External(host) | Scope::Either(host)) => {
                 accepts_name(&self.subject_alt_names, self.sni.as_deref().unwrap_or(host))
             }
-            _ => self.subject_alt_names.is_empty(),
+            _ => is_foreign || self.subject_alt_names.is_empty(),
         };
-        let has_invalid_sni = mode == "SIMPLE"
+        let has_invalid_sni = (mode == "SIMPLE" || is_foreign)
             && self
                 .sni
                 .as_deref()

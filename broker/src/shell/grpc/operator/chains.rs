@@ -12,7 +12,7 @@ use crate::shell::grpc::authority_status;
 use crate::state::{Stage, Trust};
 
 impl OperatorService {
-    /// The roots with their chains.
+    /// The roots with their chains, and the other trust domains.
     pub(super) fn external(&self) -> Result<v1::ExternalTrustReply, Status> {
         let trust = self.broker.trust()?;
         let certified = |root: &RootRecord| v1::CertifiedRoot {
@@ -22,6 +22,12 @@ impl OperatorService {
         Ok(v1::ExternalTrustReply {
             trust_domain: trust.trust_domain.to_string(),
             roots: trust.roots().into_iter().map(certified).collect(),
+            domains: trust
+                .external
+                .domains
+                .iter()
+                .map(super::domains::listed)
+                .collect(),
         })
     }
 

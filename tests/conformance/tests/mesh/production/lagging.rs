@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tombolo_bed::Cluster;
 use tombolo_test_support::within;
 
 use super::{

@@ -1,0 +1,138 @@
+//! A connection that is closed from outside, wherever it is: in a pool, in a request, or in a tunnel after an upgrade.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinSet;
+use tombolo_daemon::seam::net::{Duplex, Stream};
+
+const READER: usize = 0;
+const WRITER: usize = 1;
+
+/// `stream` until `revoked` resolves. It is closed at that moment, and all further operations fail.
+pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send + 'static) -> Stream {
+    let shared = Arc::new(Mutex::new(Shared {
+        stream: Some(stream),
+        waiting: [None, None],
+    }));
+    let (watched, mut watcher) = (Arc::downgrade(&shared), JoinSet::new());
+    watcher.spawn(async move {
+        revoked.await;
+        if let Some(shared) = watched.upgrade() {
+            let Shared { stream, waiting } = std::mem::take(&mut *shared.lock());
+            // An orderly end would make a part of a message look whole.
+            if let Some(Err(error)) = stream.map(|stream| stream.reset_on_drop(true)) {
+                tracing::debug!(%error, "cannot reset a revoked connection");
+            }
+            waiting.into_iter().flatten().for_each(Waker::wake);
+        }
+    });
+    Stream::Other(Box::new(Revocable {
+        shared,
+        _watcher: watcher,
+    }))
+}
+
+#[derive(Debug)]
+struct Revocable {
+    shared: Arc<Mutex<Shared>>,
+    /// Its task ends with the connection.
+    _watcher: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    stream: Option<Stream>,
+    /// The tasks that wait to read and to write.
+    waiting: [Option<Waker>; 2],
+}
+
+impl Revocable {
+    fn with<T>(&self, call: impl FnOnce(&Stream) -> io::Result<T>) -> io::Result<T> {
+        call(self.shared.lock().stream.as_ref().ok_or_else(revoked)?)
+    }
+
+    fn poll<T>(
+        &self,
+        side: usize,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let mut shared = self.shared.lock();
+        let polled = poll(Pin::new(shared.stream.as_mut().ok_or_else(revoked)?), cx);
+        if polled.is_pending() {
+            shared.waiting[side] = Some(cx.waker().clone());
+        }
+        polled
+    }
+}
+
+fn revoked() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        "the peer is no longer trusted; see `tombolo trust list`",
+    )
+}
+
+impl Duplex for Revocable {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.with(Stream::peer_addr)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.with(Stream::local_addr)
+    }
+
+    fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
+        self.with(|stream| stream.set_nodelay(nodelay))
+    }
+
+    fn reset_on_drop(&self, resets: bool) -> io::Result<()> {
+        self.with(|stream| stream.reset_on_drop(resets))
+    }
+}
+
+impl AsyncRead for Revocable {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll(READER, cx, |stream, cx| stream.poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for Revocable {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll(WRITER, cx, |stream, cx| stream.poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll(WRITER, cx, |stream, cx| stream.poll_write_vectored(cx, bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.shared
+            .lock()
+            .stream
+            .as_ref()
+            .is_some_and(Stream::is_write_vectored)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(WRITER, cx, |stream, cx| stream.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(WRITER, cx, |stream, cx| stream.poll_shutdown(cx))
+    }
+}

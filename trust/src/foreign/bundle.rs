@@ -1,0 +1,96 @@
+//! Reads the bundle of a trust domain: certificates, or the JSON of SPIFFE Trust Domain and Bundle §4.
+
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use rustls_pki_types::CertificateDer;
+use serde_json::Value;
+use x509_parser::extensions::GeneralName;
+
+use crate::bundle::PEM_CERTS_MAX;
+use crate::cert;
+use crate::chain::{CERTS_MAX_BYTES, is_too_large};
+use crate::saved::{self, SavedError};
+
+/// Why a bundle cannot be used. No message quotes the input, which may come from any server that a broker reaches.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant's message is its documentation")]
+pub enum BundleError {
+    #[error("the bundle is neither SPIFFE's JSON nor a file with certificates: {0}")]
+    Unreadable(#[from] SavedError),
+    #[error(
+        "a key of the bundle has the use x509-svid, but no certificate in `x5c`; export the bundle again"
+    )]
+    NoCertificate,
+    #[error(
+        "a bundle has at most {PEM_CERTS_MAX} certificates and {CERTS_MAX_BYTES} bytes; pass only the roots of this domain"
+    )]
+    TooLarge,
+    #[error("certificate number {number} of the bundle {reason}; pass the roots of the domain")]
+    Root { number: usize, reason: &'static str },
+}
+
+/// The roots of a trust domain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bundle {
+    /// Sorted. A domain that has revoked all its keys has none.
+    pub roots: Vec<CertificateDer<'static>>,
+    /// How often its owner wants it to be fetched.
+    pub refresh_hint: Option<Duration>,
+}
+
+impl Bundle {
+    /// Reads a file, or the answer of a bundle endpoint. Keys for other uses, such as JWT, are left out.
+    ///
+    /// # Errors
+    /// [`BundleError`].
+    pub fn parse(file: &[u8]) -> Result<Self, BundleError> {
+        let document = serde_json::from_str::<Value>(&saved::text(file)).unwrap_or_default();
+        let mut roots = match document["keys"].as_array() {
+            Some(keys) => keys
+                .iter()
+                .filter(|key| key["use"] == "x509-svid")
+                .map(certificate)
+                .collect::<Result<_, _>>()?,
+            None => saved::certificates(file)?,
+        };
+        if is_too_large(&roots) {
+            return Err(BundleError::TooLarge);
+        }
+        for (number, root) in (1..).zip(&roots) {
+            check(root).map_err(|reason| BundleError::Root { number, reason })?;
+        }
+        roots.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
+        roots.dedup();
+        let refresh_hint = document["spiffe_refresh_hint"]
+            .as_u64()
+            .filter(|seconds| *seconds > 0)
+            .map(Duration::from_secs);
+        Ok(Self { roots, refresh_hint })
+    }
+}
+
+fn certificate(key: &Value) -> Result<CertificateDer<'static>, BundleError> {
+    let der = key["x5c"][0]
+        .as_str()
+        .and_then(|text| BASE64.decode(text.as_bytes()).ok());
+    der.map(Into::into).ok_or(BundleError::NoCertificate)
+}
+
+fn check(root: &CertificateDer<'_>) -> Result<(), &'static str> {
+    let parsed = cert::parse(root).map_err(|_| "is damaged")?;
+    webpki::anchor_from_trusted_cert(root).map_err(|_| "is damaged")?;
+    if !parsed.is_ca() {
+        return Err("is not that of a CA");
+    }
+    // webpki refuses every chain below these.
+    let constraints = parsed.name_constraints().map_err(|_| "is damaged")?;
+    let lists = constraints
+        .iter()
+        .flat_map(|found| [&found.value.permitted_subtrees, &found.value.excluded_subtrees]);
+    let mut names = lists.flatten().flatten().map(|subtree| &subtree.base);
+    match names.any(|name| matches!(name, GeneralName::URI(_) | GeneralName::DirectoryName(_))) {
+        true => Err("has name constraints on URIs or subjects, which sidecars cannot check"),
+        false => Ok(()),
+    }
+}

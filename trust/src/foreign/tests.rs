@@ -1,0 +1,137 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, SanType};
+use serde_json::json;
+
+use super::*;
+use crate::bundle::certs_to_pem;
+use crate::fixtures::{Cluster, forge, new_root, now, trust};
+use crate::issue::Root;
+use crate::verify_chain;
+
+fn bundles(domains: &[(&str, &Root)]) -> ForeignBundles {
+    let bundle = |(name, root): &(&str, &Root)| (name.parse().unwrap(), vec![root.cert().to_vec()]);
+    Arc::new(domains.iter().map(bundle).collect())
+}
+
+fn leaf(root: &Root, uris: &[&str], change: fn(&mut CertificateParams)) -> CertificateDer<'static> {
+    let mut leaf = forge(root.cert(), &root.key_der(), &[], |params| {
+        params.subject_alt_names = uris
+            .iter()
+            .map(|uri| SanType::URI((*uri).try_into().unwrap()))
+            .collect();
+        change(params);
+    });
+    leaf.chain.remove(0)
+}
+
+#[test]
+fn a_root_counts_only_for_its_own_domain() {
+    const ID: &str = "spiffe://a.example/web";
+    let (a, b) = (new_root(), new_root());
+    let both = bundles(&[("a.example", &a), ("b.example", &b)]);
+    let proof = verify(&leaf(&a, &[ID], |_| ()), &[], &both, now(), Usage::Client).unwrap();
+    assert_eq!(proof.id.as_str(), ID);
+    assert!(proof.holds(&both) && !proof.holds(&bundles(&[("a.example", &b), ("b.example", &a)])));
+    for (leaf, expected) in [
+        (leaf(&b, &[ID], |_| ()), "UnknownIssuer"),
+        (
+            leaf(&a, &["spiffe://c.example/web"], |_| ()),
+            "c.example is not trusted",
+        ),
+        (
+            leaf(&a, &[ID, "spiffe://b.example/web"], |_| ()),
+            "has 2 URI names",
+        ),
+        (
+            leaf(&a, &["spiffe://a.example"], |_| ()),
+            "no SPIFFE id of a workload",
+        ),
+        (
+            leaf(&a, &[ID], |params| {
+                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)
+            }),
+            "CaUsedAsEndEntity",
+        ),
+        (
+            leaf(&a, &[ID], |params| {
+                params.key_usages = vec![KeyUsagePurpose::KeyCertSign]
+            }),
+            "may sign",
+        ),
+        (
+            leaf(&a, &[ID], |params| {
+                params.not_after = rcgen::date_time_ymd(2001, 1, 1)
+            }),
+            "CertExpired",
+        ),
+    ] {
+        let error = verify(&leaf, &[], &both, now(), Usage::Client)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_foreign_root_never_signs_a_member() {
+    let (own, other) = (new_root(), new_root());
+    let trusted = bundles(&[(other.trust_domain().as_str(), &other)]);
+    let gateway = Cluster::new(&other, "west")
+        .leaf("/cluster/west/role/gateway")
+        .chain;
+    verify(&gateway[0], &gateway[1..], &trusted, now(), Usage::Client).unwrap();
+    verify_chain(&gateway[0], &gateway[1..], now(), &trust(&[&own]), Usage::Client).unwrap_err();
+    let broker = leaf(
+        &other,
+        &[&format!("spiffe://{}/broker/1", own.trust_domain())],
+        |_| (),
+    );
+    verify(&broker, &[], &trusted, now(), Usage::Client).unwrap_err();
+    verify_chain(&broker, &[], now(), &trust(&[&own]), Usage::Client).unwrap_err();
+}
+
+#[test]
+fn a_bundle_is_json_or_certificates() {
+    let root = new_root();
+    let key = |usage: &str, der: &[u8]| json!({ "use": usage, "x5c": [BASE64.encode(der)] });
+    let of_keys = |keys| {
+        Bundle::parse(format!("\u{feff}{}", json!({ "keys": keys, "spiffe_refresh_hint": 60 })).as_bytes())
+    };
+    let bundle = of_keys(vec![key("jwt-svid", b""), key("x509-svid", root.cert())]).unwrap();
+    assert_eq!(
+        (&bundle.roots, bundle.refresh_hint),
+        (&vec![root.cert().clone()], Some(Duration::from_secs(60)))
+    );
+    assert_eq!(
+        Bundle::parse(certs_to_pem([root.cert()]).as_bytes())
+            .unwrap()
+            .roots,
+        bundle.roots
+    );
+    assert_eq!(of_keys(Vec::new()).unwrap().roots, []);
+    for (refused, expected) in [
+        (
+            of_keys(vec![json!({ "use": "x509-svid" })]),
+            "no certificate in `x5c`",
+        ),
+        (
+            of_keys(vec![key("x509-svid", b"abc")]),
+            "number 1 of the bundle is damaged",
+        ),
+        (
+            of_keys(vec![key("x509-svid", &leaf(&root, &[], |_| ()))]),
+            "is not that of a CA",
+        ),
+        (
+            of_keys(vec![key("x509-svid", root.cert()); 17]),
+            "at most 16 certificates",
+        ),
+        (Bundle::parse(b"<html>"), "neither SPIFFE's JSON nor"),
+    ] {
+        let error = refused.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
