@@ -102,7 +102,8 @@ pub fn complete(
     let path = path(signed.ok_or(ChainError::OtherKey)?, &parsed)?;
     let signed = path[0];
     let is_renamed = signed.subject().as_raw() != own.subject().as_raw();
-    for (below, cert) in (1..).zip(&path) {
+    // From the top, because an issuer passes its limits on to what it signs.
+    for (below, cert) in (1..PEM_CERTS_MAX as u32 + 1).zip(&path).rev() {
         limits::check(cert, (below, is_renamed), root.trust_domain(), now)?;
     }
     let mut chain: Vec<CertificateDer<'static>> =

@@ -241,13 +241,17 @@ fn a_chain_must_be_whole_current_and_for_this_key() {
             "no certificate of the chain is for the key",
         ),
         (whole.clone(), now + 31 * DAY, "expired on"),
+        (whole.clone(), now + 4000 * DAY, "CN=root' expired on"),
         (whole.clone(), now - DAY, "is not valid before"),
     ] {
         let error = clusterset.install(&file, at).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
     let bundle = clusterset
-        .install(&[own, namesake.certificate.clone(), whole].concat(), now + DAY)
+        .install(
+            &[own, namesake.certificate.clone(), whole].concat(),
+            now - Duration::from_secs(60),
+        )
         .unwrap();
     assert!(bundle.ends_with(&root.certificate) && !bundle.contains(&namesake.certificate));
     let summary = chain::summary(&saved::certificates(bundle.as_bytes()).unwrap()).unwrap();

@@ -7,6 +7,7 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints, Pars
 
 use super::ChainError;
 use crate::cert;
+use crate::issue::CLOCK_SKEW_MAX;
 use crate::spiffe::TrustDomain;
 
 const RENAMED: &str =
@@ -25,7 +26,8 @@ pub(super) fn check(
         let at = cert.validity().not_after.to_string();
         return Err(ChainError::Expired { name, at });
     }
-    if now < validity.not_before {
+    // A CA may not backdate, and its clock may be ahead.
+    if now + CLOCK_SKEW_MAX < validity.not_before {
         let at = cert.validity().not_before.to_string();
         return Err(ChainError::NotYetValid { name, at });
     }
