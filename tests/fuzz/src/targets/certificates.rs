@@ -5,10 +5,11 @@
 //! - PEM data is read, written and read to the same value.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
 use tombolo_trust::bundle::{certs_from_pem, certs_to_pem, keys_from_pem};
+use tombolo_trust::foreign::{self, Bundle};
 use tombolo_trust::wrap::{KEK_LEN, Kek, unwrap};
 use tombolo_trust::{
     CertificateDer, Fingerprint, Intermediate, Root, Serial, SpiffeId, TrustState, Usage, cert,
@@ -115,6 +116,24 @@ fn chain(certs: &[CertificateDer<'_>]) {
     let Some((leaf, extra)) = certs.split_first() else {
         return assert!(claimed.is_err());
     };
+    let domain = known
+        .trust
+        .trust_domain()
+        .as_str()
+        .parse()
+        .expect("a trust domain");
+    let bundles = Arc::new([(domain, vec![fixtures::ROOT.to_vec()])].into());
+    // Another clusterset does not know the evictions of this one.
+    if let Ok(proof) = foreign::verify(leaf, extra, &bundles, known.now, Usage::Client) {
+        let identity = (
+            proof.id.to_string(),
+            cert::fingerprint(leaf).expect("the certificate is valid"),
+        );
+        assert!(
+            known.identities.contains(&identity) || leaf.as_ref() == fixtures::EVICTED[0],
+            "{identity:?} must not be proven"
+        );
+    }
     for usage in [Usage::Client, Usage::Server] {
         match verify_chain(leaf, extra, known.now, &known.trust, usage) {
             Ok(id) => {
@@ -144,6 +163,10 @@ fn one(der: &CertificateDer<'_>) {
 }
 
 fn pem(text: &[u8]) {
+    if let Err(error) = Bundle::parse(text) {
+        let length = error.to_string().len();
+        assert!(length <= REASON_MAX, "the message has {length} bytes");
+    }
     if let Ok(certs) = certs_from_pem(text) {
         assert_eq!(
             certs_from_pem(certs_to_pem(&certs).as_bytes()).as_ref(),
