@@ -1,5 +1,7 @@
 //! The contents of the Raft log: batches of commands with the leader's wall clock.
 
+mod external;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -8,6 +10,8 @@ use tombolo_clusterset::drain::{Schedule, StepTally};
 use tombolo_clusterset::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
+
+pub use external::{BundleEndpoint, ExternalChange};
 
 /// The commands of one log entry, applied in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -228,6 +232,7 @@ pub enum Command {
         name: OperatorName,
         by: OperatorName,
     },
+    External(ExternalChange),
     Rotate {
         step: RotationStep,
         force: bool,
@@ -284,6 +289,7 @@ impl Command {
             Self::CreateClusterset { .. }
                 | Self::AddOperator { .. }
                 | Self::Evict { .. }
+                | Self::External(_)
                 | Self::Leave { .. }
                 | Self::Rotate { .. }
                 | Self::RevokeToken { .. }

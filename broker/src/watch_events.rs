@@ -124,7 +124,7 @@ fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
 
 /// The changes that a watcher at `revision` does not have yet. A new stream always gets the running drill, which clients
 /// do not cache. It also gets what the cache may lack because an older release wrote it: the broker list, the settings of
-/// members, and confinements.
+/// members, confinements, and the bundles of other trust domains.
 #[must_use]
 pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
@@ -133,6 +133,11 @@ pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_s
         let with_settings = state.members.values().filter(|member| member.has_settings());
         keys.extend(with_settings.map(|member| EntryKey::Member(member.view.id.clone())));
         keys.extend(state.confined.keys().cloned().map(EntryKey::Confinement));
+        let with_domains = state
+            .trust
+            .iter()
+            .filter(|trust| !trust.external.domains.is_empty());
+        keys.extend(with_domains.map(|_| EntryKey::Trust));
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));
     }
@@ -177,6 +182,14 @@ pub fn all_keys(state: &State) -> BTreeSet<EntryKey> {
 /// The trust bundle for members.
 #[must_use]
 pub fn bundle(trust: &Trust) -> v1::TrustBundle {
+    let foreign = trust
+        .external
+        .domains
+        .iter()
+        .map(|(domain, record)| v1::ForeignBundle {
+            domain: domain.to_string(),
+            roots: record.roots.clone(),
+        });
     v1::TrustBundle {
         trust_domain: trust.trust_domain.to_string(),
         roots: trust
@@ -190,6 +203,7 @@ pub fn bundle(trust: &Trust) -> v1::TrustBundle {
             .map(|denied| Bytes::copy_from_slice(denied.key.as_bytes()))
             .collect(),
         revision: trust.revision,
+        foreign: foreign.collect(),
     }
 }
 

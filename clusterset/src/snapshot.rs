@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol};
 use crate::export::{ServicePort, ServiceSpec};
+use crate::foreign::ForeignBundles;
 use crate::locality::Locality;
 use crate::name::{ClusterId, Label, ServiceKey};
 use crate::policy::LossPolicy;
@@ -222,6 +223,8 @@ pub struct Snapshot {
     pub roots: Vec<Vec<u8>>,
     /// SHA-256 hashes of the subject public key info of all denied intermediates.
     pub denied: Vec<[u8; 32]>,
+    /// The roots of other trust domains.
+    pub foreign: ForeignBundles,
     /// Trust domain of the clusterset.
     pub trust_domain: String,
 }
@@ -243,6 +246,7 @@ impl Snapshot {
             policies: SharedMap::new(),
             roots: Vec::new(),
             denied: Vec::new(),
+            foreign: ForeignBundles::default(),
             trust_domain: String::new(),
         }
     }
@@ -261,6 +265,7 @@ impl Snapshot {
             trust_domain: self.trust_domain.clone(),
             roots: self.roots.clone(),
             denied: self.denied.clone(),
+            foreign: self.foreign.clone(),
         }
     }
 

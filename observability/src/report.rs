@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::edges::{Edge, Edges, Traffic};
 use tombolo_clusterset::snapshot::Import;
+use tombolo_clusterset::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, Link, Readiness, ServiceKey};
 use tombolo_traffic::Policies;
 use tombolo_traffic::decide::{Availability, shares};
@@ -26,6 +27,8 @@ pub struct Report {
     pub links: BTreeMap<ClusterId, LinkReport>,
     /// The services that callers there know, with their endpoints in each cluster.
     pub services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
+    /// The clusters that accept only a share of their calls, with that share in percent.
+    pub drained: BTreeMap<ClusterId, u8>,
     /// The rules there that share requests among backends.
     pub splits: Vec<Split>,
     /// The traffic since the process began.
@@ -113,6 +116,13 @@ impl Report {
                 )
             });
             self.services.insert(service.key.clone(), clusters.collect());
+            let shares = service
+                .clusters
+                .iter()
+                .map(|(id, cluster)| (id, cluster.steering.accepted_percent));
+            let drained = shares.filter(|(_, percent)| *percent < ALL_PERCENT);
+            self.drained
+                .extend(drained.map(|(id, percent)| (id.clone(), percent)));
         }
     }
 

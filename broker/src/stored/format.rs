@@ -8,6 +8,7 @@
 //! | 4 | drills of kind `http-fault` |
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
 //! | 6 | drains, settings and labels of clusters, confinements |
+//! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -19,7 +20,7 @@ use tombolo_clusterset::{Drill, DrillKind};
 
 use super::Outcome;
 use crate::command::Command;
-use crate::state::{Member, Refusal, State};
+use crate::state::{ExternalRefusal, Member, Refusal, State};
 
 /// The format that every release reads.
 pub const FIRST: u32 = 1;
@@ -39,8 +40,11 @@ const OPERATORS: u32 = 5;
 /// Adds drains, the settings and labels of clusters, and confinements.
 const STEERING: u32 = 6;
 
+/// Adds trust beyond the clusterset.
+const EXTERNAL_TRUST: u32 = 7;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = STEERING;
+pub const FORMAT: u32 = EXTERNAL_TRUST;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -79,6 +83,7 @@ fn of_command(command: &Command) -> u32 {
         | Command::ReportDrain { .. }
         | Command::SetCluster { .. }
         | Command::Confine { .. } => STEERING,
+        Command::External(_) => EXTERNAL_TRUST,
         _ => FIRST,
     }
 }
@@ -112,10 +117,16 @@ pub fn format_of_state(state: &State) -> u32 {
     let has_settings = state.members.values().any(Member::has_settings);
     let steering =
         (has_settings || !state.drains.is_empty() || !state.confined.is_empty()).then_some(STEERING);
+    let external = state
+        .trust
+        .iter()
+        .filter(|trust| !trust.external.is_empty())
+        .map(|_| EXTERNAL_TRUST);
     members
         .chain(drills)
         .chain(operators)
         .chain(steering)
+        .chain(external)
         .max()
         .unwrap_or(FIRST)
 }
@@ -139,6 +150,7 @@ pub fn limit(command: &mut Command, format: u32) {
 pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
     let refused = |command: &Command| {
         Outcome::from(Err(match of_command(command) {
+            EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
             STEERING => Refusal::SteeringNeedsUpgrade,
             _ => Refusal::DrillNeedsUpgrade,

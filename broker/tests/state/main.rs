@@ -4,6 +4,7 @@
 mod commands;
 mod drains;
 mod drills;
+mod external;
 mod group;
 mod joining;
 mod log;

@@ -77,7 +77,9 @@ fn by_group(offers: &[Offer], serves: impl Fn(&Offer) -> bool, demand: Demand, l
         let needed = demand.endpoints * usize::from(DEFAULT_WEIGHT) * spilled as usize;
         let room = |group: &&[usize]| {
             let endpoints = group.iter().map(size).sum::<usize>() * SHARE_ALL as usize;
-            part(endpoints, needed, SHARE_ALL.into()).min(capacity(group))
+            // A capacity is a share of all flows, not only of the spilled ones.
+            let most = part(capacity(group) as usize, spilled as usize, load.into());
+            part(endpoints, needed, SHARE_ALL.into()).min(most)
         };
         let rooms: Vec<u32> = groups.iter().skip(preferred).map(room).collect();
         loads.truncate(preferred);

@@ -216,7 +216,7 @@ fn a_cluster_with_few_ready_endpoints_passes_flows_on() {
     assert_eq!(shares(&alone, Scope::Clusterset, ""), [(Region, 1, 10_000)]);
     let world = alone.member("a", "us").serves("a", of_thirty(3));
     let world = world.member("b", "us").serves("b", of_thirty(30));
-    let expected = [(Region, 1, 666), (Remote(0), 3, 2_000), (Remote(1), 30, 7_334)];
+    let expected = [(Region, 1, 666), (Remote(0), 3, 849), (Remote(1), 30, 8_485)];
     assert_eq!(shares(&world, Scope::Clusterset, ""), expected);
 
     let mut scaling_up = world.clone();

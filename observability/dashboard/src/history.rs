@@ -58,6 +58,8 @@ pub(crate) struct State {
     pub(crate) clusters: BTreeMap<ClusterId, bool>,
     pub(crate) links: BTreeMap<(ClusterId, ClusterId), LinkReport>,
     pub(crate) services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
+    /// The accepted share of each cluster that does not accept all its calls, in percent.
+    pub(crate) drained: BTreeMap<ClusterId, u8>,
     pub(crate) splits: BTreeMap<(ClusterId, String), Split>,
     pub(crate) edges: BTreeMap<Edge, EdgeTraffic>,
     /// The newest first.
@@ -155,6 +157,7 @@ impl History {
                 }
             }
         }
+        state.drained.extend(report.drained);
         state.splits.extend(
             report
                 .splits

@@ -105,7 +105,7 @@ fn clusters(state: &State) -> Vec<Cluster<'_>> {
             name,
             answers: *answers,
             is_unreachable: is_unreachable.get(name) == Some(&true),
-            accepted_percent: None,
+            accepted_percent: state.drained.get(name).copied(),
             served_rate: served.get(name).copied().unwrap_or_default(),
             health: Health::of(&ended, state),
             error_share: ended.error_share(),

@@ -3,16 +3,17 @@
 mod stage;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Finished, Running, eventually, within};
+use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, within};
 
 use self::stage::{Call, Stage, Stoppable, call};
 use crate::brokers::leader;
-use crate::client::LIMIT;
+use crate::client::{LIMIT, curl};
 use crate::{AKS, EKS, GKE};
 
 /// All callers know a new share after this time.
@@ -69,6 +70,8 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
     let down = shares_during(&stage, || drain(&stage, "8s"));
     let status = stage.clusterset.tombolo(&["status"]).stdout;
     assert!(status.contains("drained"), "{status}");
+    let for_the_live_page = curl(SocketAddr::from(([127, 13, 0, 2], 7422)), "/traffic", &[]);
+    assert_eq!(for_the_live_page.json()["drained"], json!({ AKS: 0 }));
     let up = shares_during(&stage, || {
         stage.clusterset.tombolo(&["undrain", AKS, "-o", "json"])
     });
@@ -88,15 +91,22 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
                 let in_aks = calls
                     .clone()
                     .filter(|(_, answer)| answer.as_deref().ok() == Some(AKS));
-                in_aks.count() as f64 * 100.0 / calls.count() as f64
+                MeasuredShare {
+                    hits: in_aks.count(),
+                    calls: calls.count(),
+                }
             };
             let (local, remote) = (local.each_ref().map(share), remote.each_ref().map(share));
             println!(
-                "intended {intended} %; without and with a sidecar: {local:.1?} from AKS, {remote:.1?} from GKE"
+                "intended {intended} %; without and with a sidecar: {local:?} from AKS, {remote:?} from GKE"
             );
-            assert!(local.iter().all(|share| (share - intended as f64).abs() <= 5.0));
+            assert!(local.iter().all(|share| share.is_near(intended)));
             // GKE may prefer EKS anyway.
-            assert!(remote.iter().all(|share| *share <= intended as f64 + 5.0));
+            assert!(
+                remote
+                    .iter()
+                    .all(|share| share.is_near(intended) || share.percent() < intended as f64)
+            );
         }
     }
 }

@@ -2,7 +2,9 @@
 
 mod access;
 mod brokers;
+mod ca;
 mod client;
+mod domains;
 mod drains;
 mod drills;
 mod first_use;

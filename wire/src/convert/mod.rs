@@ -9,6 +9,7 @@ mod drain;
 mod drill;
 mod edges;
 mod endpoints;
+pub mod foreign;
 mod interest;
 mod listener;
 mod service;

@@ -1,5 +1,7 @@
 //! The Operator service, for operators and their tools.
 
+mod chains;
+mod domains;
 mod operators;
 mod root;
 mod steering;
@@ -296,6 +298,61 @@ impl Operator for OperatorService {
             false => administrator(&self.broker, &request).await?,
         };
         self.rotate(&name, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn external_trust(
+        &self,
+        request: Request<v1::ExternalTrustRequest>,
+    ) -> Result<Response<v1::ExternalTrustReply>, Status> {
+        operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        self.external().map(Response::new)
+    }
+
+    async fn request_chain(
+        &self,
+        request: Request<v1::RequestChainRequest>,
+    ) -> Result<Response<v1::RequestChainReply>, Status> {
+        administrator(&self.broker, &request).await?;
+        self.chain_request().map(Response::new)
+    }
+
+    async fn install_chain(
+        &self,
+        request: Request<v1::InstallChainRequest>,
+    ) -> Result<Response<v1::CertifiedRoot>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.install(&by, &request.get_ref().certificates)
+            .await
+            .map(Response::new)
+    }
+
+    async fn uninstall_chains(
+        &self,
+        request: Request<v1::UninstallChainsRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.uninstall(&by).await.map(Response::new)
+    }
+
+    async fn add_domain(
+        &self,
+        request: Request<v1::AddDomainRequest>,
+    ) -> Result<Response<v1::TrustedDomain>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.trust_domain(&by, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn remove_domain(
+        &self,
+        request: Request<v1::RemoveDomainRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.distrust_domain(&by, &request.get_ref().domain)
+            .await
+            .map(Response::new)
     }
 
     async fn issue_certificate(

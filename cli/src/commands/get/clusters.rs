@@ -184,7 +184,8 @@ mod tests {
             serde_json::to_value(&items[1]).expect("json"),
             serde_json::json!({
                 "id": "west", "region": "eu", "zone": "eu-1", "network": "west", "dns": "127.11.0.10:5353",
-                "gateway": "127.11.0.2:7443", "gateways": ["127.11.0.2:7443"], "lease": "alive"
+                "gateway": "127.11.0.2:7443", "gateways": ["127.11.0.2:7443"], "lease": "alive",
+                "accepted_percent": 100, "drain_running": false, "weight": 100, "cost": null, "labels": {}
             })
         );
     }

@@ -214,6 +214,13 @@ fn gateway_slice_lists_only_served_ports_with_ready_endpoints() {
         "the port of another service is not listed"
     );
     serve(&mut import, "far", vec![slice("a", &ports, &["10.2.0.1!"])]);
+    let ending = SliceFixture::new(import.clone(), &[("far", "wan")]);
+    assert_eq!(
+        ending.gateway().len(),
+        1,
+        "a terminating endpoint is better than none"
+    );
+    serve(&mut import, "far", vec![slice("a", &ports, &["10.2.0.1-"])]);
     assert_eq!(
         SliceFixture::new(import, &[("far", "wan")]).gateway(),
         [] as [&str; 0]

@@ -13,16 +13,7 @@ use super::browser::Browser;
 /// Must stay text.
 const MARKUP: &str = "<img src=x>";
 
-/// Lets two clusters of each picture drain.
-const DRAINS: &str = "const fetched = fetch;
-    window.fetch = async (url) => {
-        const picture = await (await fetched(url)).json();
-        picture.map.clusters[1].accepted_percent = 40;
-        picture.map.clusters[2].accepted_percent = 0;
-        return Response.json(picture);
-    };";
-
-/// The first cluster is lost. Each other one calls itself and a further one.
+/// The first cluster is lost, and the next two drain. Each other one calls itself and a further one.
 #[derive(Debug)]
 struct MadeUp {
     clusters: u64,
@@ -51,8 +42,8 @@ impl MadeUp {
                 { "requests": requests, "errors": if to == 8 { requests / 10 } else { 0 }, "durations": durations },
             ])
         });
-        let report =
-            json!({ "cluster": name(from), "links": serde_json::Map::from_iter(links), "edges": edges });
+        let drained = json!({ name(1): 40, name(2): 0 });
+        let report = json!({ "cluster": name(from), "links": serde_json::Map::from_iter(links), "edges": edges, "drained": drained });
         serde_json::from_value(report).expect("a valid report")
     }
 }
@@ -87,7 +78,6 @@ fn the_map_shows_losses_and_drains_without_overlaps() {
         let url = page.url();
         let server = runtime.spawn(page.serve());
         let browser = Browser::open(&url);
-        browser.run(DRAINS);
         for text in ["unreachable", "draining, accepts 40 %", "drained"] {
             browser.wait_for("#map", text);
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed, tools_image};
-use tombolo_test_support::{eventually, throughout};
+use tombolo_test_support::{MeasuredShare, eventually, throughout};
 
 use crate::callers::Callers;
 use crate::{TIMEOUT, apply, get, run, start_joined};
@@ -97,10 +97,13 @@ fn check_shares(installation: &Installation, callers: &[Callers<'_>; 2], command
     for (intended, counts) in counts {
         let shares = [0, 1].map(|caller| {
             let statuses = &statuses[caller][counts[0][caller]..counts[counts.len() - 1][caller]];
-            statuses.iter().filter(|status| *status == IN_ONE).count() as f64 * 100.0 / statuses.len() as f64
+            MeasuredShare {
+                hits: statuses.iter().filter(|status| *status == IN_ONE).count(),
+                calls: statuses.len(),
+            }
         });
-        println!("intended {intended} %; without and with a sidecar: {shares:.1?}");
-        assert!(shares.iter().all(|share| (share - intended as f64).abs() <= 5.0));
+        println!("intended {intended} %; without and with a sidecar: {shares:?}");
+        assert!(shares.iter().all(|share| share.is_near(intended)));
     }
 }
 
