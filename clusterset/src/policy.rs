@@ -68,7 +68,8 @@ pub fn prefers_cheapest(spec: &ServiceSpec) -> bool {
 /// Whether a drain of the exporting cluster moves the calls to this export.
 #[must_use]
 pub fn follows_drains(spec: &ServiceSpec) -> bool {
-    !has_annotation(spec, DRAIN_ANNOTATION, "false")
+    let value = spec.annotations.get(DRAIN_ANNOTATION);
+    value.is_none_or(|value| !value.eq_ignore_ascii_case("false"))
 }
 
 /// The value of [`MIN_READY_ANNOTATION`], if it is valid.
@@ -93,7 +94,9 @@ pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(St
             MIN_READY_ANNOTATION if parse_min_ready(value).is_none() => {
                 "use a number of endpoints, such as \"10\""
             }
-            DRAIN_ANNOTATION if !["true", "false"].contains(&value.as_str()) => "use \"true\" or \"false\"",
+            DRAIN_ANNOTATION if !["true", "false"].contains(&value.to_ascii_lowercase().as_str()) => {
+                "use \"true\" or \"false\""
+            }
             FAILOVER_ANNOTATION => "put it into the annotations of the Service",
             _ => return None,
         };

@@ -113,6 +113,10 @@ impl FromStr for Cost {
     /// Rounds to six decimal places.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim().parse::<f64>() {
+            Ok(units) if units > 0.0 && units * (COST_PARTS as f64) < 1.0 => Err(format!(
+                "'{}' is too small, because a cost has six decimal places; use a smaller unit",
+                excerpt(text)
+            )),
             Ok(units) if (0.0..=1e9).contains(&units) => Ok(Self((units * COST_PARTS as f64).round() as u64)),
             _ => Err(format!(
                 "'{}' is not a cost; use a number from 0 to 1000000000, for example 1 or 0.0416",

@@ -165,12 +165,12 @@ fn drains_are_refused_with_a_reason() {
     check(&mut log, drain("nobody", &[0], false), "not a member");
     check(&mut log, drain("east", &[0, 50], false), "the steps must fall");
     assert!(
-        refuse(&[drain("west", &[0], true)], FORMAT - 1).is_some(),
+        refuse(&[drain("west", &[0], true)], 5).is_some(),
         "older brokers cannot read it"
     );
-    assert!(format_of_state(&log.state) < FORMAT);
+    assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), FORMAT);
+    assert_eq!(format_of_state(&log.state), 6);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,

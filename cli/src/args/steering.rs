@@ -37,7 +37,7 @@ pub(crate) struct Undrain {
     /// Accept all calls at once
     #[arg(long, conflicts_with_all = ["steps", "step_duration", "error_budget"])]
     pub(crate) now: bool,
-    /// The accepted share in each step, for example 10,50,100; default: the steps of the drain, backwards
+    /// The accepted share in each step, for example 10,50,100; default: steps as large as those of the drain
     #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
     pub(crate) steps: Vec<u8>,
     /// How long each step lasts; default: as in the drain

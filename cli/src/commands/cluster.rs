@@ -1,6 +1,6 @@
 //! `tombolo cluster set`: the weight, cost and labels of a cluster.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tombolo_wire::convert::label_messages;
 use tombolo_wire::v1;
 
@@ -11,6 +11,16 @@ use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
 
 pub(crate) async fn set(target: &Target, args: ClusterSet) -> Result<()> {
+    let is_member = View::gather(target)
+        .await?
+        .records
+        .members
+        .contains_key(&args.cluster);
+    ensure!(
+        is_member,
+        "there is no cluster {}; see `tombolo get clusters`",
+        args.cluster
+    );
     let request = v1::SetClusterRequest {
         cluster: args.cluster.to_string(),
         weight: args.weight,

@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode> {
     let mut watched = Watched::open(target, args.cluster).await?;
-    if !args.steps.is_sorted_by(|a, b| a > b) {
+    if !args.steps.is_sorted_by(|a, b| a > b) || args.steps == [ALL_PERCENT] {
         bail!("the steps of a drain must fall, such as 90,50,0");
     }
     // A repeated command continues where the cluster is.
@@ -78,13 +78,26 @@ pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<Exit
     watched.watch().await
 }
 
-/// The schedule of an undrain. By default it passes the shares of the `last` drain.
+/// The schedule of an undrain. By default each step moves as many calls as that step of the `last` drain.
 fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<Schedule> {
     if !args.steps.is_sorted_by(|a, b| a < b) {
         bail!("the steps of an undrain must rise, such as 10,50,100");
     }
     let steps: BTreeSet<u8> = match args.steps.as_slice() {
-        [] => last.schedule.steps.iter().copied().chain([ALL_PERCENT]).collect(),
+        [] => {
+            let mirrored = |step: &u8| match last.lowers_share() {
+                true => (ALL_PERCENT - step)
+                    .saturating_add(accepted_percent)
+                    .min(ALL_PERCENT),
+                false => *step,
+            };
+            last.schedule
+                .steps
+                .iter()
+                .map(mirrored)
+                .chain([ALL_PERCENT])
+                .collect()
+        }
         steps => steps.iter().copied().collect(),
     };
     let steps: Vec<u8> = steps

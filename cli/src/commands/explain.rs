@@ -126,7 +126,7 @@ struct ServiceExplanation {
     ips: Vec<IpAddr>,
     /// Null if the export records are not available.
     merge: Option<Merge>,
-    /// Exporting clusters that `from` imports from, nearest first.
+    /// Exporting clusters that `from` imports from, in the order of preference.
     clusters: Vec<Exporter>,
     /// Exporting clusters that `from` does not import from, with the reason.
     not_imported: Vec<NotImported>,
@@ -260,6 +260,8 @@ fn explain_service(
     let reason = |cluster: &ClusterId| {
         let why = if records.grants.may_import(&key, cluster, &observed.cluster) {
             "not granted, or not synchronised yet; see `tombolo grant list`"
+        } else if records.grants.confined.contains_key(&key.namespace) {
+            "the namespace is confined, or this cluster has no grant; see `tombolo grant list`"
         } else {
             "this cluster has no grant for it; see `tombolo grant list`"
         };

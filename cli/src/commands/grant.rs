@@ -163,10 +163,43 @@ fn confined_text(records: &BrokerRecords, namespace: &Namespace, label: &str) ->
         Some(value) => format!("\n  {label}={value}: {}", clusters.join(", ")),
         None => format!("\n  without {label}, so each alone: {}", clusters.join(", ")),
     });
-    format!(
+    let groups = format!(
         "calls to the services of {namespace} stay within these groups:{}",
         lines.collect::<String>()
-    )
+    );
+    [groups]
+        .into_iter()
+        .chain(losses(records, namespace))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// A warning for each cluster that cannot call all services of `namespace`.
+fn losses(records: &BrokerRecords, namespace: &Namespace) -> Vec<String> {
+    let exports = records
+        .exports
+        .keys()
+        .filter(|(key, _)| key.namespace == *namespace);
+    let exports: Vec<_> = exports.collect();
+    if exports.is_empty() {
+        return vec![format!("warning: no cluster exports a service of {namespace}")];
+    }
+    let of_cluster = |importer| {
+        let by_service = exports.chunk_by(|a, b| a.0 == b.0);
+        let lost = by_service.filter(|exports| {
+            !exports
+                .iter()
+                .any(|(key, by)| records.grants.may_import(key, by, importer))
+        });
+        let lost: Vec<_> = lost.map(|exports| &exports[0].0).collect();
+        (!lost.is_empty()).then(|| {
+            format!(
+                "warning: {importer} cannot call {}",
+                tombolo_clusterset::shortened_list(&lost, 10)
+            )
+        })
+    };
+    records.members.keys().filter_map(of_cluster).collect()
 }
 
 fn confined(grants: &Grants) -> Vec<Confinement> {

@@ -34,7 +34,8 @@ pub(super) fn harm<'a>(drain: &Drain, mut services: impl Iterator<Item = &'a Ser
         let must_move = drain.lowers_share() && !drain.staying.contains(service);
         (must_move && keeps_too_many(now, accepted, budget.steps().max(KEPT_TOLERANCE))).then(|| {
             format!(
-                "the other clusters do not take the calls to {service}: {} served {} of {}, although it accepts {accepted} %",
+                "the other clusters do not take the calls to {service}: {} served {} of {}, although it accepts {accepted} %. \
+                 They refuse or delay connections (see `tombolo explain {service}`), or a route asks for endpoints that they lack (see `tombolo explain request`)",
                 drain.cluster, now.kept, now.calls
             )
         })

@@ -38,7 +38,10 @@ impl fmt::Display for Obstacle {
                 f,
                 "the other exporters are lost, drained, or without a ready endpoint for port {port}/{protocol}"
             ),
-            Self::NotGranted(caller) => write!(f, "no other exporter grants it to {caller}"),
+            Self::NotGranted(caller) => write!(
+                f,
+                "a grant or confinement keeps {caller} from the other exporters"
+            ),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 mod stage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -81,8 +81,11 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
         .iter()
         .chain(&remote)
         .for_each(|calls| assert_no_failure(calls));
-    for seen in [down, up] {
-        assert!(seen.keys().eq(&[0, 50, 90, 100]), "{seen:?}");
+    for (seen, first_step) in [(down, 90), (up, 10)] {
+        assert!(
+            seen.keys().eq(&BTreeSet::from([0, first_step, 50, 100])),
+            "{seen:?}"
+        );
         for (intended, (first, last)) in seen {
             let share = |calls: &Vec<Call>| {
                 let calls = calls
@@ -176,7 +179,15 @@ fn calls_prefer_the_cheapest_cluster_within_their_jurisdiction() {
     }
 
     let of_gke = stage.addresses(GKE);
-    stage.run("grant confine shop --by jurisdiction");
+    let confined = stage
+        .clusterset
+        .tombolo(&["grant", "confine", "shop", "--by=jurisdiction"]);
+    assert!(
+        confined
+            .stdout
+            .contains("aks-westeurope cannot call shop/invoices"),
+        "{confined:?}"
+    );
     for cluster in [EKS, GKE] {
         stage.await_answers(cluster, Some(EKS));
     }

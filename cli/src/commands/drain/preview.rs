@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use tombolo_clusterset::drain::{Schedule, outlook};
+use tombolo_clusterset::policy::ineffective_annotation;
 use tombolo_clusterset::{ClusterId, ClusterView, Export};
 
 use super::Watched;
@@ -34,6 +35,8 @@ struct Service {
     obstacle: Option<String>,
     /// False if its export has the annotation `tombolo.io/drain: "false"`.
     follows_drains: bool,
+    /// An annotation of its export that has no effect; else null.
+    warning: Option<String>,
 }
 
 impl Preview {
@@ -73,7 +76,7 @@ impl Preview {
                 (Some(obstacle), _) => paint(Tone::Bad, &format!("stays: {obstacle}")),
                 (None, false) => "stays: its export ignores drains".to_owned(),
                 (None, true) if one.to.is_empty() => "it has no ready endpoint here".to_owned(),
-                (None, true) => String::new(),
+                (None, true) => paint(Tone::Warn, one.warning.as_deref().unwrap_or_default()),
             };
             [one.service.clone(), text_or_dash(&one.to.join(", ")), note]
         });
@@ -84,7 +87,13 @@ impl Preview {
         lines.push(String::new());
         lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
         lines.push(match self.is_possible {
-            true => paint(Tone::Good, &format!("{} can be drained", self.cluster)),
+            true => paint(
+                Tone::Good,
+                &format!(
+                    "{} can be drained, as far as exports and grants show; routes are not checked",
+                    self.cluster
+                ),
+            ),
             false => paint(
                 Tone::Bad,
                 &format!(
@@ -108,7 +117,10 @@ fn services(records: &BrokerRecords, cluster: &ClusterId) -> Vec<Service> {
         let may_import = |by: &ClusterId, to: &ClusterId| records.grants.may_import(key, by, to);
         let outlook = outlook(cluster, &members, exports, may_import);
         let receivers = outlook.iter().flat_map(|outlook| &outlook.receivers);
+        let own = exports.iter().find(|export| export.cluster == *cluster);
+        let ineffective = own.and_then(|export| ineffective_annotation(&export.spec.annotations));
         Service {
+            warning: ineffective.map(|(message, advice)| format!("{message}; {advice}")),
             service: key.to_string(),
             to: receivers.map(ToString::to_string).collect(),
             follows_drains: outlook.is_some(),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tombolo_clusterset::drain::{Drain, End, Tally};
-use tombolo_clusterset::shortened_list;
 use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::{ClusterId, shortened_list};
 
 use super::Watched;
 use crate::output::{Tone, format_duration, paint};
@@ -15,6 +15,9 @@ const NAMED_MAX: usize = 10;
 
 /// A step that is this late gets a line about the reason, milliseconds.
 const LATE_MS: u64 = 4_000;
+
+/// Fewer moved calls than this cannot roll a drain back, so they prove nothing.
+const MOVED_MIN: u64 = 5;
 
 /// What has been printed about a running drain.
 #[derive(Debug, Default)]
@@ -36,8 +39,11 @@ pub(super) struct Outcome {
     accepted_percent: u8,
     /// The baseline first. Empty if no step was needed.
     steps: Vec<Step>,
-    /// Whether calls were counted in the last step.
+    /// Whether the counts show that the moved calls work.
     conclusive: bool,
+    /// Why they do not.
+    #[serde(skip)]
+    doubt: Option<&'static str>,
     /// Services that had no other place.
     staying: Vec<String>,
     /// Members that keep sending calls.
@@ -118,6 +124,25 @@ fn counts_line(drain: &Drain, tally: &Tally) -> String {
     )
 }
 
+/// Why `tallies`, the baseline first, do not show that the moved calls work.
+fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&'static str> {
+    let judged = || tallies.iter().skip(1);
+    let served = judged().flat_map(|tally| &tally.served);
+    let moved: u64 = served
+        .filter(|(id, _)| (*id != cluster) == lowers_share)
+        .map(|(_, calls)| calls)
+        .sum();
+    let calls: u64 = judged().map(|tally| tally.total.calls).sum();
+    let failures: u64 = judged().map(|tally| tally.total.failures).sum();
+    if tallies.last().is_none_or(|last| last.total.calls == 0) {
+        Some("no gateway or sidecar saw a call in the last step")
+    } else if moved < MOVED_MIN {
+        Some("too few calls have moved to judge their new place")
+    } else {
+        (failures > calls / 2).then_some("most calls have failed, so the baseline could hide a fault")
+    }
+}
+
 pub(super) fn outdated_note(members: &[String]) -> Option<String> {
     (!members.is_empty()).then(|| {
         format!(
@@ -137,6 +162,7 @@ impl Outcome {
             accepted_percent: watched.accepted_percent,
             steps: Vec::new(),
             conclusive: false,
+            doubt: None,
             staying: Vec::new(),
             outdated_members: watched.outdated.clone(),
         }
@@ -155,12 +181,14 @@ impl Outcome {
             Some(End::Cancelled) => ("cancelled", None),
             Some(End::Completed) | None => ("completed", None),
         };
+        let doubt = doubt(&drain.cluster, drain.lowers_share(), &drain.tallies);
         Self {
             result,
             reason,
             accepted_percent: drain.accepted_percent(),
             steps: drain.tallies.iter().enumerate().map(step).collect(),
-            conclusive: drain.tallies.last().is_some_and(|last| last.total.calls > 0),
+            conclusive: doubt.is_none(),
+            doubt,
             staying: drain.staying.iter().map(ToString::to_string).collect(),
             ..Self::without_steps(watched)
         }
@@ -186,12 +214,11 @@ impl Outcome {
         let connections: u64 = judged().map(|step| step.connections).sum();
         if self.conclusive {
             lines.push(format!("evidence: the status of {requests} HTTP requests, and whether {connections} connections were accepted"));
-        } else if !self.steps.is_empty() {
-            lines.push(paint(
-                Tone::Warn,
-                "inconclusive: no gateway or sidecar saw a call in the last step",
-            ));
         }
+        lines.extend(
+            self.doubt
+                .map(|doubt| paint(Tone::Warn, &format!("inconclusive: {doubt}"))),
+        );
         if !self.staying.is_empty() {
             let services = shortened_list(&self.staying, NAMED_MAX);
             lines.push(paint(Tone::Warn, &format!("it still gets calls to {services}")));
@@ -203,5 +230,27 @@ impl Outcome {
             ));
         }
         lines.join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_calls_that_moved_and_succeeded_are_evidence() {
+        let [west, east] = ["west", "east"].map(|name| ClusterId::parse(name).expect("valid"));
+        let doubt_after = |lowers_share, in_west: u64, in_east: u64, failures| {
+            let mut step = Tally::default();
+            (step.total.calls, step.total.failures) = (in_west + in_east, failures);
+            step.served = [(west.clone(), in_west), (east.clone(), in_east)].into();
+            doubt(&west, lowers_share, &[Tally::default(), step]).unwrap_or("none")
+        };
+        assert_eq!(doubt_after(true, 10, 10, 1), "none");
+        assert_eq!(doubt_after(false, 20, 0, 0), "none");
+        assert!(doubt_after(true, 0, 0, 0).contains("saw a call"));
+        assert!(doubt_after(true, 20, 4, 0).contains("too few"));
+        assert!(doubt_after(false, 4, 20, 0).contains("too few"));
+        assert!(doubt_after(false, 20, 0, 20).contains("most calls"));
     }
 }

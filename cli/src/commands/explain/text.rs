@@ -30,7 +30,7 @@ pub(super) fn of(explained: &ServiceExplanation) -> String {
         }
     }
     if !clusters.is_empty() {
-        lines.extend([String::new(), paint(Tone::Bold, "Clusters, nearest first")]);
+        lines.extend([String::new(), paint(Tone::Bold, "Clusters, preferred first")]);
         let width = clusters
             .iter()
             .map(|exporter| exporter.cluster.len())
@@ -192,7 +192,7 @@ mod tests {
                when a cluster is lost: degrade\n  \
                TypeConflict: type is ClusterSetIP in west (oldest, wins) but Headless in east\n\
              \n\
-             Clusters, nearest first\n  \
+             Clusters, preferred first\n  \
                west  use: this cluster itself\n  \
                east  use: lease lost, link up (1.5 ms), policy degrade\n\
              \n\

@@ -19,6 +19,7 @@ metadata:
   namespace: shop
   labels:
     kubernetes.io/service-name: checkout
+    version: v1
 addressType: IPv4
 ports:
   - name: http
@@ -30,6 +31,21 @@ endpoints:
       ready: true
     zone: us-east-1a
     nodeName: eks-us-east-1-node-1
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata:
+  name: checkout-2
+  namespace: shop
+  labels:
+    kubernetes.io/service-name: checkout
+    version: v2
+addressType: IPv4
+ports:
+  - name: http
+    protocol: TCP
+    port: 8080
+endpoints:
   - addresses: [127.12.1.2]
     conditions:
       ready: true

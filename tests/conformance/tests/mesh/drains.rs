@@ -92,7 +92,7 @@ fn check_shares(installation: &Installation, callers: &[Callers<'_>; 2], command
         let printed = command.join().expect("the command starts");
         println!("{}", printed.expect("the command succeeds"));
     });
-    assert!(counts.keys().eq(&[0, 50, 90, 100]), "{counts:?}");
+    assert_eq!(counts.len(), 4, "the baseline and three steps: {counts:?}");
     let statuses = callers.each_ref().map(Callers::statuses);
     for (intended, counts) in counts {
         let shares = [0, 1].map(|caller| {

@@ -1,6 +1,8 @@
 //! A view equals the committed state at its revision: members, exports, grants and leases.
 
+use tombolo_broker::state::State;
 use tombolo_clusterset::Lease;
+use tombolo_clusterset::policy::Grants;
 
 use super::{Invariant, View};
 use crate::environment::Fact;
@@ -51,11 +53,27 @@ impl Invariant for Leases {
                 "c{cluster} has other exports at revision {revision} than were committed"
             ));
         }
-        if watched.grants != state.grants {
+        if watched.grants != announced_grants(state) {
             return Err(format!(
                 "c{cluster} has other grants at revision {revision} than were committed"
             ));
         }
         Ok(())
+    }
+}
+
+/// The explicit grants, and those that follow from confinements.
+fn announced_grants(state: &State) -> Grants {
+    let exported = state
+        .all_exports()
+        .map(|record| (&record.export.key, &record.export.cluster));
+    let explicit = state.grants.by_export.keys().map(|(key, by)| (key, by));
+    let grants = exported
+        .chain(explicit)
+        .filter_map(|(key, by)| Some(((key.clone(), by.clone()), state.importers(key, by)?)));
+    Grants {
+        by_export: grants.collect(),
+        reserved: state.grants.reserved.clone(),
+        confined: state.confined.clone(),
     }
 }
