@@ -167,7 +167,7 @@ fn pure_crates_do_no_io() {
 }
 
 /// The modules of the proxy. Each may only import those after it.
-const PROXY: [&str; 19] = [
+const PROXY: [&str; 20] = [
     "drill",
     "inbound",
     "outbound",
@@ -180,6 +180,7 @@ const PROXY: [&str; 19] = [
     "telemetry",
     "faults",
     "mux",
+    "foreign",
     "mtls",
     "codec",
     "stream",
