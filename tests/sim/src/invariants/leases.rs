@@ -53,7 +53,7 @@ impl Invariant for Leases {
                 "c{cluster} has other exports at revision {revision} than were committed"
             ));
         }
-        if watched.grants != announced_grants(state) {
+        if watched.grants != announced_grants(&state) {
             return Err(format!(
                 "c{cluster} has other grants at revision {revision} than were committed"
             ));
