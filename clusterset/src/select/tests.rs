@@ -596,6 +596,10 @@ proptest! {
         let nothing_ejected = plan.tiers.iter().all(|tier| tier.rank != Rank::Unhealthy);
         if best.share == SHARE_ALL {
             prop_assert!(best.candidates.contains(first), "{first:?} before {best:?}");
+        } else if !best.rank.is_own() {
+            // Equally near clusters share the flows that fail over.
+            let mut sharing = plan.tiers.iter().filter(|tier| tier.share > 0);
+            prop_assert!(sharing.any(|tier| tier.candidates.contains(first)), "{first:?} has no share");
         } else if nothing_ejected {
             prop_assert!(best.rank == Rank::Zone && first.cluster == world.snapshot.cluster, "{first:?} before {best:?}");
         }
