@@ -125,7 +125,8 @@ async fn pods_with_and_without_a_sidecar_are_listed_with_reasons() {
             )
             .await;
             let listed = listed.unwrap();
-            if states(&listed) == expected {
+            // There is no line if the first listing takes longer than the wait.
+            if states(&listed) == expected && !progress.lines().is_empty() {
                 return listed;
             }
         }
