@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use kube::api::{Api, DeleteParams, PostParams};
+use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::wait::await_condition;
 use kube::runtime::watcher::{self, Event, watcher};
@@ -23,6 +23,12 @@ use crate::probe_pod::{ProbeReport, ProbeRequest};
 
 /// Timeout for a probe pod, including the image pull.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Selects the pods of the Deployment.
+const POD_LABELS: &str = "app.kubernetes.io/name=tombolo,app.kubernetes.io/component=cluster";
+
+/// A replaced pod ends within this time, unless its node is lost.
+const ENDING_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Runs the checks `probe_request` in a pod.
 ///
@@ -92,7 +98,7 @@ pub(crate) async fn run_pod(cluster: &Cluster, pod: &Pod, within: Duration) -> R
     }
 }
 
-/// Waits until all replicas of the current version are available, and reports the reasons for delays.
+/// Waits until all replicas of the current version are available and the replaced ones have ended, and reports the reasons for delays.
 ///
 /// # Errors
 /// [`Error::Stuck`] if a pod needs a change by the user to start, [`Error::Late`] after `within`.
@@ -105,7 +111,8 @@ pub(crate) async fn wait_for_rollout(
     let mut last = String::new();
     let waited = timeout(within, watch_rollout(cluster, namespace, progress, &mut last)).await;
     match waited {
-        Ok(outcome) => outcome,
+        Ok(Ok(())) => wait_for_ending_pods(cluster, namespace, progress).await,
+        Ok(Err(error)) => Err(error),
         Err(_) => Err(Error::Late {
             what: "the rollout of Deployment tombolo".to_owned(),
             seconds: within.as_secs(),
@@ -114,6 +121,37 @@ pub(crate) async fn wait_for_rollout(
             ),
         }),
     }
+}
+
+/// A replaced gateway still carries flows. They must not lose the gateway at their other end too, when the user goes on with the
+/// next cluster.
+async fn wait_for_ending_pods(
+    cluster: &Cluster,
+    namespace: &str,
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    let api: Api<Pod> = Api::namespaced(cluster.watching(), namespace);
+    let pods = api.list(&ListParams::default().labels(POD_LABELS)).await;
+    let pods = pods.map_err(|error| Error::api(format!("list the pods of {namespace}"), &error))?;
+    let all_gone = async {
+        for pod in pods
+            .iter()
+            .filter(|pod| pod.metadata.deletion_timestamp.is_some())
+        {
+            let name = pod.metadata.name.as_deref().unwrap_or_default();
+            progress.waiting(&format!("the replaced pod {name} is ending"));
+            let gone = await_condition(api.clone(), name, |pod: Option<&Pod>| pod.is_none()).await;
+            gone.map_err(|error| watch_failed(&format!("the pod {namespace}/{name}"), &error))?;
+        }
+        Ok(())
+    };
+    let waited = timeout(ENDING_TIMEOUT, all_gone).await;
+    waited.unwrap_or_else(|_| {
+        progress.action_required(&format!(
+            "a replaced pod does not end; check `kubectl -n {namespace} get pods -o wide`"
+        ));
+        Ok(())
+    })
 }
 
 async fn watch_rollout(
@@ -125,8 +163,7 @@ async fn watch_rollout(
     let deployments: Api<Deployment> = Api::namespaced(cluster.watching(), namespace);
     let pods: Api<Pod> = Api::namespaced(cluster.watching(), namespace);
     let by_name = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
-    let by_label = watcher::Config::default()
-        .labels("app.kubernetes.io/name=tombolo,app.kubernetes.io/component=cluster");
+    let by_label = watcher::Config::default().labels(POD_LABELS);
     let mut deployments = pin!(watcher(deployments, by_name).default_backoff());
     let mut pods = pin!(watcher(pods, by_label).default_backoff());
     let mut deployment: Option<Deployment> = None;
