@@ -254,25 +254,32 @@ async fn a_server_that_speaks_first_waits_for_a_moment_only() {
 async fn busy_server() -> (SocketAddr, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (open, most) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let (used, most) = (
+        Arc::new(parking_lot::Mutex::new(Vec::new())),
+        Arc::new(AtomicU32::new(0)),
+    );
     let highest = Arc::clone(&most);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (open, highest) = (Arc::clone(&open), Arc::clone(&highest));
+            let (used, highest) = (Arc::clone(&used), Arc::clone(&highest));
+            let stream = stream.into_std().unwrap();
+            let copy = parking_lot::Mutex::new(Some(stream.try_clone().unwrap()));
+            let stream = tokio::net::TcpStream::from_std(stream).unwrap();
             tokio::spawn(async move {
-                let served = AtomicU32::new(0);
                 let answer = service_fn(|_: Request<Incoming>| async {
-                    if served.fetch_add(1, Ordering::SeqCst) == 0 {
-                        highest.fetch_max(open.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                    }
+                    used.lock().extend(copy.lock().take());
                     tokio::time::sleep(Duration::from_millis(5)).await;
+                    let mut used = used.lock();
+                    // The kernel knows of a closed connection before its task does.
+                    used.retain(|stream: &std::net::TcpStream| match stream.peek(&mut [0]) {
+                        Ok(bytes) => bytes > 0,
+                        Err(error) => error.kind() == std::io::ErrorKind::WouldBlock,
+                    });
+                    highest.fetch_max(u32::try_from(used.len()).unwrap(), Ordering::SeqCst);
                     Ok::<_, Infallible>(Response::new(Full::new(Bytes::from_static(b"served"))))
                 });
                 let builder = hyper::server::conn::http1::Builder::new();
                 drop(builder.serve_connection(TokioIo::new(stream), answer).await);
-                if served.load(Ordering::SeqCst) > 0 {
-                    open.fetch_sub(1, Ordering::SeqCst);
-                }
             });
         }
     });
