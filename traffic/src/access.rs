@@ -33,7 +33,7 @@ pub(crate) use self::rule::{Action, Policy, Rule};
 use crate::mtls::Workload;
 use crate::object::{Kind, ObjectName};
 
-/// Stands for the policy that a caller of another trust domain would need.
+/// The name to report when no policy allows a caller of another trust domain.
 static NO_POLICY: LazyLock<ObjectName> = LazyLock::new(|| ObjectName {
     kind: Kind::AccessPolicy,
     namespace: crate::kinds::access_policy::ROOT_NAMESPACE

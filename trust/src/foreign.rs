@@ -1,7 +1,7 @@
 //! Workloads of other SPIFFE trust domains. Only sidecars use this, and only for the calls of their application.
 //!
 //! Nothing here returns a [`crate::SpiffeId`], and [`crate::verify_chain`] never sees these roots. So a foreign workload is never a
-//! member, whatever its path says.
+//! member, even if its SPIFFE ID looks like a member's.
 
 mod bundle;
 mod tls;

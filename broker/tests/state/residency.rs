@@ -21,7 +21,7 @@ fn confine(label: Option<&str>) -> Command {
     }
 }
 
-/// Applies a stored copy of `command`. Returns the grant of `key` by west, if watchers are told about it.
+/// Stores, reads and applies `command`. Returns west's grant for `key`, or None if watchers get no update of it.
 fn announced(log: &mut Log, command: Command, key: &str) -> Option<String> {
     log.index += 1;
     let batch = Batch {

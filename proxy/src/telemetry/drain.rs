@@ -68,7 +68,7 @@ impl DrainCounts {
         let (to, mut counted) = (&call.to, self.counted.lock());
         counted.take_if(|counted| counted.step < to.step);
         let counted = counted.get_or_insert_with(|| StepTally::new(to.step));
-        // A request of an earlier step says nothing about the present share, but it may have failed because of the drain.
+        // A request that began in an earlier step counts for the failures, but not for the share of a cluster.
         let served_by = served_by.filter(|_| counted.step == to.step);
         counted.tally.count(CountedCall {
             service: &to.service,
