@@ -33,7 +33,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode> {
-    let mut watched = Watched::open(target, args.cluster).await?;
+    let mut watched = DrainTarget::open(target, args.cluster).await?;
     if !args.steps.is_sorted_by(|a, b| a > b) || args.steps == [ALL_PERCENT] {
         bail!("the steps of a drain must fall, such as 90,50,0");
     }
@@ -58,7 +58,7 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
 }
 
 pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<ExitCode> {
-    let mut watched = Watched::open(target, args.cluster.clone()).await?;
+    let mut watched = DrainTarget::open(target, args.cluster.clone()).await?;
     match (watched.running().map(Drain::lowers_share), &watched.last) {
         (Some(false), _) if !args.now => warn("an undrain of this cluster is running already; watching it"),
         (None, _) if watched.accepted_percent == ALL_PERCENT => return watched.print_unchanged(),
@@ -122,7 +122,7 @@ fn exit_code(has_succeeded: bool) -> ExitCode {
 }
 
 /// A cluster, as the brokers knew it when the command began.
-struct Watched {
+struct DrainTarget {
     cluster: ClusterId,
     accepted_percent: u8,
     /// Its last drain or undrain.
@@ -135,7 +135,7 @@ struct Watched {
     format: Format,
 }
 
-impl Watched {
+impl DrainTarget {
     async fn open(target: &Target, cluster: ClusterId) -> Result<Self> {
         let (view, groups) = tokio::join!(View::gather(target), status::groups(target));
         let view = view?;

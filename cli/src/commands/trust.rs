@@ -27,7 +27,7 @@ pub(super) struct Domain {
 
 /// JSON kind `removed-domain`.
 #[derive(Debug, Serialize)]
-struct Removed {
+struct RemovedDomain {
     domain: String,
 }
 
@@ -97,12 +97,17 @@ pub(crate) async fn run(target: &Target, command: Trust) -> Result<()> {
                 domain: domain.clone(),
             };
             reply(connector.connect().await?.remove_domain(request).await)?;
-            print(target.output, "removed-domain", &Removed { domain }, |removed| {
-                format!(
-                    "{} is no longer trusted; sidecars close its connections",
-                    removed.domain
-                )
-            })
+            print(
+                target.output,
+                "removed-domain",
+                &RemovedDomain { domain },
+                |removed| {
+                    format!(
+                        "{} is no longer trusted; sidecars close its connections",
+                        removed.domain
+                    )
+                },
+            )
         }
     }
 }

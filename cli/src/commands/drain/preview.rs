@@ -5,7 +5,7 @@ use tombolo_clusterset::drain::{Schedule, outlook};
 use tombolo_clusterset::policy::ineffective_annotation;
 use tombolo_clusterset::{ClusterId, ClusterView, Export};
 
-use super::Watched;
+use super::DrainTarget;
 use super::report::outdated_note;
 use crate::commands::get::text_or_dash;
 use crate::operator::BrokerRecords;
@@ -40,7 +40,7 @@ struct Service {
 }
 
 impl Preview {
-    pub(super) fn of(watched: &Watched, schedule: &Schedule, is_forced: bool) -> Self {
+    pub(super) fn of(watched: &DrainTarget, schedule: &Schedule, is_forced: bool) -> Self {
         let records = &watched.view.records;
         let services = services(records, &watched.cluster);
         let staying = services.iter().filter(|one| one.obstacle.is_some()).count();

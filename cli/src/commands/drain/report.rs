@@ -7,7 +7,7 @@ use tombolo_clusterset::drain::{Drain, End, Tally};
 use tombolo_clusterset::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, shortened_list};
 
-use super::Watched;
+use super::DrainTarget;
 use crate::output::{Tone, format_duration, paint};
 
 /// Most names in one message.
@@ -154,7 +154,7 @@ pub(super) fn outdated_note(members: &[String]) -> Option<String> {
 
 impl Outcome {
     /// The cluster has the requested share without any step.
-    pub(super) fn without_steps(watched: &Watched) -> Self {
+    pub(super) fn without_steps(watched: &DrainTarget) -> Self {
         Self {
             cluster: watched.cluster.to_string(),
             result: "completed",
@@ -168,7 +168,7 @@ impl Outcome {
         }
     }
 
-    pub(super) fn of(watched: &Watched, drain: &Drain) -> Self {
+    pub(super) fn of(watched: &DrainTarget, drain: &Drain) -> Self {
         let step = |(number, tally): (usize, &Tally)| Step {
             accepted_percent: drain.percent_at(number),
             requests: tally.requests,
