@@ -9,7 +9,7 @@ pub(crate) mod gateway_api;
 pub(crate) mod grpc_route;
 pub(crate) mod http_route;
 pub(crate) mod peer_authentication;
-mod selection;
+pub(crate) mod selection;
 pub(crate) mod service_entry;
 pub(crate) mod telemetry;
 pub(crate) mod telemetry_policy;

@@ -20,6 +20,7 @@ pub mod connection;
 pub mod convert;
 pub mod decide;
 pub mod duration;
+pub mod edge;
 pub mod external;
 pub mod finding;
 pub mod foreign;

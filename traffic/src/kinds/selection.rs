@@ -10,6 +10,9 @@ use crate::finding::Findings;
 use crate::mtls::Covers;
 use crate::schema::{Field, Shape, applied};
 
+/// The label by which policies select the edge of one Gateway (GEP-1762).
+pub(crate) const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
+
 pub(super) const SELECTOR: Shape = Shape::One(&[applied("matchLabels", Shape::Map)]);
 
 pub(super) const TARGET: &[Field] = &[
@@ -87,6 +90,15 @@ impl Target {
                 if self.name == "istio-waypoint" && is_root(namespace) =>
             {
                 Some(Covers::Mesh)
+            }
+            ("gateway.networking.k8s.io", "Gateway") => {
+                let text = format!(
+                    "has no effect for the Gateway {}, unless the edge of Tombolo serves it",
+                    self.name
+                );
+                findings.warning(PATH, text);
+                let labels = [(GATEWAY_LABEL.to_owned(), self.name.clone())];
+                Some(Covers::Pods(Some(namespace.clone()), labels.into(), None))
             }
             (
                 "gateway.networking.k8s.io" | "networking.istio.io",

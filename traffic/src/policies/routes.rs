@@ -64,6 +64,15 @@ pub struct RouteTable {
     pub conflicts: Vec<Conflict>,
 }
 
+impl RouteTable {
+    /// Whether the routes come from VirtualServices.
+    #[must_use]
+    pub fn is_of_istio(&self) -> bool {
+        let first = self.entries.first();
+        first.is_some_and(|entry| entry.rule.object.kind == Kind::VirtualService)
+    }
+}
+
 /// An object that concerns a service port.
 struct Candidate<'a> {
     origin: &'a Origin,

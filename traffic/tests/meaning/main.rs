@@ -3,6 +3,7 @@
 
 mod balancing;
 mod connections;
+mod edge;
 mod findings;
 mod gateway_api;
 mod settings;

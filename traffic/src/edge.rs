@@ -1,0 +1,292 @@
+//! The rules of the edge, which takes calls from outside the clusterset.
+//!
+//! ```text
+//! documents ─▶ gateway_api, istio (listeners, and the routes that attach to them) ─▶ Gateway ─▶ listener, host, rule
+//! ```
+
+mod client;
+mod document;
+mod gateway_api;
+mod hostname;
+mod istio;
+mod route;
+mod secret;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::endpoint::Protocol as Transport;
+
+pub use self::client::{client_address, is_trusted};
+pub use self::document::{Document, is_only_for_gateways};
+pub use self::hostname::{Hostname, requested_host};
+pub use self::secret::KeyPair;
+use crate::decide::{Availability, drawn};
+use crate::kinds::Entry;
+use crate::model::Backend;
+use crate::mtls::Workload;
+use crate::path::normalized;
+use crate::policies::RouteTable;
+use crate::request::Request;
+
+/// The Gateways in `documents`, by name. Those of other controllers are left out.
+#[must_use]
+pub fn gateways(documents: &[Document]) -> Vec<Gateway> {
+    let mut documents: Vec<&Document> = documents.iter().collect();
+    documents.sort_by_key(|document| document.age());
+    let mut all = gateway_api::gateways(&documents);
+    all.extend(istio::gateway(&documents));
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+/// An address with its listeners.
+#[derive(Debug, Clone)]
+pub struct Gateway {
+    /// Namespace and name.
+    pub name: ServiceKey,
+    /// In the order of their precedence.
+    pub listeners: Vec<Listener>,
+    /// What is wrong with it or with its routes, each as a sentence.
+    pub problems: Vec<String>,
+    labels: BTreeMap<String, String>,
+    is_of_istio: bool,
+}
+
+/// What a listener speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// Plain HTTP.
+    Http,
+    /// HTTP within TLS.
+    Https,
+    /// TLS that the backend ends.
+    TlsPassthrough,
+    /// TLS that the edge ends.
+    TlsTerminate,
+    /// Any bytes.
+    Tcp,
+    /// Datagrams.
+    Udp,
+}
+
+/// A port and the hosts that it serves.
+#[derive(Debug, Clone)]
+pub struct Listener {
+    /// Its name in the Gateway.
+    pub name: String,
+    /// What it speaks.
+    pub protocol: Protocol,
+    /// The port in the Gateway.
+    pub port: u16,
+    /// The hosts that it serves.
+    pub hostname: Hostname,
+    /// Its certificates.
+    pub keys: Vec<KeyPair>,
+    /// Why it serves nothing.
+    pub problem: Option<String>,
+    /// Number of attached routes.
+    pub routes: usize,
+    /// Whether requests are sent to HTTPS.
+    redirects: bool,
+    requests: BTreeMap<Hostname, RouteTable>,
+    flows: BTreeMap<Hostname, Arc<[Backend]>>,
+}
+
+/// What decides about a request.
+#[derive(Debug, Clone, Copy)]
+pub enum Routing<'g> {
+    /// These routes. One of them matches.
+    Routes(&'g RouteTable),
+    /// The client must use HTTPS.
+    ToHttps,
+    /// The host belongs to another listener than the connection. The answer is 421, so that the client opens a new connection.
+    Misdirected,
+    /// No route matches.
+    NotFound,
+}
+
+impl Protocol {
+    /// The name in Gateway API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "HTTP",
+            Self::Https => "HTTPS",
+            Self::TlsPassthrough | Self::TlsTerminate => "TLS",
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+        }
+    }
+
+    /// TCP or UDP.
+    #[must_use]
+    pub fn transport(self) -> Transport {
+        match self {
+            Self::Udp => Transport::Udp,
+            _ => Transport::Tcp,
+        }
+    }
+
+    /// Whether a connection begins with a TLS handshake.
+    #[must_use]
+    pub fn is_tls(self) -> bool {
+        matches!(self, Self::Https | Self::TlsPassthrough | Self::TlsTerminate)
+    }
+
+    /// Whether the edge needs a certificate.
+    #[must_use]
+    pub fn ends_tls(self) -> bool {
+        matches!(self, Self::Https | Self::TlsTerminate)
+    }
+
+    /// Whether listeners of both protocols can have the same port.
+    fn shares_port_with(self, other: Self) -> bool {
+        self == other || self.is_tls() && other.is_tls()
+    }
+}
+
+impl Gateway {
+    /// Whether it consists of Istio's Gateways.
+    #[must_use]
+    pub fn is_of_istio(&self) -> bool {
+        self.is_of_istio
+    }
+
+    /// The working listeners at a port.
+    pub fn at(&self, transport: Transport, port: u16) -> impl Iterator<Item = &Listener> {
+        self.listeners.iter().filter(move |listener| {
+            listener.problem.is_none() && listener.port == port && listener.protocol.transport() == transport
+        })
+    }
+
+    /// The listener at a TCP port that names `host` most exactly.
+    #[must_use]
+    pub fn listener(&self, port: u16, host: &str) -> Option<&Listener> {
+        let matching = self
+            .at(Transport::Tcp, port)
+            .filter(|one| one.hostname.matches(host));
+        matching.min_by_key(|one| Reverse(one.hostname.exactness()))
+    }
+
+    /// Finds the routes for a request to `port`. `server_name` is the name in the TLS handshake, and None without TLS.
+    pub fn routing(&self, port: u16, server_name: Option<&str>, request: &impl Request) -> Routing<'_> {
+        /// Where a certificate authority checks a domain, without TLS (RFC 8555 §8.3).
+        const CHALLENGES: &str = "/.well-known/acme-challenge/";
+        let host = requested_host(request.authority());
+        let Some(best) = self.listener(port, &host) else {
+            return Routing::NotFound;
+        };
+        if let Some(name) = server_name
+            && self
+                .listener(port, name)
+                .is_none_or(|own| own.hostname != best.hostname)
+        {
+            return Routing::Misdirected;
+        }
+        // In Istio, the plain servers of a port share their hosts.
+        let is_shared = self.is_of_istio && server_name.is_none();
+        let serves =
+            |one: &&Listener| one.hostname == best.hostname || is_shared && one.hostname.matches(&host);
+        let path = normalized(request.path());
+        let matches =
+            |table: &&RouteTable| table.entries.iter().any(|entry| entry.when.holds(request, &path));
+        let found = Hostname::covering(&host).find_map(|name| {
+            let listeners = self.at(Transport::Tcp, port).filter(serves);
+            listeners.filter_map(|one| one.requests.get(&*name)).find(matches)
+        });
+        match found {
+            Some(table) if !best.redirects || path.starts_with(CHALLENGES) => Routing::Routes(table),
+            _ if best.redirects => Routing::ToHttps,
+            _ => Routing::NotFound,
+        }
+    }
+
+    /// The edge as access rules select it.
+    #[must_use]
+    pub fn workload(&self, port: u16) -> Workload {
+        Workload {
+            namespace: self.name.namespace.clone(),
+            is_listed: true,
+            labels: Some(self.labels.clone()),
+            port,
+            services: Vec::new(),
+        }
+    }
+
+    fn note(&mut self, problem: String) {
+        /// More do not help to correct a Gateway.
+        const PROBLEMS_MAX: usize = 100;
+        if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    /// Adds a listener. It does not work if an earlier one has its port for another protocol, or has its hosts.
+    fn add(&mut self, mut new: Listener) {
+        let conflicts = |old: &&Listener| {
+            let may_share = self.is_of_istio && old.protocol == new.protocol;
+            !old.protocol.shares_port_with(new.protocol) || old.hostname == new.hostname && !may_share
+        };
+        let older = self.at(new.protocol.transport(), new.port).find(conflicts);
+        if let (Some(older), None) = (older, &new.problem) {
+            new.problem = Some(format!(
+                "it conflicts with the listener {}; give it another port or host name",
+                older.name
+            ));
+        }
+        self.listeners.push(new);
+    }
+
+    /// Puts the entries of each host into the order of their precedence. The oldest route decides between equals.
+    fn sort(&mut self) {
+        for table in self
+            .listeners
+            .iter_mut()
+            .flat_map(|one| one.requests.values_mut())
+        {
+            table.entries.sort_by_key(|entry| Reverse(entry.precedence));
+        }
+    }
+}
+
+impl Listener {
+    fn new(name: String, protocol: Protocol, port: u16, hostname: Hostname) -> Self {
+        Self {
+            name,
+            protocol,
+            port,
+            hostname,
+            keys: Vec::new(),
+            problem: None,
+            routes: 0,
+            redirects: false,
+            requests: BTreeMap::new(),
+            flows: BTreeMap::new(),
+        }
+    }
+
+    /// Draws the backend of a flow without HTTP. `server_name` is empty without TLS.
+    pub fn backend(
+        &self,
+        server_name: &str,
+        availability: impl Fn(&Backend) -> Availability,
+        rng: &mut impl rand::Rng,
+    ) -> Option<&Backend> {
+        let backends = Hostname::covering(server_name).find_map(|name| self.flows.get(&*name))?;
+        drawn(backends, availability, rng)
+    }
+
+    fn add_requests(&mut self, host: Hostname, entries: impl IntoIterator<Item = Entry>) {
+        let table = self.requests.entry(host).or_default();
+        table.is_routed = true;
+        table.entries.extend(entries);
+    }
+
+    /// The oldest route for a host counts.
+    fn add_flows(&mut self, host: Hostname, backends: &Arc<[Backend]>) {
+        self.flows.entry(host).or_insert_with(|| Arc::clone(backends));
+    }
+}

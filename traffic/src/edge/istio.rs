@@ -1,0 +1,257 @@
+//! Istio's Gateways with their VirtualServices. All that select the usual ingress gateway become one Gateway.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU16;
+
+use serde::Deserialize;
+use serde_json::Value;
+use tombolo_clusterset::ServiceKey;
+
+use super::document::{Document, ISTIO};
+use super::route::translate;
+use super::{Gateway, Hostname, KeyPair, Listener, Protocol};
+use crate::kinds::Routes;
+use crate::object::Kind;
+
+/// Istio's usual ingress gateway.
+const NAME: &str = "istio-system/istio-ingressgateway";
+const LABELS: [(&str, &str); 2] = [("istio", "ingressgateway"), ("app", "istio-ingressgateway")];
+
+/// The ports of Istio's Service, each with the port of its pods. A server can name either.
+const PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Spec {
+    selector: BTreeMap<String, String>,
+    servers: Vec<Server>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Server {
+    port: Port,
+    hosts: Vec<String>,
+    #[serde(default)]
+    tls: Tls,
+}
+
+#[derive(Debug, Deserialize)]
+struct Port {
+    number: NonZeroU16,
+    protocol: String,
+    #[serde(default)]
+    name: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Tls {
+    https_redirect: bool,
+    mode: Option<String>,
+    credential_name: Option<String>,
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
+}
+
+/// None if no Gateway selects the ingress gateway. `documents` begin with the oldest.
+pub(super) fn gateway(documents: &[&Document]) -> Option<Gateway> {
+    let mut gateway = Gateway {
+        name: ServiceKey::parse(NAME).ok()?,
+        listeners: Vec::new(),
+        problems: Vec::new(),
+        labels: LABELS
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into(),
+        is_of_istio: true,
+    };
+    for document in documents.iter().filter(|one| one.is(ISTIO, "Gateway")) {
+        let mut problems = Vec::new();
+        let spec = document.spec::<Spec>().map_err(|problem| problems.push(problem));
+        let selects = |spec: &Spec| {
+            spec.selector
+                .iter()
+                .all(|(key, value)| gateway.labels.get(key) == Some(value))
+        };
+        if let Some(spec) = spec.ok().filter(selects) {
+            let routes = routes(document, documents, &mut problems);
+            for server in &spec.servers {
+                for host in &server.hosts {
+                    match server.listener(host, document, documents, &routes) {
+                        Ok(listener) => gateway.add(listener),
+                        Err(problem) => problems.push(format!("{document}: {problem}")),
+                    }
+                }
+            }
+        }
+        problems.into_iter().for_each(|problem| gateway.note(problem));
+    }
+    (!gateway.listeners.is_empty() || !gateway.problems.is_empty()).then_some(gateway)
+}
+
+/// The VirtualServices that name `gateway`, each with its rules for it.
+fn routes<'d>(
+    gateway: &Document,
+    documents: &[&'d Document],
+    problems: &mut Vec<String>,
+) -> Vec<(&'d Document, Routes)> {
+    let services = documents.iter().filter(|one| one.is(ISTIO, "VirtualService"));
+    let translated = services.filter_map(|service| {
+        let spec = spec_for(gateway, service)?;
+        let routes = translate(service, Kind::VirtualService, &spec, problems)?;
+        routes
+            .callers
+            .are_in(&ServiceKey::parse(NAME).ok()?.namespace)
+            .then_some((*service, routes))
+    });
+    translated.collect()
+}
+
+/// The `spec` of a VirtualService with only the rules for `gateway`, and without any `gateways`. None if it does not name it.
+fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
+    let is_gateway = |name: &str| {
+        let name = name
+            .strip_suffix(".svc.cluster.local")
+            .map_or(name.to_owned(), |short| {
+                short
+                    .rsplit_once('.')
+                    .map_or(short.to_owned(), |(name, namespace)| {
+                        format!("{namespace}/{name}")
+                    })
+            });
+        let (namespace, name) = name.split_once('/').unwrap_or((".", &name));
+        name == gateway.name
+            && (namespace == gateway.namespace.as_str()
+                || namespace == "." && service.namespace == gateway.namespace)
+    };
+    // None: the object has no such field.
+    let take = |object: &mut Value| {
+        let names = object.as_object_mut()?.remove("gateways")?;
+        Some(names.as_array()?.iter().filter_map(Value::as_str).any(is_gateway))
+    };
+    let mut spec = service.value["spec"].clone();
+    take(&mut spec).filter(|is_named| *is_named)?;
+    for field in ["http", "tcp", "tls"] {
+        if let Some(rules) = spec.get_mut(field).and_then(Value::as_array_mut) {
+            rules.retain_mut(|rule| {
+                let conditions = rule.get_mut("match").and_then(Value::as_array_mut);
+                conditions.filter(|all| !all.is_empty()).is_none_or(|all| {
+                    all.retain_mut(|condition| take(condition) != Some(false));
+                    !all.is_empty()
+                })
+            });
+        }
+    }
+    Some(spec)
+}
+
+/// The number by which clients call a port.
+fn outer(port: u16) -> u16 {
+    PORTS
+        .into_iter()
+        .find(|(_, inner)| *inner == port)
+        .map_or(port, |(outer, _)| outer)
+}
+
+impl Server {
+    /// The listener for one of the `hosts`, which has the form `[NAMESPACE/]HOST`.
+    fn listener(
+        &self,
+        host: &str,
+        owner: &Document,
+        documents: &[&Document],
+        routes: &[(&Document, Routes)],
+    ) -> Result<Listener, String> {
+        let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
+        // Istio's default mode is PASSTHROUGH.
+        let passes = self.tls.mode.as_ref().is_none_or(|mode| mode == "PASSTHROUGH");
+        let protocol = match (self.port.protocol.to_ascii_uppercase().as_str(), passes) {
+            ("HTTP" | "HTTP2" | "GRPC" | "GRPC-WEB", true) => Protocol::Http,
+            ("HTTPS" | "TLS", true) => Protocol::TlsPassthrough,
+            ("HTTP" | "HTTPS" | "HTTP2" | "GRPC" | "GRPC-WEB", false) => Protocol::Https,
+            ("TLS" | "TCP", false) => Protocol::TlsTerminate,
+            ("TCP" | "MONGO" | "MYSQL" | "REDIS", true) => Protocol::Tcp,
+            _ => {
+                return Err(format!(
+                    "the port {} needs the protocol HTTP, HTTPS, HTTP2, GRPC, TLS or TCP",
+                    self.port.number
+                ));
+            }
+        };
+        let hosts = Hostname::parse(host)?;
+        let served = if protocol == Protocol::Tcp {
+            Hostname::any()
+        } else {
+            hosts.clone()
+        };
+        let mut listener = Listener::new(
+            self.port.name.clone(),
+            protocol,
+            outer(self.port.number.get()),
+            served,
+        );
+        listener.redirects = self.tls.https_redirect && protocol == Protocol::Http;
+        if protocol.ends_tls() {
+            match self.key(documents) {
+                Ok(key) => listener.keys.push(key),
+                Err(problem) => listener.problem = Some(problem),
+            }
+        }
+        let is_allowed = |service: &Document| match namespace {
+            "*" => true,
+            "." => service.namespace == owner.namespace,
+            named => service.namespace.as_str() == named,
+        };
+        for (service, routes) in routes.iter().filter(|(service, _)| is_allowed(service)) {
+            let named = service.value["spec"]["hosts"].as_array().into_iter().flatten();
+            let named = named.filter_map(|name| Hostname::parse(name.as_str()?).ok()?.intersection(&hosts));
+            attach(&mut listener, &named.collect::<Vec<_>>(), routes);
+        }
+        Ok(listener)
+    }
+
+    fn key(&self, documents: &[&Document]) -> Result<KeyPair, String> {
+        // These can only be as strict as the edge is anyway.
+        let is_harmless = |name: &str, value: &Value| name == "minProtocolVersion" && value != "TLSV1_3";
+        if let Some((name, _)) = self
+            .tls
+            .others
+            .iter()
+            .find(|(name, value)| !is_harmless(name, value))
+        {
+            return Err(format!("the edge cannot apply tls.{name}"));
+        }
+        match (self.tls.mode.as_deref(), &self.tls.credential_name) {
+            (Some("SIMPLE"), Some(name)) => KeyPair::find(documents, crate::policies::ROOT_NAMESPACE, name),
+            (Some("SIMPLE"), None) => {
+                Err("it has no certificate; name a Secret in tls.credentialName".to_owned())
+            }
+            _ => Err("the edge has only the TLS modes SIMPLE and PASSTHROUGH".to_owned()),
+        }
+    }
+}
+
+fn attach(listener: &mut Listener, hosts: &[Hostname], routes: &Routes) {
+    let (own, protocol) = (listener.port, listener.protocol);
+    let is_for_port = |port: Option<u16>| port.is_none_or(|port| outer(port) == own);
+    listener.routes += usize::from(!hosts.is_empty());
+    for host in hosts {
+        if matches!(protocol, Protocol::Http | Protocol::Https) {
+            let entries = routes.entries.iter().filter(|entry| is_for_port(entry.port));
+            listener.add_requests(host.clone(), entries.cloned());
+            continue;
+        }
+        for entry in routes.connections.iter().filter(|entry| is_for_port(entry.port)) {
+            let named = match (protocol, entry.server_name.as_deref()) {
+                (Protocol::Tcp, None) => Some(Hostname::any()),
+                (Protocol::TlsTerminate, None) => Some(host.clone()),
+                (Protocol::TlsPassthrough, Some(name)) => Hostname::parse(name)
+                    .ok()
+                    .and_then(|name| name.intersection(host)),
+                _ => None,
+            };
+            named
+                .into_iter()
+                .for_each(|name| listener.add_flows(name, &entry.backends));
+        }
+    }
+}
