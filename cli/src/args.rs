@@ -91,6 +91,8 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAMESPACE/ACCOUNT")]
         workload: Option<Caller>,
     },
+    /// Run the edge of a cluster outside Kubernetes: serves the Gateways in its manifests
+    Edge(RoleArgs),
     /// Run the process that the sidecars in the pods of a cluster connect to
     Mesh(RoleArgs),
     /// Run the agent of a Kubernetes node: redirects the connections of pods to their sidecars
@@ -242,6 +244,12 @@ pub(crate) enum GetCommand {
     Access(Counted),
     /// List the CPU and memory of sidecars beside their workloads, and the bytes between clusters and zones
     Costs(Counted),
+    /// List the Gateways of the clusters on this machine, with the address of each listener and their problems
+    Gateways {
+        /// Only those of this cluster
+        #[arg(long)]
+        cluster: Option<ClusterId>,
+    },
 }
 
 #[derive(Debug, ClapArgs)]

@@ -7,12 +7,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::net::lookup_host;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
 use tombolo_daemon::signals::Signals;
 use tombolo_daemon::telemetry::{self, Identity};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_discovery::Source;
 use tombolo_discovery::config::{DirectorySection, PlatformSection};
+use tombolo_discovery::platform::PlatformEvent;
+use tombolo_discovery::shell::directory;
 use tombolo_install::objects::DNS_SERVICE;
 use tombolo_kubernetes::{Kubernetes, PrepareError, Tunnels};
 
@@ -178,6 +183,38 @@ pub(crate) async fn sidecar(config: &Path, workload: Option<&Caller>) -> Result<
     };
     run("sidecar", &cluster, |seams, shutdown| {
         tombolo_sidecar::run(config, seams, shutdown)
+    })
+    .await
+}
+
+/// Runs the edge of a cluster. It reads Gateways, routes and Secrets from the manifests itself, so that no key passes another process.
+pub(crate) async fn edge(config: &Path) -> Result<()> {
+    let Site {
+        site,
+        agent,
+        gateway,
+        edge,
+        file,
+        ..
+    } = Site::load(config)?;
+    let cluster = site.cluster.to_string();
+    let manifests = manifest_directory(&agent, &file)?.manifests.clone();
+    let config = tombolo_sidecar::edge::Config {
+        site,
+        section: edge.with_context(|| format!("{} has no [edge] section", file.display()))?,
+        profile: gateway.profile.into(),
+    };
+    run("edge", &cluster, |seams, shutdown| async move {
+        let (events, received) = mpsc::channel(1);
+        // The agent reports a directory that cannot be read. The edge keeps its Gateways meanwhile.
+        let documents = ReceiverStream::new(received).filter_map(|event| match event {
+            PlatformEvent::Manifests(manifests) => Some(manifests.edge.into_values().collect()),
+            _ => None,
+        });
+        let following = tokio::spawn(directory::follow(manifests, events, seams.clone()));
+        let result = tombolo_sidecar::run_edge(config, Box::pin(documents), seams, shutdown).await;
+        following.abort();
+        result
     })
     .await
 }

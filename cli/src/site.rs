@@ -52,6 +52,8 @@ struct ClusterToml {
     /// One sidecar, or several.
     #[serde(default)]
     sidecar: Sidecars,
+    /// The process that serves Gateways. Only outside Kubernetes.
+    edge: Option<tombolo_sidecar::edge::Section>,
     /// The process for sidecars in pods. Only in Kubernetes.
     mesh: Option<tombolo_mesh::Section>,
 }
@@ -95,6 +97,7 @@ pub(crate) struct Site {
     pub(crate) gateway: tombolo_gateway::Section,
     pub(crate) dns: tombolo_dns::Section,
     pub(crate) sidecars: Vec<tombolo_sidecar::Section>,
+    pub(crate) edge: Option<tombolo_sidecar::edge::Section>,
     pub(crate) mesh: Option<tombolo_mesh::Section>,
 }
 
@@ -128,6 +131,7 @@ impl Site {
             gateway,
             dns,
             sidecar: Sidecars(sidecars),
+            edge,
             mesh,
         } = tombolo_daemon::config::load(file)?;
         let folder = file
@@ -163,6 +167,7 @@ impl Site {
             gateway,
             dns,
             sidecars,
+            edge,
             mesh,
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tombolo_clusterset::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION};
+use tombolo_clusterset::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION, MTLS_ANNOTATION};
 use tombolo_clusterset::snapshot::{ImportedCluster, SharedMap};
 use tombolo_clusterset::{ClusterId, EndpointSlice, Import, LossPolicy, ServiceKey, ServicePort, Steering};
 
@@ -11,7 +11,7 @@ use crate::export_view::spec;
 use crate::manifest::{Manifests, ServiceKind, ServiceManifest};
 use crate::port_changes::translate_port_names;
 
-/// All Services that pods can call by an address of their own: a ClusterIP, or the address of a pod.
+/// All Services with endpoints of their own. Those in a manifest directory need no ClusterIP, because the edge calls them by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterServices {
     all: SharedMap<ServiceKey, Import>,
@@ -95,11 +95,7 @@ fn with_other_clusters(service: &Import, import: &Import) -> Import {
 }
 
 fn is_callable(service: &ServiceManifest) -> bool {
-    match service.kind {
-        ServiceKind::ClusterIp => !service.cluster_ips.is_empty(),
-        ServiceKind::Headless => true,
-        ServiceKind::ExternalName => false,
-    }
+    service.kind != ServiceKind::ExternalName
 }
 
 fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> Import {
@@ -112,9 +108,18 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
         steering: Steering::default(),
         slices: slices.clone(),
     };
+    let mut spec = spec(service, &slices);
+    // Outside Kubernetes, only the export tells that the endpoints have sidecars.
+    let export = manifests
+        .exports
+        .get(&service.key)
+        .filter(|_| service.kind == ServiceKind::ClusterIp && service.cluster_ips.is_empty());
+    if let Some(mode) = export.and_then(|export| export.annotations.get(MTLS_ANNOTATION)) {
+        spec.annotations.insert(MTLS_ANNOTATION.to_owned(), mode.clone());
+    }
     Import {
         key: service.key.clone(),
-        spec: spec(service, &slices),
+        spec,
         ips: service.cluster_ips.clone(),
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),

@@ -14,13 +14,14 @@ mod slice;
 mod tree;
 mod values;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tombolo_clusterset::name::excerpt;
 use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_traffic::ObjectName;
+use tombolo_traffic::edge::{Document as EdgeDocument, is_only_for_gateways};
 use tombolo_traffic::foreign::Loss;
 
 pub use export::ExportManifest;
@@ -70,6 +71,8 @@ pub struct Manifests {
     pub exports: BTreeMap<ServiceKey, ExportManifest>,
     /// Traffic policies, by kind, namespace and name.
     pub policies: BTreeMap<ObjectName, PolicyManifest>,
+    /// What the edge reads, by [`EdgeDocument::key`]. It can have private keys, so it never enters a snapshot.
+    pub edge: BTreeMap<String, EdgeDocument>,
     /// Errors of the skipped documents and files.
     pub errors: Vec<ManifestError>,
     /// Documents of unsupported kinds: (file, line, `apiVersion kind`). They are not errors.
@@ -126,6 +129,15 @@ impl Manifests {
             if let Entry::Vacant(missing) = self.slices.entry(key) {
                 kept.extend(slices.keys().map(|name| format!("EndpointSlice {name}")));
                 missing.insert(slices);
+            }
+        }
+        for (key, document) in previous.edge {
+            if let Entry::Vacant(missing) = self.edge.entry(key) {
+                let name = document.to_string();
+                // A route for sidecars too is named below.
+                let is_policy = previous.policies.keys().any(|policy| policy.to_string() == name);
+                kept.extend((!is_policy).then_some(name));
+                missing.insert(document);
             }
         }
         for (name, policy) in previous.policies {
@@ -281,6 +293,8 @@ fn letters(text: &str) -> String {
 struct Parser {
     out: Manifests,
     documents: usize,
+    /// The positions in `out.ignored` of the documents that only the edge reads.
+    of_edge: BTreeSet<usize>,
     /// Slices that mirror Endpoints.
     mirrored: BTreeMap<ServiceKey, Vec<SliceManifest>>,
     /// Where each object was first described. Used in the error for a duplicate.
@@ -398,11 +412,17 @@ impl Parser {
                 if let Some(problem) = &policy.problem {
                     self.error(file, policy.line, format!("{name}: {problem}"));
                 }
+                let route = EdgeDocument::of_route(&policy.object);
+                self.out.edge.extend(route.map(|route| (route.key(), route)));
                 self.out.policies.insert(name, policy);
             }
             (version, kind) => {
                 if let Some(reason) = misspelt(version, kind) {
                     return Err((document.first_line(), reason));
+                }
+                if let Some(read) = EdgeDocument::read(version, kind, || document.parse().ok()) {
+                    self.of_edge.insert(self.out.ignored.len());
+                    self.out.edge.entry(read.key()).or_insert(read);
                 }
                 let loss = policy::loss(document, version, kind);
                 self.out
@@ -425,6 +445,9 @@ impl Parser {
                 let by_name = slices.into_iter().map(|slice| (slice.slice.name.clone(), slice));
                 missing.insert(by_name.collect());
             }
+        }
+        if self.out.edge.values().any(EdgeDocument::is_own_gateway) {
+            leave_to_edge(&mut self.out, &self.of_edge);
         }
         self.out
     }
@@ -454,6 +477,21 @@ impl Parser {
                     format!("{object} is already defined at {other}:{at}; remove one of the two"),
                 ))
             }
+        }
+    }
+}
+
+/// Removes what only the edge reads from the policies of sidecars, and from the ignored documents, where it is at `positions`.
+fn leave_to_edge(manifests: &mut Manifests, positions: &BTreeSet<usize>) {
+    manifests
+        .policies
+        .retain(|_, policy| !is_only_for_gateways(&policy.object));
+    let mut losses = std::mem::take(&mut manifests.losses);
+    for (at, ignored) in std::mem::take(&mut manifests.ignored).into_iter().enumerate() {
+        if !positions.contains(&at) {
+            let loss = losses.remove(&at).map(|loss| (manifests.ignored.len(), loss));
+            manifests.losses.extend(loss);
+            manifests.ignored.push(ignored);
         }
     }
 }

@@ -18,7 +18,7 @@ use std::pin::Pin;
 pub(crate) use self::downstream::{Downstream, Session};
 pub(crate) use self::exchange::{Exchange, NextStep};
 pub(crate) use self::reply::Reply;
-pub(crate) use self::server::{Handler, serve};
+pub(crate) use self::server::{HEAD_TIMEOUT, Handler, serve};
 pub(crate) use self::target::{HeaderChange, Target};
 
 /// Like `Box::pin(make())`. The memory is taken first, so that a large future is built in its place and not copied there.

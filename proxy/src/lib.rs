@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! drill                           sends the requests of drills
+//! edge                            takes calls from outside, and forwards them as `outbound` does
 //! inbound, outbound, gateway      one for each direction; each reads from top to bottom and owns its state
 //! listen                          accepts connections and datagrams
 //! http                            serves the requests of a connection, and tries each one until it has a response
@@ -25,6 +26,7 @@ mod access;
 mod callee;
 pub mod codec;
 pub mod drill;
+pub mod edge;
 mod faults;
 mod flow;
 mod foreign;

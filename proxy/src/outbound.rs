@@ -8,8 +8,8 @@
 mod connections;
 mod mirror;
 pub(crate) mod own;
-mod requests;
-mod routing;
+pub(crate) mod requests;
+pub(crate) mod routing;
 mod spans;
 
 use std::net::{IpAddr, SocketAddr};

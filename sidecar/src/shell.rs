@@ -3,6 +3,7 @@
 mod capture;
 mod core;
 mod drills;
+pub(crate) mod edge;
 mod gateways;
 mod links;
 mod listeners;

@@ -8,6 +8,7 @@ mod clusters;
 pub(crate) mod costs;
 mod endpoints;
 mod exports;
+pub(crate) mod gateways;
 mod imports;
 mod links;
 

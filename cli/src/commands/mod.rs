@@ -14,7 +14,7 @@ pub(crate) mod dashboard;
 mod drain;
 mod drill;
 mod explain;
-mod get;
+pub(crate) mod get;
 mod grant;
 pub(crate) mod join;
 mod kubernetes;
@@ -85,6 +85,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             ..
         } => roles::sidecar(&config, workload.as_ref()).await?,
         Command::Sidecar { config: None, .. } => roles::sidecar_in_pod().await?,
+        Command::Edge(role) => roles::edge(&role.config).await?,
         Command::Mesh(role) => roles::mesh(&role.config).await?,
         Command::NodeAgent { namespaces } => roles::node_agent(namespaces).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
@@ -164,6 +165,10 @@ async fn get(target: &Target, args: Get) -> Result<()> {
             command: Some(GetCommand::Costs(args)),
             ..
         } => get::costs::run(target, args).await,
+        Get {
+            command: Some(GetCommand::Gateways { cluster }),
+            ..
+        } => get::gateways::run(target, cluster.as_ref()).await,
         Get {
             what: Some(what),
             cluster,

@@ -95,7 +95,7 @@ async fn sidecars(cluster: &ClusterAccess, args: &Tap) -> Result<Vec<Process>> {
                 admin: Admin::Socket(tombolo_sidecar::tap_socket(data_dir, admin)),
             };
             return Ok(all
-                .filter(|(role, _)| role.starts_with("sidecar"))
+                .filter(|(role, _)| *role == "edge" || role.starts_with("sidecar"))
                 .map(process)
                 .collect());
         }

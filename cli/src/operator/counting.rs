@@ -77,7 +77,8 @@ impl ClusterAccess {
                 let all = ClusterAddresses::load(data_dir)
                     .into_iter()
                     .flat_map(|addresses| addresses.admin);
-                let counting = all.filter(|(role, _)| role == "gateway" || role.starts_with("sidecar"));
+                let counting = all
+                    .filter(|(role, _)| role == "gateway" || role == "edge" || role.starts_with("sidecar"));
                 Ok(counting
                     .map(|(role, admin)| Process {
                         name: format!("the {role} of {name}"),

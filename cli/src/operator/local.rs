@@ -8,6 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use futures_util::future::join_all;
 use tokio::time::timeout;
+use tombolo_clusterset::Import;
+use tombolo_clusterset::export::ServiceType;
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
 use tombolo_clusterset::select::Signals;
 use tombolo_clusterset::{ClusterId, Lease, Link, LinkState, Snapshot};
@@ -172,7 +174,19 @@ async fn snapshot(socket: &Path, cluster: ClusterId) -> Result<Snapshot> {
             ))
         };
         if let Some(snapshot) = batch.take(&event, on_invalid)? {
-            return Ok(Arc::unwrap_or_clone(snapshot));
+            let mut snapshot = Arc::unwrap_or_clone(snapshot);
+            // Only the edge can call a Service without an address.
+            let has_address = |service: &Import| {
+                !service.ips.is_empty() || service.spec.service_type == ServiceType::Headless
+            };
+            let callable = snapshot
+                .services
+                .iter()
+                .filter(|(_, service)| has_address(service));
+            snapshot.services = callable
+                .map(|(key, service)| (key.clone(), Arc::clone(service)))
+                .collect();
+            return Ok(snapshot);
         }
     }
     Err(anyhow!("the agent closed the snapshot stream too early"))

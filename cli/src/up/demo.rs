@@ -17,19 +17,22 @@ macro_rules! files {
 }
 
 /// The files of `clusters/local`.
-const FILES: [(&str, &str); 14] = files![
+const FILES: [(&str, &str); 17] = files![
     "aks-westeurope/cluster.toml",
     "aks-westeurope/manifests/canary.yaml",
     "aks-westeurope/manifests/checkout.yaml",
+    "aks-westeurope/manifests/gateway.yaml",
     "aks-westeurope/manifests/internal.yaml",
     "aks-westeurope/manifests/ledger.yaml",
     "eks-us-east-1/cluster.toml",
     "eks-us-east-1/manifests/access.yaml",
     "eks-us-east-1/manifests/checkout.yaml",
+    "eks-us-east-1/manifests/gateway.yaml",
     "eks-us-east-1/manifests/invoices.yaml",
     "eks-us-east-1/manifests/limits.yaml",
     "gke-us-central1/cluster.toml",
     "gke-us-central1/manifests/checkout.yaml",
+    "gke-us-central1/manifests/gateway.yaml",
     "gke-us-central1/manifests/ledger.yaml",
     "gke-us-central1/manifests/telemetry.yaml",
 ];

@@ -138,6 +138,7 @@ impl ClusterAddresses {
             ("dns".to_owned(), site.dns.admin),
         ]);
         admin.extend(site.named_sidecars().map(|(name, sidecar)| (name, sidecar.admin)));
+        admin.extend(site.edge.as_ref().map(|edge| ("edge".to_owned(), edge.admin)));
         Self {
             dns: site.dns.listen,
             gateway: site.gateway.listen,

@@ -39,6 +39,11 @@ pub(super) fn cluster(site: &Site) -> Vec<ProcessSpec> {
         spec.args.extend(["--workload".to_owned(), sidecar.workload()]);
         spec
     }));
+    specs.extend(
+        site.edge
+            .as_ref()
+            .map(|edge| spec("edge", "edge", Some(edge.admin))),
+    );
     specs
 }
 
@@ -65,6 +70,11 @@ pub(super) fn addresses(sites: &[Site], brokers: u64) -> Vec<(SocketAddr, bool, 
         addresses.push((site.gateway.listen, true, format!("gateway of {cluster}")));
         addresses.push((site.dns.admin, false, format!("dns of {cluster}")));
         addresses.push((site.dns.listen, true, format!("dns of {cluster}")));
+        addresses.extend(
+            site.edge
+                .as_ref()
+                .map(|edge| (edge.admin, false, format!("edge of {cluster}"))),
+        );
         for (name, sidecar) in site.named_sidecars() {
             addresses.push((sidecar.admin, false, format!("{name} of {cluster}")));
         }

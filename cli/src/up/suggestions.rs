@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::listener::listener;
 use crate::args::Target;
+use crate::commands::get::gateways;
 use crate::site::Site;
 
 /// The data directory that commands use without `--data-dir`.
@@ -31,11 +32,22 @@ pub(super) async fn text(target: &Target, sites: &[Site]) -> String {
         ),
     ];
     lines.extend(requests(first, &data_dir).await);
+    lines.extend(from_outside(first).await);
     let unset_hint = match target.broker.is_some() || target.identity.is_some() {
         true => "\n  unset TOMBOLO_BROKER TOMBOLO_IDENTITY          # they select another clusterset",
         false => "",
     };
     format!("\nTry:{unset_hint}\n  {}\n", lines.join("\n  "))
+}
+
+/// A request to the first plain listener of a cluster's edge that serves every host.
+async fn from_outside(site: &Site) -> Option<String> {
+    let gateways = gateways::of_edge(site.edge.as_ref()?.admin).await.ok()?;
+    let mut listeners = gateways.iter().flat_map(|gateway| &gateway.listeners);
+    let open =
+        listeners.find(|one| one.protocol == "HTTP" && one.hostname == "*" && one.problem.is_none())?;
+    let command = format!("curl -s http://{}/", open.address?);
+    Some(format!("{command:<70} # from outside, through a Gateway"))
 }
 
 /// Requests through the sidecar of a cluster, if it imports the services of the demo.

@@ -24,7 +24,7 @@ const RESTART_RESET_AFTER: Duration = Duration::from_secs(30);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Order in which roles stop: traffic first, state last.
-const STOP_ORDER: [&str; 6] = ["sidecar", "dns", "gateway", "backends", "agent", "broker"];
+const STOP_ORDER: [&str; 7] = ["edge", "sidecar", "dns", "gateway", "backends", "agent", "broker"];
 
 #[derive(Debug)]
 #[expect(

@@ -83,6 +83,7 @@ pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
         },
         prefix: Bytes::new(),
         is_https: uri.scheme() == Some(&Scheme::HTTPS),
+        is_secure: false,
         raw_path: None,
         path: copy(uri.path_and_query().map_or("/", PathAndQuery::as_str)),
         authority: match uri.authority() {

@@ -144,6 +144,11 @@ impl Headers {
         self.fields.retain(|(own, _)| !own.is(name, &self.block));
     }
 
+    /// Keeps the fields whose name `is_kept`.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&[u8]) -> bool) {
+        self.fields.retain(|(name, _)| is_kept(name.read(&self.block)));
+    }
+
     /// Removes a header, and returns its last value.
     pub(crate) fn take(&mut self, name: &str) -> Option<Bytes> {
         let taken = self.fields.extract_if(.., |(own, _)| own.is(name, &self.block));
@@ -213,6 +218,8 @@ pub(crate) struct RequestHead {
     pub(crate) prefix: Bytes,
     /// Whether an HTTP/2 client has named the scheme `https`, as proxies do that have ended TLS.
     pub(crate) is_https: bool,
+    /// Whether the client of the edge has used TLS. Rules see the scheme `https` then.
+    pub(crate) is_secure: bool,
     /// Path and query as the client sent them. If they are not UTF-8, their bytes above 127 are percent-encoded.
     pub(crate) path: Bytes,
     /// Path and query before that encoding. None if they are UTF-8.
@@ -306,6 +313,10 @@ fn text(bytes: &[u8]) -> &str {
 impl Request for RequestHead {
     fn method(&self) -> &str {
         text(&self.method)
+    }
+
+    fn scheme(&self) -> &str {
+        if self.is_secure { "https" } else { "http" }
     }
 
     fn authority(&self) -> &str {

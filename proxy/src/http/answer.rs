@@ -19,6 +19,24 @@ pub(crate) struct LocalResponse {
 }
 
 impl LocalResponse {
+    /// Replaces the reason for an error, which can name services and addresses, by the name of its status.
+    pub(crate) fn conceal(&mut self) {
+        let headers = &mut self.head.headers;
+        if headers.take(REASON_HEADER).is_none() {
+            return;
+        }
+        headers.remove("grpc-message");
+        if !self.body.is_empty() {
+            let name = http::StatusCode::from_u16(self.head.status).ok();
+            let name = name
+                .and_then(|status| status.canonical_reason())
+                .unwrap_or("Error");
+            self.body = format!("{name}\n").into();
+            headers.set("content-length", self.body.len().to_string());
+            self.head.length = Length::Known(self.body.len() as u64);
+        }
+    }
+
     pub(crate) fn because(self, cause: Cause) -> Self {
         Self {
             cause: Some(cause),

@@ -35,6 +35,8 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
+    /// Whether the client can be anyone. It gets less time and memory then.
+    pub(crate) is_public: bool,
     dials: KeyedSemaphore<Attempt>,
     /// Dials that have ended, with or without a connection.
     dialled: AtomicU32,
@@ -57,6 +59,7 @@ impl Default for Downstream {
     fn default() -> Self {
         Self {
             owner: Owner::default(),
+            is_public: false,
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
@@ -67,6 +70,14 @@ impl Default for Downstream {
 }
 
 impl Downstream {
+    /// For a client of the edge.
+    pub(crate) fn public() -> Self {
+        Self {
+            is_public: true,
+            ..Self::default()
+        }
+    }
+
     /// Waits until no other request dials `endpoint`, because HTTP/2 requests can use its connection. None: such a dial has ended meanwhile.
     /// If it has failed, the waiting requests all dial at once, so that they do not fail one after the other.
     pub(crate) async fn turn_to_dial(&self, endpoint: &Endpoint) -> Option<Permit<Attempt>> {

@@ -170,6 +170,8 @@ impl Exchange<'_> {
             translate::request_to_http1(&mut self.head);
         }
         let mut replay = Replay::new(read, self.body.is_over());
+        // The streams of gRPC are often silent.
+        replay.must_move = session.downstream.is_public && !self.head.is_grpc();
         let deadline = target.timeouts().request.filter(|limit| !limit.is_zero());
         let deadline = deadline.map(|limit| session.upstream.process.now() + limit);
         let mut retries = Retries {
@@ -234,6 +236,9 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
         record.answered_here(&mut answer.head, answer.cause, &answer.body);
+        if record.is_public {
+            answer.conceal();
+        }
         let has_rest = !self.body.is_over();
         if has_rest {
             // The client may wait for `100 Continue`, or send a long body that nobody reads.

@@ -1,6 +1,8 @@
 //! Keeps the beginning of a request's body, so that the request can be sent again.
 
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -11,6 +13,9 @@ use crate::codec::message::{Frame, Headers};
 /// Longest body that can be sent again, bytes. Linkerd has the same limit. A longer one is sent once.
 const KEPT_MAX: usize = 64 * 1024;
 
+/// A body that must move is given up if no byte of it passes in one such period.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
 /// How much of a body was read. It can be asked while the body is being sent.
 #[derive(Debug, Default)]
 pub(crate) struct ReadCount(AtomicUsize);
@@ -18,6 +23,17 @@ pub(crate) struct ReadCount(AtomicUsize);
 impl ReadCount {
     pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed) as u64
+    }
+
+    /// Resolves when nothing was read for some time.
+    async fn stalled(&self) {
+        loop {
+            let before = self.bytes();
+            tokio::time::sleep(STALL_MAX).await;
+            if self.bytes() == before {
+                return;
+            }
+        }
     }
 
     /// Whether everything that was read is still there.
@@ -34,6 +50,8 @@ pub(crate) struct Replay<'r> {
     data: SmallVec<[Bytes; 1]>,
     trailers: Option<Headers>,
     is_over: bool,
+    /// Whether a body that stalls is an error.
+    pub(crate) must_move: bool,
 }
 
 impl<'r> Replay<'r> {
@@ -44,6 +62,7 @@ impl<'r> Replay<'r> {
             data: SmallVec::new(),
             trailers: None,
             is_over: is_empty,
+            must_move: false,
         }
     }
 
@@ -65,7 +84,15 @@ impl<'r> Replay<'r> {
         if self.is_over {
             return sink.finish().await.map_err(CopyError::To);
         }
-        copy(body, sink, |frame| self.note(frame)).await?;
+        let (read, must_move) = (self.read, self.must_move);
+        tokio::select! {
+            biased;
+            copied = copy(body, sink, |frame| self.note(frame)) => copied?,
+            // The timer is boxed, so that other bodies take no memory for it.
+            () = async { Box::pin(read.stalled()).await }, if must_move => {
+                return Err(CopyError::From(io::ErrorKind::TimedOut.into()));
+            }
+        }
         self.is_over = true;
         Ok(())
     }

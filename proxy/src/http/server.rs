@@ -26,8 +26,11 @@ use crate::telemetry::End;
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
+/// The same for a client of the edge, as in nginx.
+const PUBLIC_IDLE_MAX: Duration = Duration::from_secs(75);
+
 /// Time limit for the head of a request after its first byte, so that slow senders do not hold connections.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to read what a client still sends after the last response. Otherwise it could lose the response to a reset.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -75,7 +78,7 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     let shutdown = &session.upstream.process.shutdown;
     let mut drain = pin!(shutdown.drain());
     // A timer for each request would take time. This one is moved when it has run out.
-    let mut idle = pin!(sleep(IDLE_MAX));
+    let mut idle = pin!(sleep(idle_max(session)));
     let mut used = session.upstream.process.now();
     session.downstream.set_new(true);
     loop {
@@ -85,7 +88,7 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
             () = session.downstream.ended() => false,
             () = &mut drain => false,
             () = &mut idle => {
-                let until = (used + IDLE_MAX).into();
+                let until = (used + idle_max(session)).into();
                 if idle.deadline() < until {
                     idle.as_mut().reset(until);
                     continue;
@@ -137,6 +140,13 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     }
 }
 
+fn idle_max(session: &Session) -> Duration {
+    match session.downstream.is_public {
+        true => PUBLIC_IDLE_MAX,
+        false => IDLE_MAX,
+    }
+}
+
 /// Answers a request that cannot be read, and ends the connection.
 async fn refuse(reader: Reader, mut writer: Writer, malformed: Malformed) -> io::Result<()> {
     tracing::debug!(%malformed, "refused a request");
@@ -162,7 +172,11 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let handler = Arc::new(handler);
     let session = handler.session();
     let gathered = Gathered::new(stream);
-    let handshake = gathered.drive(settings::server().handshake::<_, Bytes>(gathered.clone()));
+    let settings = match session.downstream.is_public {
+        true => settings::public_server(),
+        false => settings::server(),
+    };
+    let handshake = gathered.drive(settings.handshake::<_, Bytes>(gathered.clone()));
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
     let accept = async {
         let mut drain = pin!(session.upstream.process.shutdown.drain());
@@ -193,7 +207,7 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
                         // The client has not confirmed the end.
                         return Err(io::ErrorKind::TimedOut.into());
                     }
-                    if now.saturating_duration_since(used) < IDLE_MAX {
+                    if now.saturating_duration_since(used) < idle_max(session) {
                         continue;
                     }
                 }

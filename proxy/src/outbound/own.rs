@@ -132,6 +132,7 @@ fn grpc_head(server: &Server, method: &'static str) -> RequestHead {
         method: "POST".into(),
         prefix: Bytes::new(),
         is_https: false,
+        is_secure: false,
         raw_path: None,
         path: method.into(),
         authority: server.to_string().into(),

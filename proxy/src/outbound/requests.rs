@@ -14,12 +14,12 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
-use crate::http::{Downstream, Exchange, Handler, NextStep, Session};
+use crate::http::{Downstream, Exchange, Handler, NextStep, Session, Target};
 use crate::telemetry::Record;
 
 /// A client and what it has called.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(crate) struct Requests {
     outbound: Arc<Outbound>,
     callee: Callee,
     session: Session,
@@ -38,7 +38,7 @@ impl Handler for Requests {
 }
 
 impl Requests {
-    pub(super) fn new(
+    pub(crate) fn new(
         outbound: &Arc<Outbound>,
         callee: Callee,
         (client, version): (SocketAddr, Version),
@@ -58,7 +58,7 @@ impl Requests {
         }
     }
 
-    pub(super) fn record(&self) -> Record<'_> {
+    pub(crate) fn record(&self) -> Record<'_> {
         let labels = Labels {
             service: self.callee.service().map(|id| id.service.clone()),
             ..Labels::default()
@@ -92,10 +92,20 @@ impl Requests {
             Err(error) => Err(answer::error(head, 503, &error.to_string()).into()),
         };
         drop(router);
-        let target = match target {
-            Ok(target) => target,
-            Err(answer) => return exchange.answer(*answer, record).await,
-        };
+        match target {
+            Ok(target) => self.forward(exchange, &target, record).await,
+            Err(answer) => exchange.answer(*answer, record).await,
+        }
+    }
+
+    /// Sends a request to its target, with the faults and the copies that its rule wants.
+    pub(crate) async fn forward(
+        &self,
+        exchange: &mut Exchange<'_>,
+        target: &Target<'_>,
+        record: &mut Record<'_>,
+    ) -> io::Result<NextStep> {
+        let session = &self.session;
         if record.labels.service.as_ref() != Some(&target.port.id.service) {
             record.labels.service = Some(target.port.id.service.clone());
         }
@@ -115,8 +125,8 @@ impl Requests {
             }
         }
         let mirror =
-            |head: &_, body: &_| mirror::send(&self.outbound, (session, &self.callee), &target, head, body);
-        exchange.forward(session, &target, record, &mirror).await
+            |head: &_, body: &_| mirror::send(&self.outbound, (session, &self.callee), target, head, body);
+        exchange.forward(session, target, record, &mirror).await
     }
 
     /// The delay and the error that a rule injects. As in Istio, timeouts and retries apply to neither.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_traffic::decide::Availability;
-use tombolo_traffic::model::{Action, Backend, HeaderChanges, Rewrite, Rule};
+use tombolo_traffic::model::{Action, Backend, BackendKind, HeaderChanges, Rewrite, Rule};
 use tombolo_traffic::path::normalized;
+use tombolo_traffic::policies::RouteTable;
 use tombolo_traffic::{Request, Verdict, decide};
 
 use crate::callee::{Callee, PortId};
@@ -22,19 +23,19 @@ use crate::upstream::port::Port;
 use crate::upstream::{NoRoute, View};
 
 /// The target of a request, or a response of this process.
-pub(super) type Routing = Result<Target<'static>, Box<LocalResponse>>;
+pub(crate) type Routing = Result<Target<'static>, Box<LocalResponse>>;
 
 /// Routes one request by one state of the clusterset.
 #[derive(Debug)]
-pub(super) struct Router<'r> {
+pub(crate) struct Router<'r> {
     session: &'r Session,
     callee: &'r Callee,
     snapshot: Arc<Snapshot>,
-    pub(super) policies: Arc<PolicySet>,
+    pub(crate) policies: Arc<PolicySet>,
 }
 
 impl<'r> Router<'r> {
-    pub(super) fn new(session: &'r Session, callee: &'r Callee) -> Result<Self, NoRoute> {
+    pub(crate) fn new(session: &'r Session, callee: &'r Callee) -> Result<Self, NoRoute> {
         let process = &session.upstream.process;
         let snapshot = process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
         Ok(Self {
@@ -103,7 +104,6 @@ impl<'r> Router<'r> {
         (id, address): (&PortId, Option<SocketAddr>),
         record: &mut Record<'_>,
     ) -> Routing {
-        let (session, rng) = (self.session, &mut self.session.upstream.process.rng());
         let called = self
             .port(id, address)
             .map_err(|error| unavailable(head, &error))?;
@@ -115,10 +115,47 @@ impl<'r> Router<'r> {
                 address.filter(|_| wanted.service.name == id.service.name),
             ),
         };
+        let passed =
+            |head: &RequestHead| Ok(Target::new(self.session, head, None, Arc::clone(&called), None));
+        self.decided(head, (&called.routes, id), (find, passed), record)
+    }
+
+    /// The target of a request to the edge. `ports` are the one in the Gateway, and the one that the client has called.
+    pub(crate) async fn at_edge(
+        &self,
+        head: &mut RequestHead,
+        routes: &RouteTable,
+        (port, called): (u16, u16),
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let find = |backend: &Backend| {
+            self.port(
+                &edge_port(&self.snapshot, backend, routes.is_of_istio(), port),
+                None,
+            )
+        };
+        let passed = |head: &RequestHead| Err(answer::error(head, 404, "the host has no route").into());
+        let target = self.decided(head, (routes, &PortId::unknown(called)), (find, passed), record)?;
+        self.checked(target, head).await
+    }
+
+    /// The target that `routes` choose for a call to the port `id`. `find` gives the port of a backend, and `passed` the target without
+    /// any route.
+    fn decided(
+        &self,
+        head: &mut RequestHead,
+        (routes, id): (&RouteTable, &PortId),
+        (find, passed): (
+            impl Fn(&Backend) -> Result<Arc<Port>, NoRoute>,
+            impl FnOnce(&RequestHead) -> Routing,
+        ),
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let (session, rng) = (self.session, &mut self.session.upstream.process.rng());
         let state = |backend: &Backend| {
             find(backend).map_or(Availability::Missing, |port| port.availability(backend))
         };
-        let decision = decide(&called.routes, &*head, state, rng);
+        let decision = decide(routes, &*head, state, rng);
         let rule = decision.rule.cloned();
         record.labels.rule = (rule.as_ref()).map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
         // As in Istio, the rule and its backend also change the responses of this process, except those to preflights.
@@ -138,7 +175,7 @@ impl<'r> Router<'r> {
             return Err(aborted(rule, head, rng).map_or_else(|| answer.into(), of_rule));
         }
         let backend = match decision.verdict {
-            Verdict::Passed => return Ok(Target::new(session, head, rule, called, None)),
+            Verdict::Passed => return passed(head),
             Verdict::Forward(backend) => backend.clone(),
             Verdict::Redirect(redirect) => return Err(of_rule(answer::redirect(redirect, head, id.port))),
             Verdict::Respond(response) => return Err(of_rule(answer::direct(response))),
@@ -197,6 +234,26 @@ impl<'r> Router<'r> {
         let exists = |scope| self.snapshot.service(scope, &backend.service).is_some();
         PortId::tcp(backend.scope(called.scope, exists), backend.service.clone(), port)
     }
+}
+
+/// The port that a backend of the edge means. In Gateway API, a Service stays in the cluster. In Istio, and for a subset, the import
+/// counts if there is one. A backend without a port means the only one of its service, or else `called`.
+pub(crate) fn edge_port(snapshot: &Snapshot, backend: &Backend, is_of_istio: bool, called: u16) -> PortId {
+    let service = |scope| snapshot.service(scope, &backend.service);
+    let fails_over = (is_of_istio || backend.subset.is_some()) && service(Scope::Clusterset).is_some();
+    let scope = match fails_over || backend.kind == BackendKind::Import {
+        true => Scope::Clusterset,
+        false => Scope::Cluster,
+    };
+    let only = service(scope).and_then(|service| match service.spec.ports.as_slice() {
+        [only] => Some(only.port),
+        _ => None,
+    });
+    PortId::tcp(
+        scope,
+        backend.service.clone(),
+        backend.port.or(only).unwrap_or(called),
+    )
 }
 
 fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {

@@ -42,6 +42,8 @@ pub(crate) struct Record<'t> {
     /// Why this process has answered or ended the call itself.
     pub(crate) reason: String,
     is_counted: bool,
+    /// Whether the client is outside the clusterset. Only the record gets the reason for an error then.
+    pub(crate) is_public: bool,
     /// None unless the log, a trace or a tap may show the call.
     sample: Option<Sample>,
     /// The fault of a drill, if one concerned the service when the request began.
@@ -128,6 +130,7 @@ impl<'t> Record<'t> {
             tries: 0,
             reason: String::new(),
             is_counted: false,
+            is_public: false,
             sample: None,
             fault: None,
             faulted: FaultedRequest::default(),

@@ -27,6 +27,7 @@ use super::run::Error;
 use super::saturation::Saturation;
 use super::tunnels::OwnTunnels;
 use super::{drills, links, tap, tcp_probes};
+use crate::edge::{GATEWAYS_PATH, GatewayReport};
 use crate::metrics::Metrics;
 use crate::pools::Topology;
 
@@ -60,6 +61,8 @@ pub(super) struct Setup {
     pub(super) pod: Vec<IpAddr>,
     /// The addresses that the kubelet probes with `tcpSocket`.
     pub(super) probed: BTreeSet<SocketAddr>,
+    /// The Gateways of an edge.
+    pub(super) gateways: Option<watch::Receiver<Vec<GatewayReport>>>,
 }
 
 /// A sidecar that has its identity and can serve flows.
@@ -114,6 +117,9 @@ impl Core {
                 tombolo_observability::tap::PATH,
                 tap::lines(Arc::clone(&observer)),
             );
+        }
+        if let Some(gateways) = setup.gateways.clone() {
+            startup.answer(GATEWAYS_PATH, move || json!(*gateways.borrow()));
         }
         tcp_probes::answer(&mut startup, &setup.probed, &seams);
         let listeners: Arc<OnceLock<Statuses>> = Arc::default();

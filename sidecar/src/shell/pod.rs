@@ -120,6 +120,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         own: Some(own.clone()),
         pod: config.ips.clone(),
         probed: config.probed(),
+        gateways: None,
         site,
     };
     let (snapshots, drills) = (feeds.snapshots.clone(), feeds.drills.clone());

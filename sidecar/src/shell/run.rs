@@ -21,7 +21,7 @@ use crate::config::{Config, ConfigError, Mirror, Mode};
 use crate::pools::Topology;
 
 /// Where the leaf certificate is cached, below the data directory.
-const CACHE: &str = "leaf";
+pub(super) const CACHE: &str = "leaf";
 
 /// Why a sidecar could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +107,7 @@ pub(super) async fn serve(
         own: config.section.capture.map(|_| own.clone()),
         pod: Vec::new(),
         probed: [].into(),
+        gateways: None,
         site: config.site.clone(),
     };
     let (snapshots, drills) = (feeds.snapshots.clone(), feeds.drills.clone());

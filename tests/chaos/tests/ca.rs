@@ -205,7 +205,7 @@ pub(crate) mod earlier {
             command
                 .args(words.split(' '))
                 .arg("--config")
-                .arg(clusterset.clusters().join(EKS).join("cluster.toml"));
+                .arg(clusterset.earlier_config(EKS));
             Running::start(command.env(
                 "TOMBOLO_CLUSTER_DATA_DIR",
                 clusterset.data_dir().join("clusters").join(EKS),

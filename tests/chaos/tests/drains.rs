@@ -225,7 +225,7 @@ mod earlier {
             stage.clusterset.kill(GKE, Some(role), HOLD);
             let mut command = Command::new(&binary);
             command.args([role, "--config"]);
-            command.arg(stage.clusterset.clusters().join(GKE).join("cluster.toml"));
+            command.arg(stage.clusterset.earlier_config(GKE));
             command.env(
                 "TOMBOLO_CLUSTER_DATA_DIR",
                 stage.clusterset.data_dir().join("clusters").join(GKE),

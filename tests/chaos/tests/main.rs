@@ -7,6 +7,7 @@ mod client;
 mod domains;
 mod drains;
 mod drills;
+mod edge;
 mod first_use;
 mod manifests;
 mod observability;

@@ -164,6 +164,22 @@ impl Clusterset {
         }
     }
 
+    /// Writes the `cluster.toml` of a cluster for an earlier release, which knows no `[edge]`. Returns its path.
+    ///
+    /// # Panics
+    /// If it cannot be written.
+    #[must_use]
+    pub fn earlier_config(&self, cluster: &str) -> PathBuf {
+        let path = self.clusters().join(cluster).join("earlier.toml");
+        let text = fs::read_to_string(path.with_file_name("cluster.toml")).expect("readable");
+        let sections: Vec<&str> = text
+            .split("\n\n")
+            .filter(|one| !one.starts_with("[edge]"))
+            .collect();
+        fs::write(&path, sections.join("\n\n")).expect("written");
+        path
+    }
+
     /// Sets an environment variable of all processes that start from now on.
     pub fn set_variable(&mut self, name: &'static str, value: String) {
         self.environment.push((name, value));

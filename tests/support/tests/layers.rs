@@ -167,8 +167,9 @@ fn pure_crates_do_no_io() {
 }
 
 /// The modules of the proxy. Each may only import those after it.
-const PROXY: [&str; 20] = [
+const PROXY: [&str; 21] = [
     "drill",
+    "edge",
     "inbound",
     "outbound",
     "gateway",

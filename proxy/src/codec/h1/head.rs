@@ -127,6 +127,7 @@ pub(crate) fn take_request(
         method,
         prefix,
         is_https: false,
+        is_secure: false,
         path: raw_path.as_deref().map_or(path, percent_encoded),
         raw_path,
         authority,

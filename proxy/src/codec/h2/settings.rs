@@ -31,6 +31,20 @@ pub(crate) fn server() -> h2::server::Builder {
     builder
 }
 
+/// For clients of the edge. One connection takes little memory, and browsers open WebSockets in HTTP/1.
+pub(crate) fn public_server() -> h2::server::Builder {
+    const STREAMS_MAX: u32 = 128;
+    const WINDOW: u32 = 1 << 20;
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(WINDOW / 4)
+        .initial_connection_window_size(WINDOW)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEAD_MAX as u32)
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize);
+    builder
+}
+
 /// For connections to backends.
 pub(crate) fn client() -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();

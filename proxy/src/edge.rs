@@ -1,0 +1,278 @@
+//! Calls from outside the clusterset. The edge forwards them as a sidecar forwards the calls of its workload.
+//!
+//! ```text
+//! limit ─▶ TLS ─┬─▶ HTTP: for each request, forwarding headers ─▶ access ─▶ routing ─▶ exchange
+//!               └─▶ other: access ─▶ backend ─▶ connect ─▶ copy
+//! ```
+
+mod admission;
+mod forwarding;
+mod requests;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use futures_util::FutureExt;
+use ipnet::IpNet;
+use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::places::Target;
+use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
+use tombolo_daemon::seam::net::Stream;
+use tombolo_traffic::decide::Availability;
+use tombolo_traffic::edge::{Gateway, Listener, Protocol, is_trusted, requested_host};
+use tombolo_traffic::model::Backend;
+
+use self::admission::Policies;
+use self::requests::Requests;
+use self::tls::Certificates;
+use crate::callee::{Callee, PortId};
+use crate::codec::Version;
+use crate::flow::detect::{self, Expectation};
+use crate::flow::{self, Client, Limit, Permit};
+use crate::http;
+use crate::listen::Listeners;
+use crate::outbound::Outbound;
+use crate::outbound::routing::edge_port;
+use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord};
+use crate::upstream::backends::Side;
+use crate::upstream::{NoRoute, Route, View};
+
+/// Concurrent flows of all clients, each with two descriptors. Further connections are reset.
+const FLOWS_MAX: usize = 16_384;
+
+/// The same for one client that is not a trusted proxy. An office behind one address needs fewer.
+const FLOWS_OF_CLIENT_MAX: usize = 1_024;
+
+/// The edge of a cluster.
+#[derive(Debug)]
+pub struct Edge {
+    outbound: Arc<Outbound>,
+    gateways: ArcSwap<BTreeMap<ServiceKey, Arc<Served>>>,
+    /// Proxies whose forwarding headers are believed.
+    proxies: Vec<IpNet>,
+    of_clients: Limit,
+    of_proxies: Limit,
+}
+
+/// A Gateway with what the edge has prepared for it.
+#[derive(Debug)]
+struct Served {
+    gateway: Gateway,
+    certificates: Certificates,
+    policies: Policies,
+}
+
+/// Both ends of a connection.
+#[derive(Debug, Clone)]
+struct Connection {
+    client: SocketAddr,
+    /// The address that the client has called.
+    local: SocketAddr,
+    /// The Gateway, and the port in it.
+    target: Target,
+    /// The name in the TLS handshake. It is empty if the client has named none, and None without TLS.
+    server_name: Option<String>,
+}
+
+impl Edge {
+    /// An edge without Gateways. It reaches backends through `outbound`.
+    #[must_use]
+    pub fn new(outbound: Arc<Outbound>, proxies: Vec<IpNet>) -> Arc<Self> {
+        Arc::new(Self {
+            outbound,
+            gateways: ArcSwap::default(),
+            proxies,
+            of_clients: ConnectionLimit::new(FLOWS_MAX, FLOWS_OF_CLIENT_MAX),
+            of_proxies: ConnectionLimit::new(FLOWS_MAX, FLOWS_MAX),
+        })
+    }
+
+    /// Replaces all Gateways. Connections stay open, and their next request follows the new routes. Listeners whose certificates cannot be
+    /// used get a problem.
+    pub fn set(&self, gateways: &mut [Gateway]) {
+        let old = self.gateways.load();
+        let served = gateways.iter_mut().map(|gateway| {
+            let before = old.get(&gateway.name).map(|old| &old.certificates);
+            let served = Served {
+                certificates: Certificates::load(&mut gateway.listeners, before),
+                gateway: gateway.clone(),
+                policies: Policies::default(),
+            };
+            (gateway.name.clone(), Arc::new(served))
+        });
+        self.gateways.store(Arc::new(served.collect()));
+    }
+
+    /// The sockets of the edge. The target of each one is a Gateway and a port in it.
+    #[must_use]
+    pub fn listeners(self: &Arc<Self>) -> Listeners {
+        let edge = Arc::clone(self);
+        let serve = move |client, address, target| Arc::clone(&edge).serve(client, address, target).boxed();
+        Listeners::new(Arc::clone(&self.outbound.upstream), Arc::new(serve))
+    }
+
+    fn served(&self, gateway: &ServiceKey) -> Option<Arc<Served>> {
+        self.gateways.load().get(gateway).cloned()
+    }
+
+    async fn serve(self: Arc<Self>, client: Client, address: SocketAddr, target: Target) {
+        let upstream = &self.outbound.upstream;
+        let local = match &client {
+            Client::Connection(stream) => stream.local_addr().ok(),
+            Client::Datagrams(_) | Client::Tunnel(_) => None,
+        };
+        let connection = Connection {
+            client: address,
+            local: local.unwrap_or_else(|| SocketAddr::new(IpAddr::from([0; 4]), target.port)),
+            target,
+            server_name: None,
+        };
+        let steps = async {
+            let limit = match is_trusted(address.ip(), &self.proxies) {
+                true => &self.of_proxies,
+                false => &self.of_clients,
+            };
+            let _permit = Permit::new(&upstream.process, limit, source_of(address.ip()))?;
+            self.steps(client, limit, connection).await
+        };
+        tokio::select! {
+            ended = steps => if let Err(error) = ended {
+                tracing::debug!(client = %address, reason = error.detail, "a connection to the edge ended early");
+            },
+            () = upstream.process.shutdown.deadline_passed() => {}
+        }
+    }
+
+    async fn steps(
+        self: &Arc<Self>,
+        client: Client,
+        limit: &Limit,
+        mut connection: Connection,
+    ) -> Result<(), FlowError> {
+        let Target { service, port, .. } = connection.target.clone();
+        let no_listener = || FlowError::new(ErrorKind::NoRoute, "no listener serves this port and host");
+        let served = self.served(&service).ok_or_else(no_listener)?;
+        let mut listener = served
+            .gateway
+            .at(client.protocol(), port)
+            .next()
+            .ok_or_else(no_listener)?;
+        let Client::Connection(mut stream) = client else {
+            return self.flow(client, limit, (&served, listener), &connection).await;
+        };
+        if listener.protocol.is_tls() {
+            let named;
+            (stream, named) = Box::pin(detect::server_name(stream)).await?;
+            let name = requested_host(named.as_deref().unwrap_or_default()).into_owned();
+            listener = served.gateway.listener(port, &name).ok_or_else(no_listener)?;
+            connection.server_name = Some(name);
+        }
+        let mut version = None;
+        if listener.protocol.ends_tls() {
+            let accepted = Box::pin(served.certificates.accept(listener, stream)).await;
+            let accepted = accepted.map_err(|error| FlowError::new(ErrorKind::NoRoute, error))?;
+            (stream, version) = (accepted.0, Some(accepted.1));
+        }
+        if !matches!(listener.protocol, Protocol::Http | Protocol::Https) {
+            return self
+                .flow(
+                    Client::Connection(stream),
+                    limit,
+                    (&served, listener),
+                    &connection,
+                )
+                .await;
+        }
+        // The connection must not keep the routes of its first moment in memory.
+        drop(served);
+        let (stream, version) = match version {
+            Some(version) => (stream, version),
+            None => Box::pin(self.version(stream)).await?,
+        };
+        match Box::pin(http::serve(Requests::new(self, connection, version), stream)).await {
+            End::ResetByLocal(reason) => Err(FlowError::new(ErrorKind::NoRoute, reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The version that a plain client speaks. Anything but HTTP/2 is answered in HTTP/1.
+    async fn version(&self, stream: Stream) -> Result<(Stream, Version), FlowError> {
+        let expectation = Expectation {
+            expects_http: true,
+            ..Expectation::default()
+        };
+        let process = &self.outbound.upstream.process;
+        match detect::protocol(process, stream, expectation, Some(http::HEAD_TIMEOUT)).await? {
+            (_, detect::Protocol::Silent) => Err(FlowError::abandoned()),
+            (stream, detect::Protocol::Http(version)) => Ok((stream, version)),
+            (stream, _) => Ok((stream, Version::Http1)),
+        }
+    }
+
+    /// Forwards a flow without HTTP.
+    async fn flow(
+        &self,
+        client: Client,
+        limit: &Limit,
+        (served, listener): (&Served, &Listener),
+        connection: &Connection,
+    ) -> Result<(), FlowError> {
+        let upstream = &self.outbound.upstream;
+        admission::connection(upstream, served, connection)?;
+        let route = self.route((served, listener), client.protocol(), connection)?;
+        let callee = route.callee.clone();
+        let mut record = FlowRecord::begin(
+            &upstream.telemetry,
+            Direction::Outbound,
+            callee,
+            connection.client,
+        );
+        let never = |_| std::future::pending();
+        let end = Box::pin(flow::forward(
+            upstream,
+            (client, limit),
+            route,
+            &mut record,
+            never,
+        ))
+        .await;
+        record.end(end);
+        Ok(())
+    }
+
+    fn route(
+        &self,
+        (served, listener): (&Served, &Listener),
+        protocol: Transport,
+        connection: &Connection,
+    ) -> Result<Box<Route>, NoRoute> {
+        let (upstream, client) = (&self.outbound.upstream, connection.client);
+        let snapshot = &upstream.process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
+        let view = View {
+            snapshot,
+            side: Side::Import,
+            policies: Some(&upstream.process.compiler.of(snapshot)),
+        };
+        let find = |backend: &Backend| {
+            let id = edge_port(snapshot, backend, served.gateway.is_of_istio(), listener.port);
+            upstream.port(view, &PortId { protocol, ..id })
+        };
+        let state = |backend: &Backend| {
+            find(backend).map_or(Availability::Missing, |port| port.availability(backend))
+        };
+        let name = connection.server_name.as_deref().unwrap_or_default();
+        let backend = listener.backend(name, state, &mut upstream.process.rng());
+        let backend = backend.ok_or_else(|| NoRoute::NoBackend(connection.target.service.to_string()))?;
+        let port = find(backend)?;
+        let attempts = upstream.balance(&port, backend.subset.as_deref(), client.ip());
+        Ok(Box::new(Route::new(
+            Callee::Service(port.id.clone()),
+            client,
+            attempts,
+        )))
+    }
+}

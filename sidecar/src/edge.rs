@@ -1,0 +1,169 @@
+//! The configuration of an edge outside Kubernetes, and the addresses of its Gateways.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use tombolo_clusterset::places::{ListenAddress, Target};
+use tombolo_clusterset::{LinkProfile, ServiceKey};
+use tombolo_traffic::edge::{Gateway, Listener};
+use tombolo_wire::local::ClusterSite;
+
+/// Where the admin server lists the Gateways, as [`GatewayReport`]s.
+pub const GATEWAYS_PATH: &str = "/gateways";
+
+/// Only root can listen below this port.
+const FREE_PORTS: u16 = 1024;
+
+/// Added to those ports, so that 80 becomes 8080 and 443 becomes 8443.
+const PORT_SHIFT: u16 = 8000;
+
+/// Everything that an edge needs to start.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The cluster.
+    pub site: ClusterSite,
+    /// `[edge]`.
+    pub section: Section,
+    /// Link timing for gateways.
+    pub profile: LinkProfile,
+}
+
+/// `[edge]` in `cluster.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Section {
+    /// Each Gateway gets one address of this range.
+    pub range: IpNet,
+    /// Address of `/livez`, `/readyz`, `/metrics`, `/state` and `/gateways`.
+    pub admin: SocketAddr,
+    /// Namespace and account by which backends know the edge.
+    #[serde(default = "own_identity")]
+    pub identity: ServiceKey,
+    /// Proxies whose `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host` are believed. Default: none.
+    #[serde(default)]
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+#[expect(clippy::expect_used, reason = "the text is a valid name")]
+fn own_identity() -> ServiceKey {
+    ServiceKey::parse("tombolo-system/edge").expect("a valid name")
+}
+
+/// A Gateway as `tombolo get gateways` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayReport {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its listeners.
+    pub listeners: Vec<ListenerReport>,
+    /// What is wrong with it or with its routes.
+    pub problems: Vec<String>,
+}
+
+/// A listener as `tombolo get gateways` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListenerReport {
+    /// Its name.
+    pub name: String,
+    /// `HTTP`, `HTTPS`, `TLS`, `TCP` or `UDP`.
+    pub protocol: String,
+    /// The port in the Gateway.
+    pub port: u16,
+    /// The hosts that it serves. `*`: all.
+    pub hostname: String,
+    /// Where to call it. None if the range has no address for the Gateway.
+    pub address: Option<SocketAddr>,
+    /// Number of attached routes.
+    pub routes: usize,
+    /// Why it serves nothing.
+    pub problem: Option<String>,
+}
+
+/// The address of each Gateway. It keeps it while the process runs.
+#[derive(Debug)]
+pub(crate) struct Addresses {
+    range: IpNet,
+    given: BTreeMap<ServiceKey, IpAddr>,
+}
+
+impl Addresses {
+    pub(crate) fn new(range: IpNet) -> Self {
+        Self {
+            range,
+            given: BTreeMap::new(),
+        }
+    }
+
+    /// The sockets for the working listeners of `gateways`. A listener that cannot have one gets a problem.
+    pub(crate) fn sockets(&mut self, gateways: &mut [Gateway]) -> BTreeMap<ListenAddress, Target> {
+        self.given
+            .retain(|name, _| gateways.iter().any(|gateway| gateway.name == *name));
+        let mut sockets: BTreeMap<ListenAddress, Target> = BTreeMap::new();
+        for gateway in gateways {
+            let free = self
+                .range
+                .hosts()
+                .find(|address| self.given.values().all(|given| given != address));
+            if let Some(free) = free {
+                self.given.entry(gateway.name.clone()).or_insert(free);
+            }
+            for listener in gateway.listeners.iter_mut().filter(|one| one.problem.is_none()) {
+                let Some(socket) = self.socket(&gateway.name, listener) else {
+                    listener.problem = Some(format!(
+                        "edge.range {} has no free address; choose a larger range",
+                        self.range
+                    ));
+                    continue;
+                };
+                let target = Target {
+                    service: gateway.name.clone(),
+                    port: listener.port,
+                    endpoint: None,
+                };
+                let first = sockets.entry(socket).or_insert(target).port;
+                if first != listener.port {
+                    listener.problem = Some(format!("the port {first} has its address; choose another port"));
+                }
+            }
+        }
+        sockets
+    }
+
+    /// `failure` tells why a socket is not bound.
+    pub(crate) fn report(
+        &self,
+        gateway: &Gateway,
+        failure: impl Fn(&ListenAddress) -> Option<String>,
+    ) -> GatewayReport {
+        let listeners = gateway.listeners.iter().map(|listener| {
+            let socket = self.socket(&gateway.name, listener);
+            ListenerReport {
+                name: listener.name.clone(),
+                protocol: listener.protocol.as_str().to_owned(),
+                port: listener.port,
+                hostname: listener.hostname.to_string(),
+                address: socket.map(|socket| socket.address),
+                routes: listener.routes,
+                problem: listener.problem.clone().or_else(|| failure(&socket?)),
+            }
+        });
+        GatewayReport {
+            namespace: gateway.name.namespace.to_string(),
+            name: gateway.name.name.to_string(),
+            listeners: listeners.collect(),
+            problems: gateway.problems.clone(),
+        }
+    }
+
+    fn socket(&self, gateway: &ServiceKey, listener: &Listener) -> Option<ListenAddress> {
+        let shift = if listener.port < FREE_PORTS { PORT_SHIFT } else { 0 };
+        Some(ListenAddress {
+            address: SocketAddr::new(*self.given.get(gateway)?, listener.port + shift),
+            protocol: listener.protocol.transport(),
+        })
+    }
+}
