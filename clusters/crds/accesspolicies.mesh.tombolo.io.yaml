@@ -59,6 +59,7 @@ spec:
                 type: object
               mtls:
                 enum:
+                - EndToEnd
                 - Strict
                 - Permissive
                 - Disabled

@@ -15,6 +15,10 @@ pub const MTLS_ANNOTATION: &str = "tombolo.io/mtls";
 /// The value of [`MTLS_ANNOTATION`] that enables mTLS. All others are ignored.
 pub const MTLS_REQUIRED: &str = "required";
 
+/// The annotation in `exportedAnnotations` with which sidecars of other clusters call the service only with mTLS from pod to pod. Its
+/// value is [`MTLS_REQUIRED`].
+pub const END_TO_END_ANNOTATION: &str = "tombolo.io/end-to-end";
+
 /// The annotation in a ServiceExport's `exportedAnnotations` that says when clients use other clusters: [`LOCAL_FIRST`], [`SPREAD`] or
 /// [`CHEAPEST`].
 pub const LOCALITY_ANNOTATION: &str = "tombolo.io/locality";
@@ -45,6 +49,12 @@ const MIN_READY_MAX: usize = 250_000;
 
 fn has_annotation(spec: &ServiceSpec, name: &str, value: &str) -> bool {
     spec.annotations.get(name).is_some_and(|found| found == value)
+}
+
+/// Whether the service has [`END_TO_END_ANNOTATION`]. Every value counts, so that a mistake does not remove the protection.
+#[must_use]
+pub fn requires_end_to_end(spec: &ServiceSpec) -> bool {
+    spec.annotations.contains_key(END_TO_END_ANNOTATION)
 }
 
 /// Whether the service itself asks for [`LOCAL_FIRST`].

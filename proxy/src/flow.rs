@@ -61,6 +61,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         let BackendConnection {
             attempt,
             backend,
+            is_nested,
             attempts,
         } = match connected {
             Ok(connected) => connected,
@@ -69,7 +70,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         record.connected(attempt.labels(&upstream.process.cluster), attempts);
         reset_on_drop(&backend);
         let revoked = Box::pin(revoked(attempt.clone()));
-        let (datagrams, backend) = match (Box::pin(client.accept()).await?, backend) {
+        let (datagrams, backend) = match (Box::pin(client.accept(is_nested)).await?, backend) {
             (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
             (client, backend) => {
                 drop(route);

@@ -180,6 +180,7 @@ impl Gateway {
                     source: source.clone(),
                     version: matches!(&client, Client::Tunnel(flow) if flow.header().is_http1)
                         .then_some(Version::Http1),
+                    client_hello: client.client_hello(),
                     ..route
                 }),
             ))

@@ -8,6 +8,7 @@
 mod admission;
 mod authorizer;
 mod caller;
+mod grant;
 mod policy;
 mod rate;
 mod requests;
@@ -30,6 +31,7 @@ use crate::callee::{Callee, PortId};
 use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Permit};
 use crate::http;
+use crate::mtls::Origin;
 use crate::outbound::Outbound;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record};
 use crate::upstream::port::Port;
@@ -122,6 +124,9 @@ impl Inbound {
                 if caller.shares_connection {
                     return Ok(Box::pin(shared::serve(self, stream, &caller, client)).await);
                 }
+                if caller.origin == Origin::Nested {
+                    (stream, caller) = Box::pin(Caller::of_nested_handshake(process, stream)).await?;
+                }
                 let expectation = self.expectation(&caller);
                 let silence = if expectation.expects_http {
                     PATIENCE
@@ -161,8 +166,7 @@ impl Inbound {
     /// A failed handshake counts as a refused call.
     async fn handshake(&self, stream: Stream, client: SocketAddr) -> Result<(Stream, Caller), FlowError> {
         let _unidentified = self.unidentified.admit(source_of(client.ip()))?;
-        let ends_all_tls = self.policy().is_some_and(|policy| policy.ends_all_tls);
-        let identified = Caller::of_handshake(&self.upstream().process, stream, ends_all_tls).await;
+        let identified = Caller::of_handshake(&self.upstream().process, stream, self.policy()).await;
         identified.inspect_err(|error| {
             if error.kind == ErrorKind::Unauthenticated {
                 let (nobody, policy) = (Caller::default(), self.policy());

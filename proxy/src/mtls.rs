@@ -1,4 +1,6 @@
-//! mTLS between workloads of one cluster.
+//! mTLS to sidecars: from other sidecars, and from the gateways of their cluster.
+
+pub(crate) mod nested;
 
 use std::io;
 use std::net::IpAddr;
@@ -7,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{StartHandshake, TlsConnector};
-use tombolo_clusterset::Namespace;
+use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
@@ -28,45 +30,96 @@ pub const SHARED: &[u8] = b"tombolo-sidecar-shared/1";
 /// The same, after a first message in which a gateway names the caller of all streams.
 pub const FORWARDED_SHARED: &[u8] = b"tombolo-sidecar-forwarded-shared/1";
 
-/// Connects to the sidecar of a workload in `namespace` of this cluster. `stream` leads to its `address`. A gateway names the `caller`
-/// that it speaks for, or itself if the caller has no identity. Returns whether the connection is shared, which needs `may_share`.
+/// From a gateway: a second TLS connection within this one, from the sidecar of the caller.
+pub const NESTED: &[u8] = b"tombolo-sidecar-nested/1";
+
+/// From a gateway: many streams, each with such a connection and HTTP/1 within that.
+pub const NESTED_SHARED: &[u8] = b"tombolo-sidecar-nested-shared/1";
+
+/// How a sidecar learns who calls.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The caller is the other side of the connection.
+    #[default]
+    Direct,
+    /// A gateway names the caller. It names itself for clients without an identity.
+    Forwarded,
+    /// A gateway passes on the caller's own TLS connection.
+    Nested,
+}
+
+/// What a connection to a sidecar carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Mode {
+    pub(crate) origin: Origin,
+    /// Many streams.
+    pub(crate) is_shared: bool,
+}
+
+/// The protocols, best first.
+const PROTOCOLS: [(&[u8], Origin, bool); 6] = [
+    (NESTED_SHARED, Origin::Nested, true),
+    (NESTED, Origin::Nested, false),
+    (FORWARDED_SHARED, Origin::Forwarded, true),
+    (FORWARDED, Origin::Forwarded, false),
+    (SHARED, Origin::Direct, true),
+    (ALPN, Origin::Direct, false),
+];
+
+/// What a client can use, if the sidecar knows it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Options<'o> {
+    /// The caller that a gateway speaks for. Without one, it names itself.
+    pub(crate) caller: Option<&'o SpiffeId>,
+    pub(crate) may_share: bool,
+    /// Whether the sidecar of that caller offers its own TLS connection.
+    pub(crate) may_nest: bool,
+}
+
+/// Connects to the sidecar of a workload in `namespace` of `cluster`. `stream` leads to its `address`.
 ///
 /// # Errors
 /// The other side did not prove such an identity. There is no fallback to plain text.
 pub(crate) async fn to_workload(
     identity: &LocalIdentity,
     stream: Stream,
-    address: IpAddr,
-    namespace: &Namespace,
-    caller: Option<&SpiffeId>,
-    may_share: bool,
-) -> io::Result<(Stream, bool)> {
-    let (cluster, wanted) = (identity.id().cluster().cloned(), namespace.clone());
-    let expected = format!("a workload of this cluster in namespace {wanted}");
-    let permit = Permit::custom(&expected, move |id: &SpiffeId| {
-        matches!(id.subject(), Subject::Workload { cluster: own, namespace, .. }
-            if Some(own) == cluster.as_ref() && *namespace == wanted)
-    });
+    (address, cluster, namespace): (IpAddr, &ClusterId, &Namespace),
+    options: Options<'_>,
+) -> io::Result<(Stream, Mode)> {
     let own = identity.id();
-    let caller = caller.or_else(|| is_gateway(&own).then_some(&own));
-    let protocols: &[&[u8]] = match caller {
-        Some(_) if may_share => &[FORWARDED_SHARED, FORWARDED, ALPN],
-        Some(_) => &[FORWARDED, ALPN],
-        None if may_share => &[SHARED, ALPN],
-        None => &[ALPN],
+    let caller = options.caller.or_else(|| is_gateway(&own).then_some(&own));
+    let is_offered = |(_, origin, is_shared): &(&[u8], Origin, bool)| match origin {
+        _ if *is_shared && !options.may_share => false,
+        Origin::Nested => options.may_nest,
+        Origin::Forwarded => caller.is_some(),
+        Origin::Direct => caller.is_none() || !is_shared,
     };
-    let connector = TlsConnector::from(identity.client_tls(permit, protocols));
+    let protocols: Vec<_> = PROTOCOLS
+        .into_iter()
+        .filter(is_offered)
+        .map(|(name, ..)| name)
+        .collect();
+    let connector = TlsConnector::from(identity.client_tls(workload_of(cluster, namespace), &protocols));
     // The verifier checks the SPIFFE id. It ignores this name, and the name is not sent.
     let mut stream = connector
         .connect(ServerName::from(address), ReadAhead::new(stream))
         .await?;
-    let (is_forwarded, is_shared) = negotiated(stream.get_ref().1);
-    if let Some(caller) = caller.filter(|_| is_forwarded) {
+    let mode = negotiated(stream.get_ref().1);
+    if let Some(caller) = caller.filter(|_| mode.origin == Origin::Forwarded) {
         let source = caller.to_string();
         let message = frame::encode(&v1::ForwardedCaller { source }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
     }
-    Ok((of_tls(stream), is_shared))
+    Ok((of_tls(stream), mode))
+}
+
+fn workload_of(cluster: &ClusterId, namespace: &Namespace) -> Permit {
+    let expected = format!("a workload of cluster {cluster} in namespace {namespace}");
+    let wanted = (cluster.clone(), namespace.clone());
+    Permit::custom(&expected, move |id: &SpiffeId| {
+        matches!(id.subject(), Subject::Workload { cluster, namespace, .. }
+            if *cluster == wanted.0 && *namespace == wanted.1)
+    })
 }
 
 /// Whether a handshake failed because the other side does not speak TLS.
@@ -91,65 +144,78 @@ pub(crate) struct Session {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The caller: the other side, or the one that a gateway speaks for.
     pub(crate) caller: Option<SpiffeId>,
-    /// Whether a gateway has named the caller. It names itself for clients without an identity.
-    pub(crate) is_forwarded: bool,
+    pub(crate) origin: Origin,
     /// Whether the connection carries many streams.
     pub(crate) is_shared: bool,
 }
 
-/// Accepts a caller of this cluster: a workload, a sidecar or a gateway. Callers from other clusters come through the gateway, which
-/// has checked them and names them.
+/// Accepts a workload, a sidecar or a gateway of this cluster, or a workload of a cluster that `is_granted`.
 ///
 /// # Errors
 /// The caller did not prove such an identity.
 pub(crate) async fn accept(
     identity: &LocalIdentity,
     start: StartHandshake<ReadAhead<Stream>>,
+    is_granted: impl Fn(&ClusterId) -> bool + Send + Sync + 'static,
 ) -> io::Result<Session> {
     let own = identity.id().cluster().cloned();
-    let permit = Permit::custom("a workload, a sidecar or a gateway of this cluster", move |id| {
-        let may_call = matches!(
-            id.subject(),
-            Subject::Workload { .. }
-                | Subject::Role {
-                    role: Role::Sidecar | Role::Gateway,
-                    ..
-                }
-        );
-        may_call && id.cluster() == own.as_ref()
-    });
-    let config = identity.server_tls(permit, &[FORWARDED_SHARED, FORWARDED, SHARED, ALPN]);
+    let permit = Permit::custom(
+        "a caller of this cluster, or a workload of a cluster with a grant",
+        move |id| {
+            let may_call = matches!(
+                id.subject(),
+                Subject::Workload { .. }
+                    | Subject::Role {
+                        role: Role::Sidecar | Role::Gateway,
+                        ..
+                    }
+            );
+            (may_call && id.cluster() == own.as_ref())
+                || (is_workload(id) && id.cluster().is_some_and(&is_granted))
+        },
+    );
+    let config = identity.server_tls(permit, &PROTOCOLS.map(|(name, ..)| name));
     let mut stream = start.into_stream(config).await?;
-    let chain = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .unwrap_or_default()
-        .to_vec();
-    let mut caller = chain.first().and_then(|leaf| spiffe_id(leaf).ok());
-    let (is_forwarded, is_shared) = negotiated(stream.get_ref().1);
-    if is_forwarded {
-        caller = Some(forwarded(&mut stream, caller).await?);
-    }
+    let (chain, peer) = peer_of(stream.get_ref().1);
+    let Mode { origin, is_shared } = negotiated(stream.get_ref().1);
+    let caller = match (origin, peer) {
+        (Origin::Direct, peer) => peer,
+        (Origin::Forwarded, Some(peer)) if is_gateway(&peer) => Some(forwarded(&mut stream, &peer).await?),
+        (Origin::Nested, Some(peer)) if is_gateway(&peer) => Some(peer),
+        _ => {
+            return Err(invalid(
+                "only a gateway may connect for another caller".to_owned(),
+            ));
+        }
+    };
     Ok(Session {
         is_shared,
         stream: of_tls(stream),
         chain,
         caller,
-        is_forwarded,
+        origin,
     })
 }
 
-/// Whether a gateway names the caller, and whether the connection is shared.
-fn negotiated(session: &rustls::CommonState) -> (bool, bool) {
-    let protocol = session.alpn_protocol();
-    (
-        matches!(protocol, Some(FORWARDED | FORWARDED_SHARED)),
-        matches!(protocol, Some(SHARED | FORWARDED_SHARED)),
-    )
+/// The certificates of the other side, and its id.
+fn peer_of(session: &rustls::CommonState) -> (Vec<CertificateDer<'static>>, Option<SpiffeId>) {
+    let chain = session.peer_certificates().unwrap_or_default().to_vec();
+    let id = chain.first().and_then(|leaf| spiffe_id(leaf).ok());
+    (chain, id)
 }
 
-fn is_gateway(id: &SpiffeId) -> bool {
+fn negotiated(session: &rustls::CommonState) -> Mode {
+    let mut protocols = PROTOCOLS.into_iter();
+    let found = protocols.find(|(name, ..)| session.alpn_protocol() == Some(name));
+    let (_, origin, is_shared) = found.unwrap_or((ALPN, Origin::Direct, false));
+    Mode { origin, is_shared }
+}
+
+pub(crate) fn is_workload(id: &SpiffeId) -> bool {
+    matches!(id.subject(), Subject::Workload { .. })
+}
+
+pub(crate) fn is_gateway(id: &SpiffeId) -> bool {
     matches!(
         id.subject(),
         Subject::Role {
@@ -159,12 +225,12 @@ fn is_gateway(id: &SpiffeId) -> bool {
     )
 }
 
-/// Reads the caller that a gateway names. `peer` is the other side.
-async fn forwarded(stream: &mut (impl AsyncRead + Unpin), peer: Option<SpiffeId>) -> io::Result<SpiffeId> {
-    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
-    let Some(gateway) = peer.filter(is_gateway) else {
-        return Err(invalid("only a gateway may name another caller".to_owned()));
-    };
+fn invalid(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+/// Reads the caller that `gateway` names.
+async fn forwarded(stream: &mut (impl AsyncRead + Unpin), gateway: &SpiffeId) -> io::Result<SpiffeId> {
     let message: v1::ForwardedCaller = frame::read(stream).await?;
     let caller = SpiffeId::parse(&message.source).map_err(|error| invalid(error.to_string()))?;
     if caller.trust_domain() != gateway.trust_domain() {

@@ -13,28 +13,37 @@ use tombolo_daemon::seam::net::{Duplex, Stream};
 use tombolo_tunnel::{Flow, ReadAhead};
 
 pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {
-    layer(BytesMut::new(), session.into(), |tls| {
-        Some(tls.get_ref().0.get_ref())
-    })
+    layer(session.into(), |tls| Some(tls.get_ref().0.get_ref()))
 }
 
 /// A flow has no socket. It always resets until both directions have ended.
 pub(crate) fn of_flow(flow: Box<Flow>) -> Stream {
-    layer(BytesMut::new(), flow, |_| None)
+    layer(flow, |_| None)
 }
 
 /// `stream`, whose first bytes are read again.
 pub(crate) fn rewound(unread: BytesMut, stream: Stream) -> Stream {
     match unread.is_empty() {
         true => stream,
-        false => layer(unread, stream, |stream| Some(stream)),
+        false => Stream::Other(Box::new(Layer {
+            unread,
+            io: stream,
+            below: |stream| Some(stream),
+        })),
     }
 }
 
-fn layer<T>(unread: BytesMut, io: T, below: fn(&T) -> Option<&Stream>) -> Stream
+/// A stream that has ended, in the place of one that is not open yet.
+pub(crate) fn unconnected() -> Stream {
+    layer(tokio::io::empty(), |_| None)
+}
+
+/// `io` as a stream. `below` finds the stream that carries it.
+pub(crate) fn layer<T>(io: T, below: fn(&T) -> Option<&Stream>) -> Stream
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + Debug + 'static,
 {
+    let unread = BytesMut::new();
     Stream::Other(Box::new(Layer { unread, io, below }))
 }
 
@@ -119,7 +128,7 @@ mod tests {
     #[tokio::test]
     async fn a_layer_passes_several_buffers_on_in_one_write() {
         let (near, mut far) = tokio::io::duplex(64);
-        let mut stream = layer(BytesMut::new(), near, |_| None);
+        let mut stream = layer(near, |_| None);
         let records = [IoSlice::new(b"one "), IoSlice::new(b"two")];
         assert_eq!(stream.write_vectored(&records).await.unwrap(), 7);
         let mut received = [0; 7];

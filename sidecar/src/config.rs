@@ -66,7 +66,7 @@ pub enum Mode {
     /// mTLS from this cluster, and plain connections.
     #[default]
     Permissive,
-    /// Only mTLS from this cluster.
+    /// Only mTLS.
     Strict,
 }
 

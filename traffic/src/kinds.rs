@@ -160,7 +160,7 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
     };
     // An object with a problem may mean other workloads, and must not weaken their protection.
     if object.annotations.contains_key(PROBLEMS_ANNOTATION) {
-        modes.retain(|rule| rule.mode == Some(MtlsMode::Strict));
+        modes.retain(|rule| rule.mode.is_some_and(MtlsMode::requires_mtls));
     }
     modes
 }

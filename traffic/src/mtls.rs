@@ -13,6 +13,8 @@ use crate::access::Holds;
 /// Which connections a workload accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum MtlsMode {
+    /// Only mTLS that ends in the pod of the caller, and not in a gateway.
+    EndToEnd,
     /// Only mTLS.
     Strict,
     /// mTLS, and plain connections.
@@ -20,6 +22,14 @@ pub enum MtlsMode {
     Permissive,
     /// Callers use plain connections, even if they have a sidecar.
     Disabled,
+}
+
+impl MtlsMode {
+    /// Whether plain connections are refused.
+    #[must_use]
+    pub fn requires_mtls(self) -> bool {
+        matches!(self, Self::EndToEnd | Self::Strict)
+    }
 }
 
 /// A port of a pod, as its callers and its owner know it.
@@ -228,6 +238,16 @@ mod tests {
             json!({ "targetRefs": [{ "name": "web" }], "rules": [] }),
         );
         assert!(!of_service.access(&pod).is_empty());
+    }
+
+    #[test]
+    fn earlier_sidecars_read_end_to_end_as_strict() {
+        let policy = object(Kind::AccessPolicy, "shop", json!({ "mtls": "EndToEnd" }));
+        let document: Value = serde_json::from_str(&policy.encode()).unwrap();
+        assert_eq!(document["spec"], json!({ "mtls": "Strict" }));
+        let decoded = Object::decode(&policy.encode(), 0).unwrap();
+        assert_eq!(decoded, policy);
+        check(&[decoded], 80, MtlsMode::EndToEnd);
     }
 
     #[test]

@@ -24,6 +24,9 @@ const NAME_MAX: usize = 253;
 /// Ends the `apiVersion` of an encoded object that sidecars of a release before 0.3 would misread. They skip unknown versions.
 const RELEASE_3: &str = "+0.3";
 
+/// Marks an encoded AccessPolicy whose `mtls: Strict` means `EndToEnd`. Sidecars before release 0.3 then still refuse plain connections.
+const END_TO_END_MARK: &str = "mesh.tombolo.io/end-to-end";
+
 /// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
 
@@ -207,12 +210,16 @@ impl Object {
         } else {
             ""
         };
-        let document = json!({
+        let mut document = json!({
             "apiVersion": format!("{}/{}{release}", kind.group(), kind.versions()[0]),
             "kind": kind.as_str(),
             "metadata": { "name": &**name, "namespace": namespace.as_str(), "annotations": self.annotations },
             "spec": self.spec,
         });
+        if self.spec["mtls"] == "EndToEnd" {
+            document["spec"]["mtls"] = "Strict".into();
+            document["metadata"]["annotations"][END_TO_END_MARK] = "true".into();
+        }
         document.to_string()
     }
 
@@ -220,7 +227,17 @@ impl Object {
     /// None if the kind is not known, or the object cannot be read.
     #[must_use]
     pub fn decode(document: &str, created_ms: u64) -> Option<Self> {
-        let document: Value = serde_json::from_str(document).ok()?;
+        let mut document: Value = serde_json::from_str(document).ok()?;
+        let annotations = document
+            .pointer_mut("/metadata/annotations")
+            .and_then(Value::as_object_mut);
+        let is_marked = annotations.is_some_and(|all| all.remove(END_TO_END_MARK).is_some());
+        if let Some(mode) = document
+            .pointer_mut("/spec/mtls")
+            .filter(|mode| is_marked && **mode == "Strict")
+        {
+            *mode = "EndToEnd".into();
+        }
         let text = |name: &str| document.get(name).and_then(Value::as_str);
         let kind = Kind::of(text("apiVersion")?.trim_end_matches(RELEASE_3), text("kind")?).ok()??;
         let (object, _) = Self::read(kind, document).ok()?;

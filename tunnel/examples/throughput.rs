@@ -103,6 +103,7 @@ async fn main() -> Outcome<()> {
         source,
         client: "127.0.0.1:40000".parse()?,
         is_http1: false,
+        client_hello: None,
         cluster: None,
     };
     for choice in [TransportChoice::Quic, TransportChoice::H2] {

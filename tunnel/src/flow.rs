@@ -139,11 +139,23 @@ impl IncomingFlow {
     ///
     /// # Errors
     /// [`FlowError::Abandoned`]: close the backend connection. [`FlowError::OtherProtocol`] for a UDP flow.
-    pub async fn accept(mut self) -> Result<Flow, FlowError> {
+    pub async fn accept(self) -> Result<Flow, FlowError> {
+        self.accept_nested(false).await
+    }
+
+    /// Accepts a TCP flow, and tells the opener whether the sidecar of the endpoint has got the header's ClientHello.
+    ///
+    /// # Errors
+    /// Those of [`IncomingFlow::accept`].
+    pub async fn accept_nested(mut self, is_nested: bool) -> Result<Flow, FlowError> {
         if self.header.protocol != tombolo_clusterset::endpoint::Protocol::Tcp {
             return Err(FlowError::OtherProtocol);
         }
-        self.answer(&Reply::Connected { datagram_flow: 0 }).await?;
+        self.answer(&Reply::Connected {
+            datagram_flow: 0,
+            is_nested,
+        })
+        .await?;
         Ok(self.flow)
     }
 
@@ -158,6 +170,7 @@ impl IncomingFlow {
         let queue = self.tunnel.inner().datagrams.open();
         self.answer(&Reply::Connected {
             datagram_flow: queue.id(),
+            is_nested: false,
         })
         .await?;
         UdpFlow::new(self.tunnel, self.flow, queue, None).ok_or(FlowError::OtherProtocol)

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use bytes::Bytes;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::{convert, v1};
 
-/// Longest encoded header, bytes. The current fields stay below 1 KiB; the rest is for later versions. A longer frame
+/// Longest encoded header, bytes. A ClientHello needs 1.5 KiB, and the other fields stay below 1 KiB. A longer frame
 /// is refused without reading it.
 pub const HEADER_MAX: usize = 4 * 1024;
 
@@ -31,6 +32,8 @@ pub struct FlowHeader {
     pub is_http1: bool,
     /// The exporting cluster, if the receiving gateway must forward the flow to it.
     pub cluster: Option<ClusterId>,
+    /// The ClientHello with which a sidecar offers mTLS to the sidecar of the endpoint.
+    pub client_hello: Option<Bytes>,
 }
 
 /// Why a header is invalid or not allowed.
@@ -98,6 +101,7 @@ impl FlowHeader {
             source: self.source.to_string(),
             client: self.client.to_string(),
             http1: self.is_http1,
+            client_hello: self.client_hello.clone().unwrap_or_default(),
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     }
@@ -144,6 +148,7 @@ impl FlowHeader {
             source,
             client,
             is_http1: wire.http1,
+            client_hello: Some(wire.client_hello.clone()).filter(|hello| !hello.is_empty()),
             cluster,
         })
     }
@@ -178,6 +183,7 @@ mod tests {
             source: SpiffeId::parse("spiffe://demo-abc/cluster/west/ns/shop/sa/cart").unwrap(),
             client: "127.0.0.1:40000".parse().unwrap(),
             is_http1: true,
+            client_hello: Some(Bytes::from_static(b"hello")),
             cluster: Some(ClusterId::parse("east").unwrap()),
         }
     }
@@ -188,6 +194,7 @@ mod tests {
         let bare = FlowHeader {
             endpoint: None,
             is_http1: false,
+            client_hello: None,
             cluster: None,
             protocol: Protocol::Udp,
             ..header()

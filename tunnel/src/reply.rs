@@ -95,6 +95,8 @@ pub enum Reply {
     Connected {
         /// UDP: the flow id in datagrams of both directions. 0 for TCP.
         datagram_flow: u64,
+        /// Whether the sidecar of the endpoint has got the header's ClientHello.
+        is_nested: bool,
     },
     /// The flow was refused.
     Refused {
@@ -122,8 +124,12 @@ impl Reply {
     #[must_use]
     pub fn to_wire(&self) -> v1::FlowReply {
         let reply = match self {
-            Self::Connected { datagram_flow } => v1::flow_reply::Reply::Connected(v1::FlowConnected {
+            Self::Connected {
+                datagram_flow,
+                is_nested,
+            } => v1::flow_reply::Reply::Connected(v1::FlowConnected {
                 datagram_flow: *datagram_flow,
+                nested: *is_nested,
             }),
             Self::Refused { refusal, detail } => v1::flow_reply::Reply::Refused(v1::FlowRefused {
                 refusal: refusal.to_wire() as i32,
@@ -140,6 +146,7 @@ impl Reply {
         match wire.reply? {
             v1::flow_reply::Reply::Connected(connected) => Some(Self::Connected {
                 datagram_flow: connected.datagram_flow,
+                is_nested: connected.nested,
             }),
             v1::flow_reply::Reply::Refused(refused) => {
                 let refusal = Refusal::from_wire(refused.refusal()).unwrap_or(Refusal::NoEndpoint);
@@ -163,10 +170,10 @@ mod tests {
     #[test]
     fn replies_round_trip() {
         let refusals = Refusal::ALL.map(|refusal| Reply::refused(refusal, "because"));
-        for reply in refusals
-            .into_iter()
-            .chain([Reply::Connected { datagram_flow: 9 }])
-        {
+        for reply in refusals.into_iter().chain([Reply::Connected {
+            datagram_flow: 9,
+            is_nested: true,
+        }]) {
             assert_eq!(Reply::from_wire(reply.to_wire()), Some(reply));
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn outcome(
                 rule: rule.to_string(),
             })
         };
-        if let (MtlsMode::Strict, Some(object)) = policies.mtls(workload)
+        if let (MtlsMode::EndToEnd | MtlsMode::Strict, Some(object)) = policies.mtls(workload)
             && has_sidecar
             && !call.mtls
         {

@@ -124,6 +124,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             source: identity.id(),
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
             is_http1: false,
+            client_hello: None,
             cluster: Some("kind".parse().unwrap()),
         };
         let flow = tunnel.open(&header).await?;

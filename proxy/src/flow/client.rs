@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use bytes::Bytes;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, IncomingFlow};
@@ -36,6 +37,14 @@ impl Client {
         }
     }
 
+    /// The ClientHello with which the caller's sidecar offers mTLS to the sidecar of the endpoint.
+    pub(crate) fn client_hello(&self) -> Option<Bytes> {
+        match self {
+            Self::Tunnel(flow) => flow.header().client_hello.clone(),
+            Self::Connection(_) | Self::Datagrams(_) => None,
+        }
+    }
+
     /// The address that limits count the client at `address` by: that of the peer for flows through a tunnel.
     pub(crate) fn source(&self, address: SocketAddr) -> IpAddr {
         match self {
@@ -52,8 +61,8 @@ impl Client {
         }
     }
 
-    /// Reports that a backend is connected.
-    pub(super) async fn accept(self) -> Result<Channel, FlowError> {
+    /// Reports that a backend is connected, and whether it has got the ClientHello.
+    pub(super) async fn accept(self, is_nested: bool) -> Result<Channel, FlowError> {
         let accepted = match self {
             Self::Connection(stream) => Ok(Channel::Connection(stream)),
             Self::Datagrams(datagrams) => Ok(Channel::Datagrams(datagrams)),
@@ -61,7 +70,10 @@ impl Client {
                 let accepted = flow.accept_udp().await;
                 accepted.map(|flow| Channel::Datagrams(Datagrams::Tunnel(Box::new(flow))))
             }
-            Self::Tunnel(flow) => flow.accept().await.map(|flow| Channel::Flow(Box::new(flow))),
+            Self::Tunnel(flow) => flow
+                .accept_nested(is_nested)
+                .await
+                .map(|flow| Channel::Flow(Box::new(flow))),
         };
         accepted.map_err(|_| FlowError::abandoned())
     }

@@ -11,12 +11,14 @@ use tombolo_traffic::access::Denial;
 use super::Application;
 use super::authorizer::{Approval, Authorizers};
 use super::caller::Caller;
+use super::grant::Grant;
 use super::policy::InboundPolicy;
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
 use crate::codec::message::{Length, RequestHead};
 use crate::http::HeaderChange;
 use crate::http::answer::{self, LocalResponse};
+use crate::mtls::Origin;
 use crate::outbound::Outbound;
 use crate::telemetry::Admission;
 
@@ -32,7 +34,7 @@ pub(super) struct Admitter<'a> {
     pub(super) call: Call<'a>,
     outbound: &'a Arc<Outbound>,
     application: &'a Application,
-    is_authenticated: bool,
+    caller: &'a Caller,
     /// None: the policies are not known yet.
     policy: Option<&'a InboundPolicy>,
 }
@@ -56,7 +58,7 @@ impl<'a> Admitter<'a> {
             },
             outbound,
             application,
-            is_authenticated: caller.is_authenticated(),
+            caller,
             policy,
         }
     }
@@ -85,7 +87,7 @@ impl<'a> Admitter<'a> {
         admission: &mut Option<Admission>,
     ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
         let mut changes = Vec::new();
-        let is_probe = !self.is_authenticated && is_probe(head, &self.application.probes);
+        let is_probe = !self.caller.is_authenticated() && is_probe(head, &self.application.probes);
         if !is_probe {
             let admission = admission.insert(Admission::of_request(&head.method));
             if let Some((status, reason)) = self.refusal(head, version) {
@@ -117,16 +119,33 @@ impl<'a> Admitter<'a> {
         Ok(changes)
     }
 
-    /// The policy, unless it requires mTLS and the caller has none.
+    /// The policy, unless it refuses the path that the caller has taken.
     fn policy_of_connection(&self) -> Result<&'a InboundPolicy, Rejection> {
         let policy = self.policy.ok_or_else(Rejection::rules_unknown)?;
-        match policy.is_strict && !self.is_authenticated {
-            true => Err(Rejection::new(
-                Denial::NotAllowed,
-                "this workload accepts only mTLS",
-                Box::default(),
-            )),
-            false => Ok(policy),
+        match self.refusal_of_path(policy) {
+            Some(reason) => Err(Rejection::new(Denial::NotAllowed, reason, Box::default())),
+            None => Ok(policy),
+        }
+    }
+
+    fn refusal_of_path(&self, policy: &InboundPolicy) -> Option<&'static str> {
+        let (caller, own) = (self.caller, &self.call.telemetry.process.cluster);
+        let lacks_grant = |cluster| match caller.origin {
+            Origin::Forwarded => false,
+            // The gateway has found an export, and may know it earlier than this sidecar.
+            Origin::Nested if policy.grant == Grant::NotExported => false,
+            Origin::Nested | Origin::Direct => cluster != own && !policy.grant.includes(cluster),
+        };
+        if policy.is_strict && !caller.is_authenticated() {
+            Some("this workload accepts only mTLS; give the caller a sidecar")
+        } else if policy.is_end_to_end && caller.trusts_gateway {
+            Some(
+                "this workload accepts only mTLS from pod to pod; the caller needs a sidecar, and that sidecar and all gateways need release 0.3",
+            )
+        } else if caller.cluster.as_ref().is_some_and(lacks_grant) {
+            Some("the service is not granted to the cluster of the caller")
+        } else {
+            None
         }
     }
 
@@ -134,8 +153,8 @@ impl<'a> Admitter<'a> {
     fn refusal(&self, head: &RequestHead, version: Version) -> Option<(u16, &'static str)> {
         let policy = self.policy?;
         let is_tunnel = head.is("CONNECT") && version == Version::Http1;
-        if policy.is_strict && !self.is_authenticated {
-            Some((403, "this workload accepts only mTLS; give the caller a sidecar"))
+        if let Some(reason) = self.refusal_of_path(policy) {
+            Some((403, reason))
         } else if !policy.access.is_empty() && !head.has_valid_host() {
             Some((
                 400,

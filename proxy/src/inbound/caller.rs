@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
@@ -18,8 +19,10 @@ use tombolo_trust::{CertificateDer, TrustError, denied_in_chain};
 use tombolo_tunnel::limits::TRUST_CHECK_EVERY;
 use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
+use super::policy::InboundPolicy;
 use crate::access::peer;
 use crate::callee::PortId;
+use crate::mtls::Origin;
 use crate::process::Process;
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::{foreign, mtls};
@@ -30,11 +33,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a certificate proves about the caller. The default is a caller in plain text.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Caller {
-    cluster: Option<ClusterId>,
+    pub(super) cluster: Option<ClusterId>,
     /// Its SPIFFE id.
     pub(super) name: Option<Arc<str>>,
     /// The same for access rules.
     pub(super) peer: Peer,
+    /// How its identity has arrived.
+    pub(super) origin: Origin,
+    /// Whether a gateway can read and change what it sends.
+    pub(super) trusts_gateway: bool,
     /// Whether its connection carries many streams.
     pub(super) shares_connection: bool,
     /// Empty for a caller of another trust domain, whose connection watches its own trust.
@@ -42,21 +49,43 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Accepts mTLS. The caller must prove an identity of this cluster, or with `may_be_foreign` one of a trusted domain.
+    /// Accepts mTLS. The caller must prove an identity of this cluster, or one that `policy` invites.
     pub(super) async fn of_handshake(
         process: &Process,
         stream: Stream,
-        may_be_foreign: bool,
+        policy: Option<Arc<InboundPolicy>>,
     ) -> Result<(Stream, Self), FlowError> {
+        let may_be_foreign = policy.as_ref().is_some_and(|policy| policy.ends_all_tls);
+        let is_granted = move |cluster: &ClusterId| {
+            policy
+                .as_ref()
+                .is_some_and(|policy| policy.grant.includes(cluster))
+        };
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
             match may_be_foreign && !mtls::is_own(&start.client_hello()) {
                 true => foreign::accept(process, start)
                     .await
                     .map(|(stream, id)| (stream, Self::of_foreign(id))),
-                false => mtls::accept(&process.identity, start).await.map(Self::of_session),
+                false => mtls::accept(&process.identity, start, is_granted)
+                    .await
+                    .map(Self::of_session),
             }
         };
+        Self::in_time(handshake).await
+    }
+
+    /// Accepts the TLS connection of a caller that a gateway passes on within `stream`.
+    pub(super) async fn of_nested_handshake(
+        process: &Process,
+        stream: Stream,
+    ) -> Result<(Stream, Self), FlowError> {
+        Self::in_time(mtls::nested::accept(&process.identity, stream).map_ok(Self::of_session)).await
+    }
+
+    async fn in_time(
+        handshake: impl Future<Output = io::Result<(Stream, Self)>>,
+    ) -> Result<(Stream, Self), FlowError> {
         let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await;
         handshake.map_err(io::Error::from).flatten().map_err(|error| {
             let kind = match error.kind() {
@@ -80,11 +109,13 @@ impl Caller {
     }
 
     fn of_session(session: mtls::Session) -> (Stream, Self) {
-        let id = session.caller.as_ref();
+        let (id, is_forwarded) = (session.caller.as_ref(), session.origin == Origin::Forwarded);
         let caller = Self {
             cluster: id.and_then(|id| id.cluster().cloned()),
             name: id.map(|id| id.to_string().into()),
-            peer: id.map_or(Peer::Hidden, |id| peer(id, session.is_forwarded)),
+            peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded)),
+            origin: session.origin,
+            trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
             shares_connection: session.is_shared,
             chain: session.chain.into(),
         };

@@ -12,6 +12,7 @@ use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic::token::Tokens;
 
 use super::Application;
+use super::grant::Grant;
 use super::rate::Limiter;
 use crate::callee::PortId;
 use crate::codec::message::RequestHead;
@@ -37,6 +38,10 @@ pub(super) struct InboundPolicy {
     pub(super) expects_http: bool,
     /// Whether callers need mTLS.
     pub(super) is_strict: bool,
+    /// Whether callers of other clusters need mTLS from pod to pod.
+    pub(super) is_end_to_end: bool,
+    /// The other clusters that may call.
+    pub(super) grant: Grant,
     /// Whether clients of other trust domains may call, so that all TLS at this port is for the sidecar.
     pub(super) ends_all_tls: bool,
     /// Who may call.
@@ -112,13 +117,16 @@ impl PolicyCache {
         let workload = compiled.policies.with_own_labels(workload);
         let limiters: Vec<_> = limiters.map(keep).collect();
         let access = compiled.policies.access(&workload);
+        let (mode, _) = compiled.policies.mtls(&workload);
         let policy = Arc::new(InboundPolicy {
             expects_http: found.as_ref().is_some_and(|(_, declared, _)| match declared {
                 AppProtocol::Http => true,
                 AppProtocol::Unknown => !limiters.is_empty(),
                 AppProtocol::Other => false,
             }),
-            is_strict: application.is_strict || compiled.policies.mtls(&workload).0 == MtlsMode::Strict,
+            is_strict: application.is_strict || mode.requires_mtls(),
+            is_end_to_end: mode == MtlsMode::EndToEnd,
+            grant: Grant::at(&snapshot, application.listen),
             ends_all_tls: access.invite_foreign_ids(workload.port),
             access,
             tokens: compiled.policies.tokens(&workload),

@@ -1,4 +1,4 @@
-//! A connection on which another sidecar opens streams. Each stream is served like a connection of its own.
+//! A connection on which another sidecar or a gateway opens streams. Each stream is served like a connection of its own.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::flow::Permit;
 use crate::http;
+use crate::mtls::Origin;
 use crate::mux::{Multiplexer, Side};
 use crate::telemetry::{Direction, End, FlowRecord};
 
@@ -61,6 +62,13 @@ async fn serve_stream(inbound: Arc<Inbound>, stream: Stream, caller: Caller, cli
     let _permit = match Permit::new(&upstream.process, &inbound.connections, client.ip()) {
         Ok(permit) => permit,
         Err(full) => return record.end(Err(full.into())),
+    };
+    let (stream, caller) = match caller.origin {
+        Origin::Nested => match Box::pin(Caller::of_nested_handshake(&upstream.process, stream)).await {
+            Ok(identified) => identified,
+            Err(error) => return record.end(Err(error)),
+        },
+        Origin::Direct | Origin::Forwarded => (stream, caller),
     };
     record.carries_requests();
     let end = tokio::select! {

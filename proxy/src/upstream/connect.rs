@@ -3,6 +3,7 @@
 //! Attempts run in their order. If an attempt is slow, the next one starts in parallel ([`Dispatch`]). The first success wins.
 
 mod application;
+mod direct;
 mod endpoint;
 mod error;
 mod own;
@@ -26,6 +27,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
+use self::direct::Detours;
 use self::endpoint::HANDSHAKES_AT_ONCE;
 use self::error::ConnectError;
 pub use self::error::NoTunnel;
@@ -51,6 +53,7 @@ pub(super) struct Connector {
     own: Option<OwnConnections>,
     authorities: Authorities,
     shared: SharedConnections,
+    detours: Detours,
     /// The handshakes with each sidecar.
     handshakes: KeyedSemaphore<SocketAddr>,
 }
@@ -62,13 +65,15 @@ impl Connector {
             own,
             authorities: Authorities::default(),
             shared: SharedConnections::default(),
+            detours: Detours::default(),
             handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
         }
     }
 
-    /// Ends the shared connections that are old or unused.
+    /// Ends the shared connections that are old or unused, and the detours that have expired.
     pub(super) fn sweep(&self, now: Instant) {
         self.shared.sweep(now);
+        self.detours.sweep(now);
     }
 }
 
@@ -105,6 +110,8 @@ impl Backend {
 pub(crate) struct BackendConnection {
     pub(crate) attempt: Attempt,
     pub(crate) backend: Backend,
+    /// Whether gateways carry a TLS connection between the sidecars of caller and endpoint.
+    pub(crate) is_nested: bool,
     /// How many attempts were made.
     pub(crate) attempts: usize,
 }
@@ -117,7 +124,8 @@ impl Upstream {
             // There is nothing else to try, so only the attempt limits the time.
             (Callee::Address(_) | Callee::Application(_), [attempt]) => {
                 match backend(self, route, attempt).await {
-                    Ok(backend) => Ok(BackendConnection {
+                    Ok((backend, is_nested)) => Ok(BackendConnection {
+                        is_nested,
                         attempt: attempt.clone(),
                         backend,
                         attempts: 1,
@@ -171,9 +179,9 @@ async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<BackendConnect
             Some((number, result)) = pending.next() => {
                 let Some(attempt) = attempts.get(number) else { break };
                 match result {
-                    Ok(backend) => {
+                    Ok((backend, is_nested)) => {
                         let attempt = attempt.clone();
-                        return Ok(BackendConnection { attempt, backend, attempts: made });
+                        return Ok(BackendConnection { attempt, backend, is_nested, attempts: made });
                     }
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
@@ -210,19 +218,25 @@ fn is_worse(before: LinkState, after: LinkState) -> bool {
     works(before) && !works(after)
 }
 
+/// The backend, and whether the connection is nested.
 async fn backend(
     upstream: &Arc<Upstream>,
     route: &Route,
     attempt: &Attempt,
-) -> Result<Backend, ConnectError> {
+) -> Result<(Backend, bool), ConnectError> {
     let connected = match (attempt, route.callee.protocol()) {
         (Attempt::Application { address, caller }, _) => {
-            return application::dial(upstream, *address, *caller).await;
+            return Ok((application::dial(upstream, *address, *caller).await?, false));
         }
         (Attempt::Cluster { cluster, endpoint }, _) => {
-            tunnel::open(upstream, route, cluster, *endpoint).await
+            match direct::connect(upstream, route, cluster, *endpoint).await {
+                Some(backend) => Ok((backend, false)),
+                None => tunnel::open(upstream, route, cluster, *endpoint).await,
+            }
         }
-        (Attempt::Endpoint { address, peer }, Protocol::Udp) => endpoint::udp(*address, peer).await,
+        (Attempt::Endpoint { address, peer }, Protocol::Udp) => {
+            endpoint::udp(*address, peer).await.map(|socket| (socket, false))
+        }
         (Attempt::Endpoint { address, peer }, _) => endpoint::tcp(upstream, route, *address, peer).await,
     };
     upstream

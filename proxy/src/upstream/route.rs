@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
@@ -23,6 +24,8 @@ pub(crate) struct Route {
     pub(crate) client: SocketAddr,
     /// The caller of a flow from a tunnel. This process speaks for it.
     pub(crate) source: Option<Arc<SpiffeId>>,
+    /// With this, the sidecar of that caller offers mTLS to the sidecar of the endpoint.
+    pub(crate) client_hello: Option<Bytes>,
 }
 
 impl Route {
@@ -34,6 +37,7 @@ impl Route {
             version: None,
             client,
             source: None,
+            client_hello: None,
         }
     }
 }
@@ -48,7 +52,7 @@ pub enum Attempt {
         /// Who must answer there. There is no fallback to plain text.
         peer: Peer,
     },
-    /// Open a flow in a tunnel that leads to another cluster.
+    /// Open a flow in a tunnel that leads to another cluster. Sidecars on one network connect directly if they can.
     Cluster {
         /// The cluster.
         cluster: ClusterId,

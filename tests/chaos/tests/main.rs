@@ -7,6 +7,7 @@ mod client;
 mod domains;
 mod drains;
 mod drills;
+mod end_to_end;
 mod first_use;
 mod manifests;
 mod observability;

@@ -36,7 +36,11 @@ pub(crate) const FIELDS: &[Field] = &[
         ]),
     )
     .not(&["targetRef", "selector"]),
-    applied("mtls", Shape::Word(&["Strict", "Permissive", "Disabled"])).not(&["mode"]),
+    applied(
+        "mtls",
+        Shape::Word(&["EndToEnd", "Strict", "Permissive", "Disabled"]),
+    )
+    .not(&["mode"]),
     applied("action", Shape::Word(&["Allow", "Deny", "Ask"])),
     applied(
         "authorizer",
@@ -105,6 +109,7 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
             findings.warning("spec.mtls", "has no effect while `istio.io/dry-run` is set");
             return Vec::new();
         }
+        Some("EndToEnd") => MtlsMode::EndToEnd,
         Some("Strict") => MtlsMode::Strict,
         Some("Disabled") => MtlsMode::Disabled,
         Some(_) => MtlsMode::Permissive,

@@ -30,10 +30,7 @@ impl Policies {
         let setting = covering
             .iter()
             .filter_map(|(exactness, origin, mode)| Some((*exactness, *origin, (*mode)?)));
-        let strict = setting
-            .clone()
-            .next()
-            .filter(|(.., mode)| *mode == MtlsMode::Strict);
+        let strict = setting.clone().next().filter(|(.., mode)| mode.requires_mtls());
         let visible = || {
             setting
                 .clone()

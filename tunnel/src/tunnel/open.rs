@@ -96,6 +96,12 @@ impl OpenError {
     }
 }
 
+/// The fields of [`Reply::Connected`].
+struct Acceptance {
+    datagram_flow: u64,
+    is_nested: bool,
+}
+
 impl Tunnel {
     /// Opens a TCP flow. Resolves when the other side has connected the backend or refused the flow. The caller sets a
     /// timeout. Dropping the future resets the stream, and the other side cancels the flow.
@@ -103,8 +109,16 @@ impl Tunnel {
     /// # Errors
     /// [`OpenError`]. No payload has reached a backend.
     pub async fn open(&self, header: &FlowHeader) -> Result<Flow, OpenError> {
-        let (flow, _) = self.begin(header, Protocol::Tcp).await?;
-        Ok(flow)
+        Ok(self.open_nested(header).await?.0)
+    }
+
+    /// Like [`Tunnel::open`], and returns whether the sidecar of the endpoint has got the header's ClientHello.
+    ///
+    /// # Errors
+    /// Those of [`Tunnel::open`].
+    pub async fn open_nested(&self, header: &FlowHeader) -> Result<(Flow, bool), OpenError> {
+        let (flow, accepted) = self.begin(header, Protocol::Tcp).await?;
+        Ok((flow, accepted.is_nested))
     }
 
     /// Opens a UDP flow, like [`Tunnel::open`]. UDP flows may use half of the peer's limit, because they end only after
@@ -120,7 +134,12 @@ impl Tunnel {
             .udp_places
             .admit(())
             .map_err(|_| self.overloaded(format!("this side has {share} UDP flows in the tunnel")))?;
-        let (flow, id) = self.begin(header, Protocol::Udp).await?;
+        let (
+            flow,
+            Acceptance {
+                datagram_flow: id, ..
+            },
+        ) = self.begin(header, Protocol::Udp).await?;
         let queue = self
             .0
             .datagrams
@@ -130,7 +149,7 @@ impl Tunnel {
             .ok_or_else(|| self.protocol_error("a direct connection carries no UDP".to_owned()))
     }
 
-    async fn begin(&self, header: &FlowHeader, protocol: Protocol) -> Result<(Flow, u64), OpenError> {
+    async fn begin(&self, header: &FlowHeader, protocol: Protocol) -> Result<(Flow, Acceptance), OpenError> {
         if header.protocol != protocol {
             let reason = format!("{} cannot be opened as {protocol}", header.protocol);
             return Err(HeaderError::Field {
@@ -161,7 +180,7 @@ impl Tunnel {
             match timeout(DIRECT_REPLY_TIMEOUT, asked).await {
                 // The connection was lost while it waited. No payload was sent, so the flow can use the tunnel.
                 Err(_) | Ok(Err(OpenError::Closed { .. })) => self.check_usable()?,
-                Ok(answered) => return answered.map(|(stream, id)| (flow(stream, counted), id)),
+                Ok(answered) => return answered.map(|(stream, accepted)| (flow(stream, counted), accepted)),
             }
             running = Some(counted);
         }
@@ -172,12 +191,16 @@ impl Tunnel {
             Err(_) => return Err(self.overloaded("all streams of the tunnel are in use".to_owned())),
         };
         let running = running.unwrap_or_else(count);
-        let (stream, id) = self.ask(FlowStream::Shared(send, recv), frame).await?;
-        Ok((flow(stream, running), id))
+        let (stream, accepted) = self.ask(FlowStream::Shared(send, recv), frame).await?;
+        Ok((flow(stream, running), accepted))
     }
 
     /// Sends the header over `stream` and waits for the answer. Dropping the future resets the stream.
-    async fn ask(&self, mut stream: FlowStream, frame: bytes::Bytes) -> Result<(FlowStream, u64), OpenError> {
+    async fn ask(
+        &self,
+        mut stream: FlowStream,
+        frame: bytes::Bytes,
+    ) -> Result<(FlowStream, Acceptance), OpenError> {
         let failed = |error: &dyn std::fmt::Display| self.stream_failed(error);
         stream.send(frame).await.map_err(|error| failed(&error))?;
         let reply: v1::FlowReply = match stream.frame(REPLY_MAX).await {
@@ -186,7 +209,16 @@ impl Tunnel {
             Err(error) => return Err(self.protocol_error(error.to_string())),
         };
         match Reply::from_wire(reply) {
-            Some(Reply::Connected { datagram_flow }) => Ok((stream, datagram_flow)),
+            Some(Reply::Connected {
+                datagram_flow,
+                is_nested,
+            }) => Ok((
+                stream,
+                Acceptance {
+                    datagram_flow,
+                    is_nested,
+                },
+            )),
             Some(Reply::Refused { refusal, detail }) => {
                 // The other side has ended its direction. End this one too, so that no reset is sent.
                 if let Err(error) = stream.finish() {

@@ -43,7 +43,7 @@ impl Mtls {
 impl From<MtlsMode> for Mtls {
     fn from(mode: MtlsMode) -> Self {
         match mode {
-            MtlsMode::Strict => Self::Strict,
+            MtlsMode::EndToEnd | MtlsMode::Strict => Self::Strict,
             MtlsMode::Permissive => Self::Permissive,
             MtlsMode::Disabled => Self::Disabled,
         }

@@ -225,7 +225,7 @@ async fn dial(
         .into_iter()
         .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
-    let is_tunnelled = matches!(connected.backend, Backend::Flow(_));
+    let is_tunnelled = connected.is_nested || matches!(connected.backend, Backend::Flow(_));
     let connection = Connection::new(connected.backend, target.version, Some(open), None).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     if is_tunnelled {

@@ -1,10 +1,11 @@
-//! Connections to endpoints of this cluster.
+//! Connections to endpoints that this process reaches without a tunnel.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tombolo_daemon::seam::net::Stream;
@@ -15,6 +16,7 @@ use super::shared::Key;
 use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
+use crate::mtls::{Options, Origin};
 use crate::upstream::Upstream;
 use crate::upstream::route::{Peer, Route};
 use crate::{foreign, mtls};
@@ -30,14 +32,22 @@ const HANDSHAKES_MAX: u32 = 3;
 /// Most handshakes with one sidecar at once. Further connections wait for their turn. The sidecar allows a host many more.
 pub(super) const HANDSHAKES_AT_ONCE: usize = 16;
 
+/// A connection to an endpoint.
+pub(super) struct EndpointConnection {
+    pub(super) stream: Stream,
+    pub(super) own: Option<OwnConnection>,
+    /// Whether its sidecar expects the TLS connection of the caller.
+    is_nested: bool,
+}
+
 /// Connects to an endpoint and reports the result to its health. The connection continues in its own task when another attempt
-/// wins, because a silent endpoint must be recognised as silent.
+/// wins, because a silent endpoint must be recognised as silent. Returns whether the endpoint has got the ClientHello of `route`.
 pub(super) async fn tcp(
     upstream: &Arc<Upstream>,
     route: &Route,
     address: SocketAddr,
     peer: &Peer,
-) -> Result<Backend, ConnectError> {
+) -> Result<(Backend, bool), ConnectError> {
     // The sidecar of this pod does not catch its own connections, so the application answers.
     let namespace = match peer {
         Peer::Workload(namespace) if !upstream.process.pod.contains(&address.ip()) => Some(namespace.clone()),
@@ -49,6 +59,7 @@ pub(super) async fn tcp(
     };
     let (own, callee, source) = (Arc::clone(upstream), route.callee.clone(), route.source.clone());
     let may_share = route.version == Some(Version::Http1);
+    let may_nest = route.client_hello.is_some();
     let connecting = tokio::spawn(async move {
         let (upstream, _turn) = (own, turn);
         let limit = match callee {
@@ -56,11 +67,26 @@ pub(super) async fn tcp(
             _ => CONNECT_TIMEOUT,
         };
         let connecting = async {
-            match &namespace {
+            match namespace {
                 Some(namespace) => {
-                    to_sidecar(&upstream, &(address, namespace.clone(), source), may_share, limit).await
+                    let cluster = upstream.process.cluster.clone();
+                    let key = Key {
+                        address,
+                        cluster,
+                        namespace,
+                        caller: source,
+                        may_nest,
+                    };
+                    to_sidecar(&upstream, &key, may_share, limit).await
                 }
-                None => dial(&upstream, address, limit).await,
+                None => {
+                    let (stream, own) = dial(&upstream, address, limit).await?;
+                    Ok(EndpointConnection {
+                        stream,
+                        own,
+                        is_nested: false,
+                    })
+                }
             }
         };
         let connected = timeout(limit, connecting).await;
@@ -70,7 +96,19 @@ pub(super) async fn tcp(
         }
         connected
     });
-    let (mut stream, own) = connecting.await??;
+    let EndpointConnection {
+        mut stream,
+        own,
+        is_nested,
+    } = connecting.await??;
+    if let Some(hello) = route.client_hello.as_ref().filter(|_| is_nested) {
+        let sent = async {
+            stream.write_all(hello).await?;
+            stream.flush().await
+        };
+        sent.await
+            .map_err(|error| failed(address, &format!("mTLS to {address}"), &error))?;
+    }
     let is_http2 = route.version == Some(Version::Http2);
     if let Peer::Foreign(name, ids) = peer {
         let encrypted = Box::pin(foreign::connect(&upstream.process, stream, (name, ids), is_http2)).await;
@@ -83,40 +121,50 @@ pub(super) async fn tcp(
             .await;
         stream = encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
     }
-    Ok(Backend::Connection(stream, own))
+    Ok((Backend::Connection(stream, own), is_nested))
 }
 
 /// With `may_share`, the result can be a stream in a shared connection.
-async fn to_sidecar(
+pub(super) async fn to_sidecar(
     upstream: &Upstream,
     key: &Key,
     may_share: bool,
     limit: Duration,
-) -> Result<(Stream, Option<OwnConnection>), ConnectError> {
-    let (address, namespace, caller) = (key.0, &key.1, key.2.as_deref());
-    let (shared, process) = (&upstream.connector.shared, &upstream.process);
-    if may_share && let Some(stream) = shared.open(key).await {
-        return Ok((stream, None));
+) -> Result<EndpointConnection, ConnectError> {
+    let (shared, process, address) = (&upstream.connector.shared, &upstream.process, key.address);
+    let in_shared = |(stream, is_nested)| EndpointConnection {
+        stream,
+        own: None,
+        is_nested,
+    };
+    if may_share && let Some(opened) = shared.open(key).await {
+        return Ok(in_shared(opened));
     }
+    let server = (address.ip(), &key.cluster, &key.namespace);
+    let options = Options {
+        caller: key.caller.as_deref(),
+        may_share,
+        may_nest: key.may_nest,
+    };
     let mut handshakes = 0;
     let error = loop {
         let (stream, own) = dial(upstream, address, limit).await?;
         handshakes += 1;
-        match mtls::to_workload(
-            &process.identity,
-            stream,
-            address.ip(),
-            namespace,
-            caller,
-            may_share,
-        )
-        .await
-        {
-            Ok((stream, false)) => return Ok((stream, own)),
-            Ok((stream, true)) => match shared.add(key, (stream, own), process.now()).await {
-                Ok(stream) => return Ok((stream, None)),
-                Err(error) => break error,
-            },
+        match mtls::to_workload(&process.identity, stream, server, options).await {
+            Ok((stream, mode)) => {
+                let is_nested = mode.origin == Origin::Nested;
+                if !mode.is_shared {
+                    return Ok(EndpointConnection {
+                        stream,
+                        own,
+                        is_nested,
+                    });
+                }
+                match shared.add(key, (stream, own), is_nested, process.now()).await {
+                    Ok(opened) => return Ok(in_shared(opened)),
+                    Err(error) => break error,
+                }
+            }
             Err(error) if handshakes < HANDSHAKES_MAX && mtls::is_plain(&error) => {}
             Err(error) => break error,
         }

@@ -50,6 +50,19 @@ pub(super) enum ConnectError {
     /// The service requires mTLS, and endpoints speak mTLS only over TCP.
     #[error("the service requires mTLS, which is not available over UDP")]
     NoMtlsOverUdp,
+    /// The service requires mTLS from pod to pod, and the gateways do not offer it.
+    #[error(
+        "the service requires mTLS from pod to pod, and the path to {0} does not offer it; it needs TCP, a sidecar in the called pod, and release 0.3 in that sidecar and in all gateways"
+    )]
+    NotEndToEnd(ClusterId),
+    /// The handshake with the sidecar in another cluster failed.
+    #[error("mTLS to the sidecar in {cluster} failed: {source}")]
+    Nested {
+        /// That cluster.
+        cluster: ClusterId,
+        /// Why.
+        source: io::Error,
+    },
     /// There is no tunnel to the cluster.
     #[error(transparent)]
     NoTunnel(#[from] NoTunnel),
@@ -84,6 +97,8 @@ impl ConnectError {
             | Self::Silent { .. }
             | Self::LocalResources { .. }
             | Self::NoMtlsOverUdp
+            | Self::NotEndToEnd(_)
+            | Self::Nested { .. }
             | Self::NoTunnel(_)
             | Self::Task(_) => true,
         }

@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tombolo_clusterset::Namespace;
+use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::SpiffeId;
 
@@ -24,8 +25,18 @@ const IDLE_MAX: Duration = Duration::from_secs(55);
 /// A connection counts as lost if a stream is not accepted in this time. Another pod may have got the address of a failed one.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The address of a sidecar, the namespace that it has proven, and the caller that a gateway has named to it.
-pub(super) type Key = (SocketAddr, Namespace, Option<Arc<SpiffeId>>);
+/// What the streams of one connection have in common.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Key {
+    /// The sidecar, and the cluster and namespace that it must prove.
+    pub(super) address: SocketAddr,
+    pub(super) cluster: ClusterId,
+    pub(super) namespace: Namespace,
+    /// The caller that a gateway speaks for.
+    pub(super) caller: Option<Arc<SpiffeId>>,
+    /// Whether the sidecar of that caller offers its own TLS connection.
+    pub(super) may_nest: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct SharedConnections(Mutex<HashMap<Key, Vec<Entry>>>);
@@ -33,18 +44,20 @@ pub(super) struct SharedConnections(Mutex<HashMap<Key, Vec<Entry>>>);
 #[derive(Debug)]
 struct Entry {
     multiplexer: Multiplexer,
+    /// Whether each stream carries the TLS connection of a caller.
+    is_nested: bool,
     opened: Instant,
     /// When it last had a stream, as far as was noticed.
     used: Instant,
 }
 
 impl SharedConnections {
-    /// A stream in a connection that exists. None: a new connection is needed.
-    pub(super) async fn open(&self, key: &Key) -> Option<Stream> {
+    /// A stream in a connection that exists, and whether it is for nested TLS. None: a new connection is needed.
+    pub(super) async fn open(&self, key: &Key) -> Option<(Stream, bool)> {
         let (multiplexer, opening) = begin(self.0.lock().get(key)?)?;
         let opened = timeout(ACCEPT_TIMEOUT, opening).await;
         let opened = opened.map_err(io::Error::from).flatten().inspect_err(|error| {
-            tracing::debug!(address = %key.0, %error, "a shared connection takes no further streams");
+            tracing::debug!(address = %key.address, %error, "a shared connection takes no further streams");
             multiplexer.go_away();
         });
         opened.ok()
@@ -55,15 +68,17 @@ impl SharedConnections {
         &self,
         key: &Key,
         (connection, own): (Stream, Option<OwnConnection>),
+        is_nested: bool,
         now: Instant,
-    ) -> io::Result<Stream> {
-        let (multiplexer, address) = (Multiplexer::new(Side::Caller), key.0);
+    ) -> io::Result<(Stream, bool)> {
+        let (multiplexer, address) = (Multiplexer::new(Side::Caller), key.address);
         let driver = multiplexer.drive(connection, drop);
         let opening = {
             let mut all = self.0.lock();
             let entries = all.entry(key.clone()).or_default();
             entries.push(Entry {
                 multiplexer: multiplexer.clone(),
+                is_nested,
                 opened: now,
                 used: now,
             });
@@ -99,7 +114,18 @@ impl SharedConnections {
 }
 
 /// Begins a stream in the oldest connection that has room.
-fn begin(entries: &[Entry]) -> Option<(Multiplexer, impl Future<Output = io::Result<Stream>> + use<>)> {
-    let open = |entry: &Entry| Some((entry.multiplexer.clone(), entry.multiplexer.open()?));
+fn begin(
+    entries: &[Entry],
+) -> Option<(
+    Multiplexer,
+    impl Future<Output = io::Result<(Stream, bool)>> + use<>,
+)> {
+    let open = |entry: &Entry| {
+        let (opening, is_nested) = (entry.multiplexer.open()?, entry.is_nested);
+        Some((
+            entry.multiplexer.clone(),
+            opening.map_ok(move |stream| (stream, is_nested)),
+        ))
+    };
     entries.iter().find_map(open)
 }

@@ -8,11 +8,16 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::policy::requires_end_to_end;
 use tombolo_tunnel::{FlowHeader, OpenError, Tunnel};
 
 use super::error::{ConnectError, NoTunnel};
 use super::{Backend, DatagramBackend};
+use crate::callee::PortId;
 use crate::codec::Version;
+use crate::mtls::is_workload;
+use crate::mtls::nested::Offer;
+use crate::stream::of_flow;
 use crate::upstream::Upstream;
 use crate::upstream::route::Route;
 
@@ -31,13 +36,14 @@ pub trait Tunnels: Send + Sync + Debug {
     ) -> BoxFuture<'a, Result<Tunnel, NoTunnel>>;
 }
 
-/// Opens the flow in the best tunnel to `cluster`, or in the next one when a tunnel takes no flows.
+/// Opens the flow in the best tunnel to `cluster`, or in the next one when a tunnel takes no flows. Returns whether it carries TLS
+/// from pod to pod.
 pub(super) async fn open(
     upstream: &Upstream,
     route: &Route,
     cluster: &ClusterId,
     endpoint: Option<IpAddr>,
-) -> Result<Backend, ConnectError> {
+) -> Result<(Backend, bool), ConnectError> {
     let Some(target) = route.callee.service() else {
         let reason = "only services are reachable in other clusters".to_owned();
         let cluster = cluster.clone();
@@ -53,7 +59,50 @@ pub(super) async fn open(
         client: route.client,
         is_http1: route.version == Some(Version::Http1),
         cluster: None,
+        client_hello: route.client_hello.clone(),
     };
+    let identity = &upstream.process.identity;
+    if !is_workload(&identity.id()) {
+        return in_best_tunnel(upstream, cluster, header).await;
+    }
+    let is_required = is_end_to_end(upstream, target);
+    let refused = || ConnectError::NotEndToEnd(cluster.clone());
+    if target.protocol != Protocol::Tcp {
+        return match is_required {
+            true => Err(refused()),
+            false => in_best_tunnel(upstream, cluster, header).await,
+        };
+    }
+    let failed = |source| ConnectError::Nested {
+        cluster: cluster.clone(),
+        source,
+    };
+    let (offer, hello) = Offer::new(identity, cluster, &target.service.namespace).map_err(failed)?;
+    header.client_hello = Some(hello);
+    match in_best_tunnel(upstream, cluster, header).await? {
+        (Backend::Flow(flow), true) => {
+            let stream = offer.finish(of_flow(flow)).await.map_err(failed)?;
+            Ok((Backend::Connection(stream, None), true))
+        }
+        _ if is_required => Err(refused()),
+        opened => Ok(opened),
+    }
+}
+
+/// Whether callers must not send anything that gateways can read.
+fn is_end_to_end(upstream: &Upstream, port: &PortId) -> bool {
+    let snapshot = upstream.process.snapshots.current();
+    let import = snapshot
+        .as_ref()
+        .and_then(|snapshot| snapshot.imports.get(&port.service));
+    import.is_some_and(|import| requires_end_to_end(&import.spec))
+}
+
+async fn in_best_tunnel(
+    upstream: &Upstream,
+    cluster: &ClusterId,
+    mut header: FlowHeader,
+) -> Result<(Backend, bool), ConnectError> {
     let mut tried = BTreeSet::new();
     let mut failed: Option<OpenError> = None;
     loop {
@@ -65,14 +114,14 @@ pub(super) async fn open(
         };
         tried.insert(tunnel.id());
         header.cluster = (tunnel.cluster() != cluster).then(|| cluster.clone());
-        let opened = match target.protocol {
+        let opened = match header.protocol {
             Protocol::Udp => {
                 let opened = tunnel.open_udp(&header).await;
-                opened.map(|flow| Backend::Datagrams(DatagramBackend::Tunnel(Box::new(flow))))
+                opened.map(|flow| (Backend::Datagrams(DatagramBackend::Tunnel(Box::new(flow))), false))
             }
             Protocol::Tcp | Protocol::Sctp => {
-                let opened = tunnel.open(&header).await;
-                opened.map(|flow| Backend::Flow(Box::new(flow)))
+                let opened = tunnel.open_nested(&header).await;
+                opened.map(|(flow, is_nested)| (Backend::Flow(Box::new(flow)), is_nested))
             }
         };
         match opened {

@@ -58,8 +58,8 @@ async fn strict_mode_accepts_only_mtls() {
         assert_eq!(exchange(stream, b"hello").await.unwrap(), b"hello");
     }
 
-    // Valid identities that are refused: of another clusterset, of another cluster (its callers come through a
-    // gateway), and of a role that is not a workload.
+    // Valid identities that are refused: of another clusterset, of another cluster (nothing is exported to
+    // it), and of a role that is not a workload.
     for identity in [
         World::new().identity("home", "ns/shop/sa/other"),
         world.identity("gke", "ns/shop/sa/other"),

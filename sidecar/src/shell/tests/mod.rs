@@ -3,6 +3,7 @@
 
 mod access;
 mod drills;
+mod end_to_end;
 mod external;
 mod faults;
 mod gateways;

@@ -107,12 +107,22 @@ impl Site {
     /// With an inbound listener in front of `target`.
     pub(super) fn start_with(world: &World, inbound: Option<(SocketAddr, Mode)>) -> Self {
         let number = SITES.fetch_add(1, Ordering::Relaxed);
-        let site = Self::start_at(number, world, inbound, Seams::host());
+        let site = Self::start_at(("home", number), world, inbound, Seams::host());
         if inbound.is_some() {
             // The sidecar accepts callers once it knows the access rules.
             site.snapshots.send_replace(Some(Arc::new(site.snapshot.clone())));
         }
         site
+    }
+
+    /// In the cluster `id`, with an inbound listener.
+    pub(super) fn start_in(id: &str, world: &World, inbound: (SocketAddr, Mode)) -> Self {
+        Self::start_at(
+            (id, SITES.fetch_add(1, Ordering::Relaxed)),
+            world,
+            Some(inbound),
+            Seams::host(),
+        )
     }
 
     /// On the given network.
@@ -121,28 +131,36 @@ impl Site {
             network,
             ..Seams::host()
         };
-        Self::start_at(SITES.fetch_add(1, Ordering::Relaxed), world, None, seams)
+        Self::start_at(
+            ("home", SITES.fetch_add(1, Ordering::Relaxed)),
+            world,
+            None,
+            seams,
+        )
     }
 
     /// Runs a second sidecar on the same addresses.
     pub(super) async fn again(&self, world: &World) -> Result<(), Error> {
-        in_time(Self::start_at(self.number, world, None, Seams::host()).running)
+        in_time(Self::start_at(("home", self.number), world, None, Seams::host()).running)
             .await
             .unwrap()
     }
 
-    fn start_at(number: u8, world: &World, inbound: Option<(SocketAddr, Mode)>, seams: Seams) -> Self {
+    fn start_at(
+        (id, number): (&str, u8),
+        world: &World,
+        inbound: Option<(SocketAddr, Mode)>,
+        seams: Seams,
+    ) -> Self {
         log::capture();
-        let mut snapshot = Snapshot::empty(cluster("home"));
+        let mut snapshot = Snapshot::empty(cluster(id));
         snapshot.fresh = true;
-        snapshot
-            .clusters
-            .insert(cluster("home"), fixtures::view("home", &[]));
+        snapshot.clusters.insert(cluster(id), fixtures::view(id, &[]));
         let config = Config {
             site: ClusterSite {
-                cluster: cluster("home"),
+                cluster: cluster(id),
                 locality: Locality::default(),
-                network: "home".parse().unwrap(),
+                network: id.parse().unwrap(),
                 data_dir: "unused".into(),
             },
             section: Section {
@@ -173,7 +191,7 @@ impl Site {
             links: LinksFeed::from_receiver(links_feed),
             drills: DrillFeed::from_receiver(drills_feed),
         };
-        let identity = world.identity("home", "ns/shop/sa/client");
+        let identity = world.identity(id, "ns/shop/sa/client");
         let trust = Arc::clone(identity.trust());
         let shutdown = Shutdown::new(Duration::from_millis(500));
         let role = serve(config, feeds, async { Ok(identity) }, seams, shutdown.clone());

@@ -121,7 +121,11 @@ fn flows() -> Vec<Seed> {
     };
     let first_frame = |header: &v1::FlowHeader| frame::encode(header).unwrap();
     let refused = Reply::refused(Refusal::NotGranted, "not for you").to_wire();
-    let connected = Reply::Connected { datagram_flow: 9 }.to_wire();
+    let connected = Reply::Connected {
+        datagram_flow: 9,
+        is_nested: false,
+    }
+    .to_wire();
     let two = [encode_capsule(b"one").unwrap(), encode_capsule(b"").unwrap()].concat();
     vec![
         seed("header", 0, &first_frame(&header)),

@@ -1,0 +1,296 @@
+//! mTLS from a sidecar in `home` to one in `gke`: through a gateway that records its flows, and on a shared network.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tombolo_clusterset::LinkState;
+use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::mesh::SIDECAR_LABEL;
+use tombolo_clusterset::policy::END_TO_END_ANNOTATION;
+use tombolo_daemon::Seams;
+use tombolo_proxy::mtls::{ALPN, FORWARDED, NESTED};
+use tombolo_test_support::fixtures::{cluster, key};
+use tombolo_traffic::Kind;
+use tombolo_trust::Permit;
+use tombolo_tunnel::{Accept, Endpoint, EndpointConfig, IncomingFlow, LocalIdentity, Tunnel};
+use tombolo_wire::{frame, v1};
+
+use super::inbound::mtls;
+use super::site::{Site, World, backend, in_time, name_of, retry};
+use crate::config::Mode;
+
+const SERVICE: &str = "shop/ledger";
+const MARKER: &str = "the secret of the caller";
+
+/// What the gateway of `gke` does with a flow.
+#[derive(Debug, Clone, Copy)]
+enum Behaviour {
+    /// It passes the caller's TLS to the sidecar.
+    Nests,
+    /// It tells the caller that there is no sidecar, and names the caller to the sidecar.
+    NamesCaller,
+    /// It tells the caller the same, and calls the sidecar in its own name.
+    HidesCaller,
+    /// It passes the caller's TLS to a sidecar of another cluster.
+    Diverts(SocketAddr),
+}
+
+#[derive(Clone)]
+struct Gateway {
+    identity: LocalIdentity,
+    sidecar: SocketAddr,
+    behaviour: Arc<Mutex<Behaviour>>,
+    /// All bytes that it has carried, without its own encryption.
+    seen: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Accept for Gateway {
+    fn tunnel(&self, _tunnel: Tunnel) {}
+
+    fn flow(&self, flow: IncomingFlow) -> BoxFuture<'static, ()> {
+        let gateway = self.clone();
+        // A refused flow ends with an error, which the caller sees.
+        Box::pin(async move { drop(gateway.carry(flow).await) })
+    }
+}
+
+impl Gateway {
+    async fn carry(&self, flow: IncomingFlow) -> io::Result<()> {
+        let (behaviour, header) = (*self.behaviour.lock(), flow.header());
+        let hello = header.client_hello.clone().unwrap_or_default().to_vec();
+        let source = header.source.to_string();
+        let (address, protocol, first) = match behaviour {
+            Behaviour::Nests => (self.sidecar, NESTED, hello),
+            Behaviour::Diverts(address) => {
+                let mut sidecar = TcpStream::connect(address).await?;
+                sidecar.write_all(&hello).await?;
+                return self.copy(flow, true, sidecar).await;
+            }
+            Behaviour::NamesCaller => {
+                let message = frame::encode(&v1::ForwardedCaller { source }).unwrap();
+                (self.sidecar, FORWARDED, message.to_vec())
+            }
+            Behaviour::HidesCaller => (self.sidecar, ALPN, Vec::new()),
+        };
+        let connector = TlsConnector::from(self.identity.client_tls(Permit::AnyMember, &[protocol, ALPN]));
+        let connection = TcpStream::connect(address).await?;
+        let mut sidecar = connector
+            .connect(ServerName::from(address.ip()), connection)
+            .await?;
+        sidecar.write_all(&first).await?;
+        self.copy(flow, protocol == NESTED, sidecar).await
+    }
+
+    async fn copy(
+        &self,
+        flow: IncomingFlow,
+        is_nested: bool,
+        sidecar: impl AsyncRead + AsyncWrite,
+    ) -> io::Result<()> {
+        let flow = flow.accept_nested(is_nested).await.map_err(io::Error::other)?;
+        let ((from_caller, to_caller), (from_sidecar, to_sidecar)) =
+            (tokio::io::split(flow), tokio::io::split(sidecar));
+        tokio::try_join!(
+            self.record(from_caller, to_sidecar),
+            self.record(from_sidecar, to_caller)
+        )
+        .map(drop)
+    }
+
+    async fn record(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut bytes = Vec::with_capacity(16 * 1024);
+        while from.read_buf(&mut bytes).await? > 0 {
+            self.seen.lock().extend(&bytes);
+            to.write_all(&bytes).await?;
+            to.flush().await?;
+            bytes.clear();
+        }
+        to.shutdown().await
+    }
+}
+
+struct Pair {
+    world: World,
+    caller: Site,
+    server: Site,
+    gateway: Gateway,
+    _endpoint: Endpoint,
+}
+
+impl Pair {
+    /// `change` gets caller and server before their snapshots are published.
+    async fn start(change: impl FnOnce(&mut Site, &mut Site)) -> Self {
+        let world = World::new();
+        let mut server = Site::start_in("gke", &world, (backend("ledger").await, Mode::Strict));
+        let gateway = Gateway {
+            identity: world.identity("gke", "role/gateway"),
+            sidecar: server.inbound(),
+            behaviour: Arc::new(Mutex::new(Behaviour::Nests)),
+            seen: Arc::default(),
+        };
+        let config = EndpointConfig::gateway(cluster("gke"), Some("127.0.0.1:0".parse().unwrap()));
+        let endpoint = Endpoint::bind(
+            config,
+            gateway.identity.clone(),
+            Seams::host(),
+            Arc::new(gateway.clone()),
+        );
+        let endpoint = endpoint.await.unwrap();
+        let mut caller = Site::start(&world);
+        caller.member("gke", &[endpoint.local_addr().unwrap()]);
+        caller.link(&[("gke", LinkState::Up, 1)]);
+        let pod = [server.inbound()];
+        for site in [&mut caller, &mut server] {
+            site.import(SERVICE, 1, Protocol::Tcp, &[("gke", &pod)]);
+        }
+        change(&mut caller, &mut server);
+        server.publish().await;
+        in_time(retry(|| TcpStream::connect(server.inbound()))).await;
+        caller.publish().await;
+        Self {
+            world,
+            caller,
+            server,
+            gateway,
+            _endpoint: endpoint,
+        }
+    }
+
+    /// Whether the application answers a call with the marker, while the gateway behaves so.
+    async fn answers(&self, behaviour: Behaviour) -> bool {
+        *self.gateway.behaviour.lock() = behaviour;
+        // So much that the end of the call is on its way when the caller has sent all.
+        let text = format!("{MARKER}\n").repeat(20_000);
+        let call = async {
+            let (mut reader, mut writer) = TcpStream::connect(self.caller.listener(1)).await?.into_split();
+            let send = async {
+                writer.write_all(text.as_bytes()).await?;
+                writer.shutdown().await
+            };
+            let mut answer = String::new();
+            tokio::try_join!(send, reader.read_to_string(&mut answer))?;
+            io::Result::Ok(answer)
+        };
+        in_time(call)
+            .await
+            .is_ok_and(|answer| answer == format!("ledger\n{text}"))
+    }
+
+    fn gateway_saw_the_marker(&self) -> bool {
+        String::from_utf8_lossy(&self.gateway.seen.lock()).contains(MARKER)
+    }
+}
+
+fn grant_only(server: &mut Site, importer: &str) {
+    let export = server.snapshot.exports.get_mut(&key(SERVICE)).unwrap();
+    Arc::make_mut(export).granted = Some(BTreeSet::from([cluster(importer)]));
+}
+
+/// Puts `gke` on the network of the caller, and gives its pod a sidecar of `version`.
+fn share_network(caller: &mut Site, version: &str) {
+    caller.snapshot.clusters.get_mut(&cluster("gke")).unwrap().network = "home".parse().unwrap();
+    let import = Arc::make_mut(caller.snapshot.imports.get_mut(&key(SERVICE)).unwrap());
+    let pod = &mut import.clusters.get_mut(&cluster("gke")).unwrap().slices[0].endpoints[0];
+    Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), version.to_owned());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_cannot_read_calls_between_sidecars() {
+    let rules = json!({ "rules": [{ "from": [{ "cluster": "home", "namespace": "shop", "serviceAccount": "client" }] }] });
+    let pair = Pair::start(|_, server| server.policy(Kind::AccessPolicy, "callers", rules)).await;
+    assert!(pair.answers(Behaviour::Nests).await);
+    assert!(pair.gateway.seen.lock().len() > 40_000 * MARKER.len());
+    assert!(!pair.gateway_saw_the_marker());
+
+    // Unless mTLS from pod to pod is required, gateways of earlier releases work, and read the call.
+    assert!(pair.answers(Behaviour::NamesCaller).await);
+    assert!(pair.gateway_saw_the_marker());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strict_server_refuses_callers_that_a_gateway_speaks_for() {
+    let strict = json!({ "mtls": "EndToEnd" });
+    let pair = Pair::start(|_, server| server.policy(Kind::AccessPolicy, "strict", strict)).await;
+    assert!(pair.answers(Behaviour::Nests).await);
+    assert!(!pair.answers(Behaviour::NamesCaller).await);
+    assert!(!pair.answers(Behaviour::HidesCaller).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strict_caller_sends_nothing_that_a_gateway_can_read() {
+    let pair = Pair::start(|caller, _| {
+        let import = Arc::make_mut(caller.snapshot.imports.get_mut(&key(SERVICE)).unwrap());
+        import
+            .spec
+            .annotations
+            .insert(END_TO_END_ANNOTATION.to_owned(), "required".to_owned());
+    })
+    .await;
+    let other = Site::start_with(&pair.world, Some((backend("ledger").await, Mode::Strict)));
+    in_time(retry(|| TcpStream::connect(other.inbound()))).await;
+    assert!(pair.answers(Behaviour::Nests).await);
+    for behaviour in [
+        Behaviour::NamesCaller,
+        Behaviour::HidesCaller,
+        Behaviour::Diverts(other.inbound()),
+    ] {
+        assert!(!pair.answers(behaviour).await, "{behaviour:?}");
+    }
+    assert!(!pair.gateway_saw_the_marker());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_checks_the_grant_of_other_clusters() {
+    let pair = Pair::start(|_, server| grant_only(server, "eks")).await;
+    assert!(!pair.answers(Behaviour::Nests).await);
+    for (id, subject, answer) in [
+        ("eks", "ns/shop/sa/client", Some("ledger")),
+        ("eks", "role/gateway", None),
+        ("home", "ns/shop/sa/client", None),
+    ] {
+        let name = match mtls(&pair.server, &pair.world.identity(id, subject)).await {
+            Ok(mut stream) => name_of(&mut stream).await,
+            Err(_) => None,
+        };
+        assert_eq!(name.as_deref(), answer, "{id} {subject}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sidecars_on_one_network_connect_directly() {
+    for (version, is_direct) in [("0.3.0", true), ("0.2.0", false)] {
+        let pair = Pair::start(|caller, _| share_network(caller, version)).await;
+        assert!(pair.answers(Behaviour::NamesCaller).await, "{version}");
+        assert_eq!(pair.gateway_saw_the_marker(), !is_direct, "{version}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let pair = Pair::start(|caller, _| {
+        caller.import(
+            SERVICE,
+            1,
+            Protocol::Tcp,
+            &[("gke", &[silent.local_addr().unwrap()])],
+        );
+        share_network(caller, "0.3.0");
+    })
+    .await;
+    assert!(pair.answers(Behaviour::Nests).await);
+    assert!(!pair.gateway_saw_the_marker());
+}
