@@ -59,6 +59,20 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
         CLIENTS,
         grpc::calls,
     )?);
+    drop((calls, clusterset));
+    let clusterset = Clusterset::start_on_shared_network(bed)?;
+    let mut direct = [
+        clusterset.sidecars_in_two_clusters(bed)?,
+        proxies::envoys_with_mtls(bed, &clusterset)?,
+        proxies::haproxies_with_mtls(bed, &clusterset)?,
+    ];
+    let figure = "two sidecars in two clusters on a shared network: CPU per request";
+    rows.push(cpu_row(
+        &mut Field::new(&mut direct, &runtime, effort),
+        (figure, 0.85),
+        CLIENTS,
+        load::calls,
+    )?);
     Ok(rows)
 }
 

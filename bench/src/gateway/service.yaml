@@ -13,7 +13,7 @@ kind: EndpointSlice
 metadata:
   name: NAME-1
   namespace: shop
-  labels: { kubernetes.io/service-name: NAME }
+  labels: { kubernetes.io/service-name: NAMESIDECAR }
 addressType: IPv4
 ports:
   - { name: calls, protocol: TCP, port: PORT }

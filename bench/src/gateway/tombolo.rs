@@ -60,11 +60,20 @@ pub(crate) struct Clusterset {
 impl Clusterset {
     /// Creates the clusterset, joins both clusters and starts their agents.
     pub(crate) fn start(bed: &Bed) -> Result<Clusterset> {
-        let folder = bed.folder("clusterset")?;
+        Self::start_on(bed, "clusterset", None)
+    }
+
+    /// The same with both clusters on one network. The other clusterset must have ended.
+    pub(super) fn start_on_shared_network(bed: &Bed) -> Result<Clusterset> {
+        Self::start_on(bed, "shared-network", Some("shared"))
+    }
+
+    fn start_on(bed: &Bed, name: &str, network: Option<&str>) -> Result<Clusterset> {
+        let folder = bed.folder(name)?;
         fs::write(folder.join("broker.toml"), broker_toml())?;
         let broker = start_broker(bed, &folder, LOAD_CORE)?;
         let join = |cluster: Cluster| {
-            let config = cluster.write(&folder)?;
+            let config = cluster.write(&folder, network.unwrap_or(cluster.name))?;
             let operator = |arguments: &[&str]| operator(bed, &folder, arguments);
             let token = operator(&["token", "create", "--cluster", cluster.name])?;
             let (token, config) = (token.trim(), text(&config)?);
@@ -146,7 +155,7 @@ impl Clusterset {
         self.sidecars_from(bed, FAR)
     }
 
-    /// The same with the caller in `near`, and with both gateways between them.
+    /// The same with the caller in `near`, and with both gateways. On a shared network, these carry no request.
     pub(super) fn sidecars_in_two_clusters(&self, bed: &Bed) -> Result<Contender> {
         let gateways = self.gateways(bed, SERVER_CORE)?;
         let mut caller = self.sidecars_from(bed, NEAR)?;
@@ -265,7 +274,7 @@ impl Cluster {
     }
 
     /// Writes the configuration and manifests. Returns the path of the configuration.
-    fn write(self, folder: &Path) -> Result<PathBuf> {
+    fn write(self, folder: &Path, network: &str) -> Result<PathBuf> {
         let Cluster { name, block } = self;
         let [agent, gateway, dns, sidecar, guard] =
             ["agent", "gateway", "dns", "sidecar", "guard"].map(|role| self.admin(role));
@@ -287,6 +296,7 @@ impl Cluster {
         let toml = format!(
             r#"
 cluster = "{name}"
+network = "{network}"
 
 [agent]
 manifests = "manifests"
@@ -350,6 +360,14 @@ fn manifests() -> String {
     let services = called.into_iter().chain(others).map(|(name, endpoint)| {
         include_str!("service.yaml")
             .replace("NAME", &name)
+            .replace(
+                "SIDECAR",
+                if endpoint == GUARDED {
+                    concat!(", tombolo.io/sidecar: ", env!("CARGO_PKG_VERSION"))
+                } else {
+                    ""
+                },
+            )
             .replace("HOST", &endpoint.ip().to_string())
             .replace("PORT", &endpoint.port().to_string())
             .replace(
