@@ -16,15 +16,15 @@ const WRITER: usize = 1;
 
 /// `stream` until `revoked` resolves. It is closed at that moment, and all further operations fail.
 pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send + 'static) -> Stream {
-    let shared = Arc::new(Mutex::new(Shared {
+    let state = Arc::new(Mutex::new(StreamState {
         stream: Some(stream),
         waiting: [None, None],
     }));
-    let (watched, mut watcher) = (Arc::downgrade(&shared), JoinSet::new());
+    let (watched, mut watcher) = (Arc::downgrade(&state), JoinSet::new());
     watcher.spawn(async move {
         revoked.await;
-        if let Some(shared) = watched.upgrade() {
-            let Shared { stream, waiting } = std::mem::take(&mut *shared.lock());
+        if let Some(state) = watched.upgrade() {
+            let StreamState { stream, waiting } = std::mem::take(&mut *state.lock());
             // An orderly end would make a part of a message look whole.
             if let Some(Err(error)) = stream.map(|stream| stream.reset_on_drop(true)) {
                 tracing::debug!(%error, "cannot reset a revoked connection");
@@ -33,20 +33,20 @@ pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send
         }
     });
     Stream::Other(Box::new(Revocable {
-        shared,
+        state,
         _watcher: watcher,
     }))
 }
 
 #[derive(Debug)]
 struct Revocable {
-    shared: Arc<Mutex<Shared>>,
+    state: Arc<Mutex<StreamState>>,
     /// Its task ends with the connection.
     _watcher: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct StreamState {
     stream: Option<Stream>,
     /// The tasks that wait to read and to write.
     waiting: [Option<Waker>; 2],
@@ -54,7 +54,7 @@ struct Shared {
 
 impl Revocable {
     fn with<T>(&self, call: impl FnOnce(&Stream) -> io::Result<T>) -> io::Result<T> {
-        call(self.shared.lock().stream.as_ref().ok_or_else(revoked)?)
+        call(self.state.lock().stream.as_ref().ok_or_else(revoked)?)
     }
 
     fn poll<T>(
@@ -63,10 +63,10 @@ impl Revocable {
         cx: &mut Context<'_>,
         poll: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let mut shared = self.shared.lock();
-        let polled = poll(Pin::new(shared.stream.as_mut().ok_or_else(revoked)?), cx);
+        let mut state = self.state.lock();
+        let polled = poll(Pin::new(state.stream.as_mut().ok_or_else(revoked)?), cx);
         if polled.is_pending() {
-            shared.waiting[side] = Some(cx.waker().clone());
+            state.waiting[side] = Some(cx.waker().clone());
         }
         polled
     }
@@ -121,7 +121,7 @@ impl AsyncWrite for Revocable {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.shared
+        self.state
             .lock()
             .stream
             .as_ref()
