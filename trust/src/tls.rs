@@ -7,6 +7,7 @@
 //! host.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -63,8 +64,11 @@ pub fn client_config(
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
     let clock = trust.clock().cloned();
-    let verifier = Arc::new(SpiffeVerifier::new(Anchor::Store(trust), permit, true));
-    let config = client_builder(verifier, clock).with_client_cert_resolver(certs);
+    let chains = Arc::new(MemberCheck {
+        anchor: Anchor::Store(trust),
+        permit,
+    });
+    let config = client_builder(chains, clock).with_client_cert_resolver(certs);
     client(config, alpn)
 }
 
@@ -72,8 +76,11 @@ pub fn client_config(
 #[must_use]
 pub fn anonymous_client_config(trust: Arc<TrustStore>, permit: Permit, alpn: &[&[u8]]) -> Arc<ClientConfig> {
     let clock = trust.clock().cloned();
-    let verifier = Arc::new(SpiffeVerifier::new(Anchor::Store(trust), permit, true));
-    client(client_builder(verifier, clock).with_no_client_auth(), alpn)
+    let chains = Arc::new(MemberCheck {
+        anchor: Anchor::Store(trust),
+        permit,
+    });
+    client(client_builder(chains, clock).with_no_client_auth(), alpn)
 }
 
 /// A client for joining. It has no certificate yet and knows only the pinned key of a root. It accepts a broker of `trust_domain`
@@ -86,12 +93,11 @@ pub fn pinned_client_config(
     clock: Option<WallClock>,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
-    let verifier = Arc::new(SpiffeVerifier::new(
-        Anchor::Pin { trust_domain, pin },
-        Permit::AnyBroker,
-        true,
-    ));
-    client(client_builder(verifier, clock).with_no_client_auth(), alpn)
+    let chains = Arc::new(MemberCheck {
+        anchor: Anchor::Pin { trust_domain, pin },
+        permit: Permit::AnyBroker,
+    });
+    client(client_builder(chains, clock).with_no_client_auth(), alpn)
 }
 
 /// The root with the pinned key, from the chain that a broker presented to a client of [`pinned_client_config`].
@@ -117,12 +123,16 @@ fn server(
     alpn: &[&[u8]],
 ) -> Arc<ServerConfig> {
     let clock = trust.clock().cloned();
-    let verifier = SpiffeVerifier::new(Anchor::Store(trust), permit, client_required);
-    server_with(Arc::new(verifier), clock, certs, alpn)
+    let chains = Arc::new(MemberCheck {
+        anchor: Anchor::Store(trust),
+        permit,
+    });
+    server_with(chains, client_required, clock, certs, alpn)
 }
 
 pub(crate) fn server_with(
-    verifier: Arc<dyn ClientCertVerifier>,
+    chains: Arc<dyn ChainCheck>,
+    client_required: bool,
     clock: Option<WallClock>,
     certs: Arc<CertStore>,
     alpn: &[&[u8]],
@@ -130,7 +140,7 @@ pub(crate) fn server_with(
     let mut config = ServerConfig::builder_with_details(Arc::new(provider()), time_provider(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has TLS 1.3 cipher suites")
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(SpiffeVerifier::new(chains, client_required))
         .with_cert_resolver(certs);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -140,14 +150,14 @@ pub(crate) fn server_with(
 }
 
 pub(crate) fn client_builder(
-    verifier: Arc<dyn ServerCertVerifier>,
+    chains: Arc<dyn ChainCheck>,
     clock: Option<WallClock>,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     ClientConfig::builder_with_details(Arc::new(provider()), time_provider(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has TLS 1.3 cipher suites")
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
+        .with_custom_certificate_verifier(SpiffeVerifier::new(chains, true))
 }
 
 pub(crate) fn client(mut config: ClientConfig, alpn: &[&[u8]]) -> Arc<ClientConfig> {
@@ -192,26 +202,37 @@ enum Anchor {
     },
 }
 
-/// Verifies the certificates of clients and servers.
-#[derive(Debug)]
-struct SpiffeVerifier {
-    anchor: Anchor,
-    permit: Permit,
-    client_required: bool,
-    algorithms: WebPkiSupportedAlgorithms,
+/// Decides about the chain of a peer.
+pub(crate) trait ChainCheck: Debug + Send + Sync {
+    fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        extra: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error>;
 }
 
-impl SpiffeVerifier {
-    fn new(anchor: Anchor, permit: Permit, client_required: bool) -> Self {
-        let algorithms = provider().signature_verification_algorithms;
-        Self {
-            anchor,
-            permit,
-            client_required,
-            algorithms,
-        }
-    }
+/// Accepts the members of the clusterset that `permit` allows.
+#[derive(Debug)]
+struct MemberCheck {
+    anchor: Anchor,
+    permit: Permit,
+}
 
+impl ChainCheck for MemberCheck {
+    fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        extra: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
+        self.verify(leaf, extra, now, usage).map_err(refuse)
+    }
+}
+
+impl MemberCheck {
     fn verify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -243,6 +264,25 @@ impl SpiffeVerifier {
     }
 }
 
+/// Verifies the certificates of clients and servers.
+#[derive(Debug)]
+struct SpiffeVerifier {
+    chains: Arc<dyn ChainCheck>,
+    client_required: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl SpiffeVerifier {
+    fn new(chains: Arc<dyn ChainCheck>, client_required: bool) -> Arc<Self> {
+        let algorithms = provider().signature_verification_algorithms;
+        Arc::new(Self {
+            chains,
+            client_required,
+            algorithms,
+        })
+    }
+}
+
 impl ServerCertVerifier for SpiffeVerifier {
     fn verify_server_cert(
         &self,
@@ -252,7 +292,7 @@ impl ServerCertVerifier for SpiffeVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(leaf, extra, now, Usage::Server).map_err(refuse)?;
+        self.chains.check(leaf, extra, now, Usage::Server)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -284,7 +324,7 @@ impl ClientCertVerifier for SpiffeVerifier {
         self.client_required
     }
 
-    /// Clients get no hints: the roots can change while the server runs, and each client has only one certificate.
+    /// Clients get no hints: the roots can change while the server runs, and strangers must not learn which domains are trusted.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -295,7 +335,7 @@ impl ClientCertVerifier for SpiffeVerifier {
         extra: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, extra, now, Usage::Client).map_err(refuse)?;
+        self.chains.check(leaf, extra, now, Usage::Client)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -331,11 +371,11 @@ fn find_root(extra: &[CertificateDer<'_>], pin: &Fingerprint) -> Option<Certific
         .map(|root| root.clone().into_owned())
 }
 
-fn refuse(error: TrustError) -> Error {
+pub(crate) fn refuse(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
-pub(crate) fn only_tls13() -> Error {
+fn only_tls13() -> Error {
     Error::General("TLS 1.2 was negotiated, but only TLS 1.3 is supported".to_owned())
 }
 

@@ -2,20 +2,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    ServerConfig, SignatureScheme,
-};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, Error, ServerConfig};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use tombolo_clusterset::foreign::{ForeignBundles, ForeignId};
 
 use super::{ForeignError, Proof, verify};
 use crate::state::WallClock;
 use crate::store::CertStore;
-use crate::tls::{client, client_builder, only_tls13, provider, server_with};
+use crate::tls::{ChainCheck, client, client_builder, refuse, server_with};
 use crate::verify::{Usage, system_time};
 
 /// Verifies the peer of one handshake, and keeps the result.
@@ -25,7 +19,6 @@ pub struct Verifier {
     /// The ids of which a server must prove one.
     servers: Arc<[ForeignId]>,
     clock: WallClock,
-    algorithms: WebPkiSupportedAlgorithms,
     verdict: OnceLock<Result<Proof, ForeignError>>,
 }
 
@@ -37,7 +30,6 @@ impl Verifier {
             bundles,
             servers,
             clock,
-            algorithms: provider().signature_verification_algorithms,
             verdict: OnceLock::new(),
         })
     }
@@ -45,7 +37,7 @@ impl Verifier {
     /// A server that presents `certs` and requires a certificate.
     #[must_use]
     pub fn server_config(self: &Arc<Self>, certs: Arc<CertStore>, alpn: &[&[u8]]) -> Arc<ServerConfig> {
-        server_with(self.clone(), Some(self.clock.clone()), certs, alpn)
+        server_with(self.clone(), true, Some(self.clock.clone()), certs, alpn)
     }
 
     /// A client that presents `certs`, if there are any. It sends the name of the server, by which a proxy there may route.
@@ -70,8 +62,10 @@ impl Verifier {
     pub fn verdict(&self) -> Option<&Result<Proof, ForeignError>> {
         self.verdict.get()
     }
+}
 
-    fn verify(
+impl ChainCheck for Verifier {
+    fn check(
         &self,
         leaf: &CertificateDer<'_>,
         extra: &[CertificateDer<'_>],
@@ -89,83 +83,6 @@ impl Verifier {
         self.verdict
             .set(verdict)
             .map_err(|_| Error::General("a verifier serves one handshake".to_owned()))?;
-        refusal.map_or(Ok(()), |error| {
-            Err(CertificateError::Other(OtherError(Arc::new(error))).into())
-        })
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        extra: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.verify(leaf, extra, now, Usage::Server)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for Verifier {
-    /// Strangers do not learn which domains are trusted.
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        extra: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, extra, now, Usage::Client)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        refusal.map_or(Ok(()), |error| Err(refuse(error)))
     }
 }
