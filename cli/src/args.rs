@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use ipnet::IpNet;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 use tombolo_trust::OperatorName;
 
@@ -242,6 +243,24 @@ pub(crate) enum GetCommand {
     Access(Counted),
     /// List the CPU and memory of sidecars beside their workloads, and the bytes between clusters and zones
     Costs(Counted),
+    /// Print the NetworkPolicy that lets only granted clusters of a shared network reach the pods of an export
+    #[command(name = "networkpolicy")]
+    NetworkPolicy(NetworkPolicy),
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct NetworkPolicy {
+    /// NAMESPACE/NAME
+    pub(crate) service: ServiceKey,
+    /// The exporting cluster, in which the policy is to be applied
+    #[arg(long)]
+    pub(crate) exporter: ClusterId,
+    /// A label of the Service's selector, for example app=web; repeatable
+    #[arg(long, required = true, value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub(crate) selector: Vec<(String, String)>,
+    /// The addresses of a cluster's pods, for example west=10.2.0.0/16; repeatable
+    #[arg(long = "range", value_name = "CLUSTER=CIDR", value_parser = parse_range)]
+    pub(crate) ranges: Vec<(ClusterId, IpNet)>,
 }
 
 #[derive(Debug, ClapArgs)]
@@ -539,6 +558,16 @@ pub(crate) enum ResourceKind {
     Imports,
     Endpoints,
     Links,
+}
+
+fn parse_range(text: &str) -> Result<(ClusterId, IpNet), String> {
+    let invalid = || format!("'{text}' is not a cluster with a range; use for example west=10.2.0.0/16");
+    let (cluster, range) = text.split_once('=').ok_or_else(invalid)?;
+    let range: IpNet = range.parse().map_err(|_| invalid())?;
+    Ok((
+        ClusterId::parse(cluster).map_err(|error| error.to_string())?,
+        range.trunc(),
+    ))
 }
 
 /// Parses a number with a unit: `500ms`, `90s`, `30m`, `1h`, `2d`.

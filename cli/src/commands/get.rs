@@ -10,6 +10,7 @@ mod endpoints;
 mod exports;
 mod imports;
 mod links;
+pub(crate) mod network_policy;
 
 use anyhow::{Result, bail};
 use serde::Serialize;

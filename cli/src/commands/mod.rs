@@ -165,6 +165,10 @@ async fn get(target: &Target, args: Get) -> Result<()> {
             ..
         } => get::costs::run(target, args).await,
         Get {
+            command: Some(GetCommand::NetworkPolicy(args)),
+            ..
+        } => get::network_policy::run(target, args).await,
+        Get {
             what: Some(what),
             cluster,
             clusters,

@@ -1,6 +1,10 @@
-//! mTLS from pod to pod through real gateways.
+//! mTLS from pod to pod through real gateways, and on a shared network.
 
-use crate::client::{assert_answer, curl, imported, listener, wait_for};
+use std::fs;
+
+use tombolo_test_support::{Clusterset, eventually};
+
+use crate::client::{LIMIT, assert_answer, curl, imported, listener, wait_for};
 use crate::shop::Shop;
 use crate::{AKS, EKS, GKE};
 
@@ -14,6 +18,60 @@ fn a_policy_can_require_mtls_from_pod_to_pod() {
     assert_answer(&wait_for(403, without_sidecar, "/", &[]), 403, "from pod to pod");
     wait_for(200, with_sidecar, "/", &[]);
     assert_eq!(shop.clusterset.stop(), 0);
+}
+
+#[test]
+fn sidecars_of_a_shared_network_pass_no_gateway() {
+    let mut shop = Shop::start_with(|clusterset| {
+        replace(
+            clusterset,
+            &format!("{AKS}/cluster.toml"),
+            &format!("network = \"{AKS}"),
+            &format!("network = \"{GKE}"),
+        );
+        replace(
+            clusterset,
+            &format!("{GKE}/manifests/back.yaml"),
+            "version: v1",
+            "tombolo.io/sidecar: 0.3.0",
+        );
+    });
+    let clusterset = &shop.clusterset;
+    let [near, far] = [AKS, EKS].map(|cluster| listener(clusterset, cluster, "back"));
+    let passes_gateway = |address| {
+        let before = flows_of_gke();
+        // A request with such a login gets a connection of its own.
+        wait_for(200, address, "/", &["-H", "Authorization: NTLM dGVzdA=="]);
+        flows_of_gke() != before
+    };
+    assert!(passes_gateway(far));
+    eventually(LIMIT, "a call passes no gateway", || !passes_gateway(near));
+
+    let words = format!(
+        "get networkpolicy shop/back --exporter {GKE} --selector app=back --range {AKS}=127.11.0.0/16"
+    );
+    let printed = clusterset.tombolo(&words.split(' ').collect::<Vec<_>>());
+    assert!(
+        printed.stdout.contains("cidr: 127.11.0.0/16") && printed.stdout.contains("port: 8095"),
+        "{printed:?}"
+    );
+    assert_eq!(shop.clusterset.stop(), 0);
+}
+
+fn replace(clusterset: &Clusterset, file: &str, old: &str, new: &str) {
+    let path = clusterset.clusters().join(file);
+    let text = fs::read_to_string(&path).expect("readable");
+    fs::write(path, text.replace(old, new)).expect("written");
+}
+
+/// The lines with the number of flows that the gateway of GKE has carried.
+fn flows_of_gke() -> Vec<String> {
+    let metrics = curl("127.13.0.2:7422".parse().expect("an address"), "/metrics", &[]);
+    let lines = metrics
+        .body()
+        .lines()
+        .filter(|line| line.starts_with("tombolo_gateway_tunnel_flows_total"));
+    lines.map(str::to_owned).collect()
 }
 
 mod earlier {
