@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use tombolo_clusterset::confirmation::{CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint};
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{Namespace, Snapshot};
+use tombolo_traffic::Object;
 use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 use tombolo_wire::v1::ConfirmRequest;
 use tonic::{Code, Status};
@@ -68,6 +69,12 @@ fn access_policies(snapshot: Option<&Snapshot>, namespace: &Namespace) -> Vec<(S
 
 /// None for a document that the sidecar cannot read, and so does not enforce.
 fn fingerprint_of((name, policy): &(String, Arc<PolicyObject>)) -> Option<u64> {
-    let document: Value = serde_json::from_str(&policy.document).ok()?;
+    let mut document: Value = serde_json::from_str(&policy.document).ok()?;
+    // The document says `Strict` for `EndToEnd`, because earlier sidecars read it too.
+    if Object::decode(&policy.document, policy.created_ms)
+        .is_some_and(|object| object.spec["mtls"] == "EndToEnd")
+    {
+        document["spec"]["mtls"] = "EndToEnd".into();
+    }
     Some(fingerprint(name, &document["spec"]))
 }
