@@ -11,6 +11,7 @@ mod exports;
 pub(crate) mod gateways;
 mod imports;
 mod links;
+pub(crate) mod network_policy;
 
 use anyhow::{Result, bail};
 use serde::Serialize;

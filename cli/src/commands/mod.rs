@@ -170,6 +170,10 @@ async fn get(target: &Target, args: Get) -> Result<()> {
             ..
         } => get::gateways::run(target, cluster.as_ref()).await,
         Get {
+            command: Some(GetCommand::NetworkPolicy(args)),
+            ..
+        } => get::network_policy::run(target, args).await,
+        Get {
             what: Some(what),
             cluster,
             clusters,

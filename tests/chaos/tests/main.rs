@@ -8,6 +8,7 @@ mod domains;
 mod drains;
 mod drills;
 mod edge;
+mod end_to_end;
 mod first_use;
 mod manifests;
 mod observability;
