@@ -83,6 +83,7 @@ impl Pod {
             own: None,
             pod: Vec::new(),
             probed: [].into(),
+            gateways: None,
         };
         let identity = World::new().identity("home", "ns/shop/sa/client");
         let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));

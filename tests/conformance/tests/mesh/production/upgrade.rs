@@ -74,14 +74,23 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         |check| check["healthy"] == true,
     );
 
+    // A sidecar of the earlier release can leave one request unanswered when a gateway of that release stops. The guide says so.
+    let lost = callers.each_ref().map(Callers::failures_after_start);
+    let [local, through_gateway, without_sidecar] = &lost;
+    assert!(local.is_empty() && without_sidecar.is_empty(), "{lost:?}");
+    assert!(
+        through_gateway.is_empty() || *through_gateway == ["000"],
+        "{lost:?}"
+    );
+
     println!("earlier sidecars follow a rollout of the new release");
     roll_out(&[one, two]);
     [one, two].into_iter().for_each(await_end_of_old_pods);
-    for callers in &callers {
+    for (callers, before) in callers.iter().zip(lost) {
         callers.await_count(callers.count() + 100);
         let failed = callers.failures_after_start();
         println!("{} requests, failed: {failed:?}", callers.count());
-        assert!(failed.is_empty(), "{failed:?}");
+        assert_eq!(failed, before, "the rollout fails no request");
     }
 }
 
