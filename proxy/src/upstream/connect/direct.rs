@@ -30,8 +30,7 @@ const DIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long flows to a service port go through the gateways after a direct connection got no answer.
 const DETOUR_TIME: Duration = Duration::from_secs(30);
 
-/// HTTP/1 connections are shared up to this round trip time, or within a region if it is unknown. The
-/// window of a stream then still allows 25 MB/s.
+/// HTTP/1 connections are shared up to this round trip time. The window of a stream then still allows 25 MB/s.
 const SHARED_RTT_MAX: Duration = Duration::from_millis(10);
 
 /// Until when flows to a service port in a cluster go through the gateways.
@@ -52,14 +51,13 @@ pub(super) async fn connect(
     endpoint: Option<IpAddr>,
 ) -> Option<Backend> {
     let (process, port) = (&upstream.process, route.callee.service()?);
-    // Sidecars in pods do not know the state of links.
+    // A tunnel proves that the cluster is on this network.
     let link = link(&upstream.links.borrow(), cluster);
-    if !matches!(link.state, LinkState::Up | LinkState::Unknown) || !mtls::is_workload(&process.identity.id())
-    {
+    if link.state != LinkState::Up || !mtls::is_workload(&process.identity.id()) {
         return None;
     }
-    let snapshot = process.snapshots.current()?;
-    let address = *addresses(&snapshot, port, cluster, endpoint).choose(&mut process.rng())?;
+    let address =
+        *addresses(&*process.snapshots.current()?, port, cluster, endpoint).choose(&mut process.rng())?;
     let key = Key {
         address,
         cluster: cluster.clone(),
@@ -67,11 +65,7 @@ pub(super) async fn connect(
         caller: None,
         may_nest: false,
     };
-    let region = |id: &ClusterId| snapshot.clusters.get(id).map(|view| &view.locality.region);
-    let is_near = link.rtt.map_or_else(
-        || region(cluster) == region(&snapshot.cluster),
-        |rtt| rtt <= SHARED_RTT_MAX,
-    );
+    let is_near = link.rtt.is_some_and(|rtt| rtt <= SHARED_RTT_MAX);
     let may_share = is_near && route.version == Some(Version::Http1);
     let (upstream, port) = (Arc::clone(upstream), port.clone());
     // The task continues when another attempt wins, because a silent pod must be recognised as silent.

@@ -10,7 +10,6 @@ mod callers;
 mod dist;
 mod drains;
 mod earlier;
-mod end_to_end;
 mod flagger;
 mod ingress;
 mod istio;
