@@ -10,7 +10,7 @@ mod forwarding;
 mod requests;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -20,11 +20,12 @@ use ipnet::IpNet;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
+use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::edge::{Gateway, Listener, Protocol, is_trusted, requested_host};
-use tombolo_traffic::model::Backend;
+use tombolo_traffic::model::{Backend, BackendKind};
 
 use self::admission::Policies;
 use self::requests::Requests;
@@ -73,7 +74,7 @@ struct Connection {
     /// The address that the client has called.
     local: SocketAddr,
     /// The Gateway, and the port in it.
-    target: Target,
+    gateway: PortId,
     /// The name in the TLS handshake. It is empty if the client has named none, and None without TLS.
     server_name: Option<String>,
 }
@@ -107,6 +108,37 @@ impl Edge {
         self.gateways.store(Arc::new(served.collect()));
     }
 
+    /// The backends of `gateway` that do not exist now, each as a sentence.
+    #[must_use]
+    pub fn missing_backends(&self, gateway: &Gateway) -> BTreeSet<String> {
+        let Some(snapshot) = self.outbound.upstream.process.snapshots.current() else {
+            return BTreeSet::new();
+        };
+        let is_service =
+            |backend: &Backend| backend.kind != BackendKind::Unknown && backend.service.name.host().is_none();
+        let backends = gateway.backends().filter(|(_, backend)| is_service(backend));
+        let missing = backends.filter_map(|(listener, backend)| {
+            let PortId {
+                scope, service, port, ..
+            } = edge_port(&snapshot, backend, gateway.is_of_istio(), listener.port);
+            let (found, transport) = (snapshot.service(scope, &service), listener.protocol.transport());
+            let kind = match scope {
+                Scope::Cluster => "Service",
+                Scope::Clusterset => "ServiceImport",
+            };
+            match found.map(|found| found.port(transport, port)) {
+                Some(Some(_)) => None,
+                Some(None) => Some(format!(
+                    "a route names the {transport} port {port}, which the {kind} {service} does not have"
+                )),
+                None => Some(format!(
+                    "a route names the {kind} {service}, which this cluster does not have"
+                )),
+            }
+        });
+        missing.collect()
+    }
+
     /// The sockets of the edge. The target of each one is a Gateway and a port in it.
     #[must_use]
     pub fn listeners(self: &Arc<Self>) -> Listeners {
@@ -128,7 +160,7 @@ impl Edge {
         let connection = Connection {
             client: address,
             local: local.unwrap_or_else(|| SocketAddr::new(IpAddr::from([0; 4]), target.port)),
-            target,
+            gateway: PortId::of_target(Scope::Cluster, &target, client.protocol()),
             server_name: None,
         };
         let steps = async {
@@ -153,7 +185,7 @@ impl Edge {
         limit: &Limit,
         mut connection: Connection,
     ) -> Result<(), FlowError> {
-        let Target { service, port, .. } = connection.target.clone();
+        let PortId { service, port, .. } = connection.gateway.clone();
         let no_listener = || FlowError::new(ErrorKind::NoRoute, "no listener serves this port and host");
         let served = self.served(&service).ok_or_else(no_listener)?;
         let mut listener = served
@@ -266,7 +298,7 @@ impl Edge {
         };
         let name = connection.server_name.as_deref().unwrap_or_default();
         let backend = listener.backend(name, state, &mut upstream.process.rng());
-        let backend = backend.ok_or_else(|| NoRoute::NoBackend(connection.target.service.to_string()))?;
+        let backend = backend.ok_or_else(|| NoRoute::NoBackend(connection.gateway.service.to_string()))?;
         let port = find(backend)?;
         let attempts = upstream.balance(&port, backend.subset.as_deref(), client.ip());
         Ok(Box::new(Route::new(

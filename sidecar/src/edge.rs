@@ -83,11 +83,18 @@ pub struct ListenerReport {
     pub problem: Option<String>,
 }
 
-/// The address of each Gateway. It keeps it while the process runs.
-#[derive(Debug)]
+/// The address of each Gateway. That of a deleted one is given to another only when the range is full.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Addresses {
     range: IpNet,
     given: BTreeMap<ServiceKey, IpAddr>,
+}
+
+/// The file with the addresses.
+#[derive(Debug, Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    addresses: Vec<(ServiceKey, IpAddr)>,
 }
 
 impl Addresses {
@@ -98,19 +105,49 @@ impl Addresses {
         }
     }
 
+    /// Reads the result of [`Self::encode`]. Addresses outside `range` are dropped.
+    pub(crate) fn decode(range: IpNet, bytes: &[u8]) -> serde_json::Result<Self> {
+        let Stored { addresses, .. } = serde_json::from_slice(bytes)?;
+        let given = addresses
+            .into_iter()
+            .filter(|(_, address)| range.contains(address))
+            .collect();
+        Ok(Self { range, given })
+    }
+
+    pub(crate) fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let addresses = self.given.clone().into_iter().collect();
+        serde_json::to_vec(&Stored {
+            version: 1,
+            addresses,
+        })
+    }
+
+    fn assign(&mut self, gateways: &[Gateway]) {
+        for gateway in gateways {
+            if self.given.contains_key(&gateway.name) {
+                continue;
+            }
+            if self.free().is_none() {
+                self.given
+                    .retain(|name, _| gateways.iter().any(|one| one.name == *name));
+            }
+            self.given
+                .extend(self.free().map(|free| (gateway.name.clone(), free)));
+        }
+    }
+
+    fn free(&self) -> Option<IpAddr> {
+        self.range
+            .hosts()
+            .find(|address| self.given.values().all(|given| given != address))
+    }
+
     /// The sockets for the working listeners of `gateways`. A listener that cannot have one gets a problem.
     pub(crate) fn sockets(&mut self, gateways: &mut [Gateway]) -> BTreeMap<ListenAddress, Target> {
-        self.given
-            .retain(|name, _| gateways.iter().any(|gateway| gateway.name == *name));
+        self.assign(gateways);
         let mut sockets: BTreeMap<ListenAddress, Target> = BTreeMap::new();
         for gateway in gateways {
-            let free = self
-                .range
-                .hosts()
-                .find(|address| self.given.values().all(|given| given != address));
-            if let Some(free) = free {
-                self.given.entry(gateway.name.clone()).or_insert(free);
-            }
             for listener in gateway.listeners.iter_mut().filter(|one| one.problem.is_none()) {
                 let Some(socket) = self.socket(&gateway.name, listener) else {
                     listener.problem = Some(format!(
@@ -126,7 +163,10 @@ impl Addresses {
                 };
                 let first = sockets.entry(socket).or_insert(target).port;
                 if first != listener.port {
-                    listener.problem = Some(format!("the port {first} has its address; choose another port"));
+                    listener.problem = Some(format!(
+                        "the port {first} is served at {}; choose another port",
+                        socket.address
+                    ));
                 }
             }
         }

@@ -11,6 +11,7 @@ mod hostname;
 mod istio;
 mod route;
 mod secret;
+mod strays;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub use self::client::{client_address, is_trusted};
 pub use self::document::{Document, is_only_for_gateways};
 pub use self::hostname::{Hostname, requested_host};
 pub use self::secret::KeyPair;
+pub use self::strays::strays;
 use crate::decide::{Availability, drawn};
 use crate::kinds::Entry;
 use crate::model::Backend;
@@ -197,11 +199,25 @@ impl Gateway {
             let listeners = self.at(Transport::Tcp, port).filter(serves);
             listeners.filter_map(|one| one.requests.get(&*name)).find(matches)
         });
+        // A balancer may have ended TLS already.
+        let redirects = best.redirects && request.scheme() != "https";
         match found {
-            Some(table) if !best.redirects || path.starts_with(CHALLENGES) => Routing::Routes(table),
-            _ if best.redirects => Routing::ToHttps,
+            Some(table) if !redirects || path.starts_with(CHALLENGES) => Routing::Routes(table),
+            _ if redirects => Routing::ToHttps,
             _ => Routing::NotFound,
         }
+    }
+
+    /// The backends of all routes, each with the listener that leads to it.
+    pub fn backends(&self) -> impl Iterator<Item = (&Listener, &Backend)> {
+        self.listeners.iter().flat_map(|listener| {
+            let entries = listener.requests.values().flat_map(|table| &table.entries);
+            let of_requests = entries.flat_map(|entry| entry.rule.action.backends());
+            let of_flows = listener.flows.values().flat_map(|backends| backends.iter());
+            of_requests
+                .chain(of_flows)
+                .map(move |backend| (listener, backend))
+        })
     }
 
     /// The edge as access rules select it.

@@ -68,6 +68,17 @@ pub enum Action {
     Respond(DirectResponse),
 }
 
+impl Action {
+    /// The backends that get requests.
+    #[must_use]
+    pub fn backends(&self) -> &[Backend] {
+        match self {
+            Self::Forward(backends) => backends,
+            Self::Redirect(_) | Self::Respond(_) => &[],
+        }
+    }
+}
+
 /// A service, or a part of its endpoints.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Backend {

@@ -26,7 +26,7 @@ use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
 use crate::kinds::{self, Parent, Routes, destination_rule, service_entry, traffic_policy};
-use crate::model::{Action, BackendKind, Rule};
+use crate::model::{BackendKind, Rule};
 use crate::mtls::{ModeRule, MtlsMode, Workload};
 use crate::object::{Kind, Object, ObjectName};
 use crate::token::{TokenPolicy, Tokens};
@@ -271,12 +271,8 @@ impl Policies {
             .map(|entry| &entry.rule);
         rules
             .flat_map(|rule| {
-                let forwarded = match &rule.action {
-                    Action::Forward(backends) => backends.as_slice(),
-                    Action::Redirect(_) | Action::Respond(_) => &[],
-                };
                 let mirrored = rule.mirrors.iter().map(|mirror| &mirror.backend);
-                forwarded.iter().chain(mirrored)
+                rule.action.backends().iter().chain(mirrored)
             })
             .chain(of_connections.flat_map(|entry| entry.backends.iter()))
             .filter(|backend| backend.kind != BackendKind::Unknown)
@@ -303,11 +299,8 @@ impl Policies {
             (!self.externals.describe(host)).then_some((&origin.name, name))
         });
         let called = self.rules().flat_map(|rule| {
-            let backends = match &rule.action {
-                Action::Forward(backends) => backends.as_slice(),
-                Action::Redirect(_) | Action::Respond(_) => &[],
-            };
-            backends
+            rule.action
+                .backends()
                 .iter()
                 .map(move |backend| (&rule.object, &backend.service.name))
         });

@@ -227,6 +227,7 @@ fn addresses(site: &Site, findings: &mut Findings) {
             .iter()
             .map(|sidecar| ("sidecar.admin", sidecar.admin)),
     );
+    listeners.extend(site.edge.iter().map(|edge| ("edge.admin", edge.admin)));
     let about = site.file.display().to_string();
     for (at, (key, address)) in listeners.iter().enumerate() {
         if let Some((other_key, _)) = listeners[..at].iter().find(|(_, other)| other == address) {

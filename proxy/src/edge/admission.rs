@@ -76,22 +76,22 @@ fn check(call: &Call<'_>, policy: &Policy, request: Option<&RequestHead>) -> Res
     Ok(())
 }
 
-fn call<'c>(upstream: &'c Upstream, connection: &Connection, client: SocketAddr) -> Call<'c> {
+fn call<'c>(upstream: &'c Upstream, connection: &'c Connection, client: SocketAddr) -> Call<'c> {
     Call {
         telemetry: &upstream.telemetry,
         name: None,
         peer: &Peer::Nobody,
         token: None,
         client,
-        to: SocketAddr::new(connection.local.ip(), connection.target.port),
-        service: None,
+        to: SocketAddr::new(connection.local.ip(), connection.gateway.port),
+        service: Some(&connection.gateway),
         asks_authorizers: false,
     }
 }
 
 fn policy(upstream: &Upstream, served: &Served, connection: &Connection) -> Result<Arc<Policy>, Rejection> {
     let compiled = upstream.process.policies().ok_or_else(Rejection::rules_unknown)?;
-    let (port, mut known) = (connection.target.port, served.policies.0.lock());
+    let (port, mut known) = (connection.gateway.port, served.policies.0.lock());
     if let Some(policy) = known
         .get(&port)
         .filter(|old| Arc::ptr_eq(&old.compiled, &compiled))

@@ -57,8 +57,8 @@ fn is_claim(name: &[u8]) -> bool {
         });
         plain.take(prefix.len()).eq(prefix.bytes())
     };
-    ["x-forwarded-", "x-tombolo-"].into_iter().any(begins)
-        || ["forwarded", "x-real-ip"]
+    ["x-forwarded-", "x-tombolo-", "x-envoy-"].into_iter().any(begins)
+        || ["forwarded", "x-real-ip", "true-client-ip", "proxy"]
             .into_iter()
             .any(|whole| name.len() == whole.len() && begins(whole))
 }

@@ -60,7 +60,7 @@ impl Requests {
         let not_found = |head: &_| answer::error(head, 404, "no route of the Gateway matches this request");
         let served = self
             .edge
-            .served(&connection.target.service)
+            .served(&connection.gateway.service)
             .ok_or_else(|| not_found(head))?;
         let server_name = connection.server_name.as_deref();
         let client = forwarding::prepare(
@@ -71,7 +71,7 @@ impl Requests {
         );
         let client = SocketAddr::new(client, connection.client.port());
         admission::request(&session.upstream, (&served, connection), client, head)?;
-        let ports = (connection.target.port, connection.local.port());
+        let ports = (connection.gateway.port, connection.local.port());
         let routes = match served.gateway.routing(ports.0, server_name, &*head) {
             Routing::Routes(routes) => routes,
             Routing::NotFound => return Err(not_found(head).into()),
@@ -87,7 +87,6 @@ impl Requests {
         };
         let mut target = router.at_edge(head, routes, ports, record).await?;
         target.version = version(&target, head, session.version);
-        record.fault = session.upstream.telemetry.faults.of(&target.port.id.service);
         Ok(target)
     }
 }
@@ -100,6 +99,8 @@ impl Handler for Requests {
     async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
         let mut record = self.forwarder.record();
         record.is_public = true;
+        // Requests that get no backend count for the Gateway.
+        record.labels.service = Some(self.connection.gateway.service.clone());
         match self.target(&mut exchange.head, &mut record).await {
             Ok(target) => self.forwarder.forward(exchange, &target, &mut record).await,
             Err(answer) => exchange.answer(*answer, &mut record).await,

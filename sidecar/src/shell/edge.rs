@@ -1,11 +1,15 @@
 //! Starts the edge of a cluster outside Kubernetes. It is a sidecar whose callers are the clients of Gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use ipnet::IpNet;
 use tokio::sync::watch;
+use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::snapshot::Interest;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;
@@ -23,6 +27,9 @@ use super::run::{CACHE, Error};
 use super::tap;
 use crate::edge::{Addresses, Config, GatewayReport};
 use crate::pools::Topology;
+
+/// The addresses of the Gateways, below the data directory.
+const ADDRESSES_FILE: &str = "gateways.json";
 
 /// All objects for the edge, again after each change.
 type Documents = BoxStream<'static, Vec<Document>>;
@@ -68,6 +75,8 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     };
     let identity = LocalIdentity::start(identity, seams.clone(), shutdown.clone());
     let socket = tap::socket(&site.data_dir, section.admin);
+    let file = site.data_dir.join(ADDRESSES_FILE);
+    let addresses = stored_addresses(&file, section.range, &seams).await;
     let (reports, reported) = watch::channel(Vec::new());
     let setup = Setup {
         site,
@@ -98,9 +107,12 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     let task = GatewayTask {
         listeners: edge.listeners(),
         edge,
-        addresses: Addresses::new(section.range),
+        addresses,
+        file,
         reports,
         is_serving,
+        snapshots: snapshots.clone(),
+        logged: BTreeSet::new(),
     };
     core.supervisor.essential("gateways", async move {
         // The backends and the access rules come with the first snapshot.
@@ -112,18 +124,38 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     core.run().await
 }
 
+async fn stored_addresses(file: &Path, range: IpNet, seams: &Seams) -> Addresses {
+    let read = seams
+        .disk
+        .read(file)
+        .await
+        .and_then(|bytes| Ok(Addresses::decode(range, &bytes)?));
+    read.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(%error, file = %file.display(), "cannot read the addresses of the Gateways; they may get other ones");
+        }
+        Addresses::new(range)
+    })
+}
+
 /// The task that owns the sockets of the Gateways.
 struct GatewayTask {
     edge: Arc<Edge>,
     listeners: Listeners,
     addresses: Addresses,
+    /// Where the addresses are stored.
+    file: PathBuf,
     reports: watch::Sender<Vec<GatewayReport>>,
     is_serving: Blocker,
+    snapshots: SnapshotFeed,
+    /// The present problems, each with its Gateway.
+    logged: BTreeSet<(ServiceKey, String)>,
 }
 
 impl GatewayTask {
     async fn run(mut self, mut documents: Documents, shutdown: &Shutdown, seams: &Seams) -> TaskResult {
         let (mut served, mut rebind_at) = (Vec::new(), None);
+        let mut snapshots = self.snapshots.receiver();
         loop {
             tokio::select! {
                 () = shutdown.drain() => break,
@@ -137,10 +169,23 @@ impl GatewayTask {
                     };
                     served = tokio::task::spawn_blocking(compile).await?;
                 }
+                Ok(()) = snapshots.changed() => {
+                    self.report(&served);
+                    continue;
+                }
                 () = at(rebind_at) => {}
                 () = self.listeners.ended() => {}
             }
+            let before = self.addresses.clone();
             let all_bound = self.listeners.set(&self.addresses.sockets(&mut served)).await;
+            if self.addresses != before
+                && let Err(error) = seams
+                    .disk
+                    .write_atomic(&self.file, self.addresses.encode()?)
+                    .await
+            {
+                tracing::warn!(%error, "cannot store the addresses of the Gateways; they may change at a restart");
+            }
             rebind_at = (!all_bound).then(|| seams.clock.now() + REBIND_AFTER);
             self.report(&served);
             self.is_serving.mark_ready();
@@ -149,25 +194,25 @@ impl GatewayTask {
         Ok(())
     }
 
-    /// Publishes the state of the Gateways, and logs their new problems.
-    fn report(&self, gateways: &[Gateway]) {
+    /// Publishes the state of the Gateways, and logs their new problems. Backends come and go, so missing ones are not logged.
+    fn report(&mut self, gateways: &[Gateway]) {
         let statuses = self.listeners.statuses();
         let failure = |socket: &_| statuses.lock().get(socket)?.failure.clone();
-        let reports: Vec<_> = gateways
-            .iter()
-            .map(|gateway| self.addresses.report(gateway, failure))
-            .collect();
-        let old = self.reports.send_replace(reports.clone());
-        for report in reports.iter().filter(|report| !old.contains(report)) {
-            let of_listeners = report.listeners.iter().filter_map(|one| one.problem.as_ref());
-            for problem in report.problems.iter().chain(of_listeners) {
-                tracing::warn!(
-                    namespace = report.namespace,
-                    gateway = report.name,
-                    problem,
-                    "a Gateway has a problem"
-                );
-            }
+        let (mut reports, mut problems) = (Vec::new(), BTreeSet::new());
+        for gateway in gateways {
+            let mut report = self.addresses.report(gateway, failure);
+            let of_listeners = report.listeners.iter();
+            let of_listeners = of_listeners
+                .filter_map(|one| Some(format!("listener {}: {}", one.name, one.problem.as_ref()?)));
+            let all = report.problems.iter().cloned().chain(of_listeners);
+            problems.extend(all.map(|problem| (gateway.name.clone(), problem)));
+            report.problems.extend(self.edge.missing_backends(gateway));
+            reports.push(report);
         }
+        for (gateway, problem) in problems.difference(&self.logged) {
+            tracing::warn!(%gateway, problem, "a Gateway has a problem");
+        }
+        self.logged = problems;
+        self.reports.send_replace(reports);
     }
 }

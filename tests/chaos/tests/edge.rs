@@ -1,5 +1,7 @@
 //! Clients outside the clusterset call Gateways: curl as the client, and nginx as the backend.
 
+mod browser;
+
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -13,8 +15,8 @@ use crate::shop::apply;
 use crate::{AKS, EKS};
 
 #[test]
-fn the_gateway_of_the_demo_fails_over_to_another_cluster() {
-    let clusterset = Clusterset::start();
+fn the_gateway_of_the_demo_fails_over_and_keeps_its_address() {
+    let mut clusterset = Clusterset::start();
     let edge = address(&clusterset, EKS, "shop", "http");
     let printed = format!("curl -s http://{}/", address(&clusterset, AKS, "shop", "http"));
     assert!(
@@ -31,6 +33,15 @@ fn the_gateway_of_the_demo_fails_over_to_another_cluster() {
         assert_eq!(response.status, 200, "{response:?}");
         assert!(!response.body().contains(EKS), "{response:?}");
     }
+
+    // A Gateway whose name comes first must not take the address at a restart.
+    assert_eq!(clusterset.stop(), 0);
+    let first = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: first, namespace: blog}, \
+        spec: {gatewayClassName: tombolo, listeners: [{name: http, protocol: HTTP, port: 80}]}}";
+    apply(&clusterset, EKS, "first", first);
+    clusterset.up();
+    assert_eq!(address(&clusterset, EKS, "shop", "http"), edge);
+    assert_ne!(address(&clusterset, EKS, "first", "http"), edge);
 }
 
 #[test]
@@ -106,6 +117,12 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         "{problem}"
     );
 
+    let listing = clusterset.tombolo(&["get", "gateways"]).stdout;
+    assert!(
+        listing.contains("the Service shop/secret-service, which this cluster does not have"),
+        "{listing}"
+    );
+
     assert_answer(&curl(at("tcp"), "/", &[]), 200, "for= proto= ");
     let echoed = udp_exchange(at("udp"), b"hello").expect("an answer");
     assert!(String::from_utf8_lossy(&echoed).contains("hello"), "{echoed:?}");
@@ -128,6 +145,24 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         apply(&clusterset, AKS, "site", &manifests.replace("/missing", "/gone"));
         wait_for(200, plain, "/missing", &[]);
     });
+
+    apply(
+        &clusterset,
+        AKS,
+        "site",
+        &manifests.replace("hostname: api", "hostnames: api"),
+    );
+    let problem = "spec.listeners[2] cannot be read: unknown field `hostnames`";
+    eventually(LIMIT, "the edge names the mistake", || {
+        clusterset.tombolo(&["get", "gateways"]).stdout.contains(problem)
+    });
+    assert_eq!(curl(plain, "/", &[]).status, 200, "the other listeners go on");
+    let file = clusterset.clusters().join(AKS).join("manifests/site.yaml");
+    let checked = clusterset.tombolo(&["check", "-f", &file.to_string_lossy()]);
+    assert!(
+        checked.code == 1 && checked.stdout.contains(problem),
+        "{checked:?}"
+    );
 }
 
 /// A listener as `get gateways` shows it.

@@ -1,6 +1,6 @@
 //! What users see of their traffic: logs, the tap and costs here, and the live page, metrics and traces in the modules.
 
-mod browser;
+pub(crate) mod browser;
 mod many_clusters;
 mod metrics;
 mod page;

@@ -23,7 +23,8 @@ const CLASSES: [&str; 2] = [CLASS, "istio"];
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
-    listeners: Vec<ListenerSpec>,
+    /// Each is read alone, so that a mistake in one leaves the others.
+    listeners: Vec<Value>,
     allowed_listeners: Allowed,
     parent_ref: Parent,
     addresses: Vec<Value>,
@@ -39,14 +40,21 @@ struct Section<'d> {
 /// `documents` begin with the oldest.
 pub(super) fn gateways(documents: &[&Document]) -> Vec<Gateway> {
     let references = References::new(documents);
-    let is_served = |one: &&&Document| {
-        one.is(GATEWAY_API, "Gateway")
-            && CLASSES
-                .iter()
-                .any(|class| one.value["spec"]["gatewayClassName"] == *class)
-    };
-    let served = documents.iter().filter(is_served);
+    let served = documents.iter().filter(|one| is_served(one));
     served.filter_map(|one| gateway(one, &references)).collect()
+}
+
+pub(super) fn is_served(document: &Document) -> bool {
+    document.is(GATEWAY_API, "Gateway")
+        && CLASSES
+            .iter()
+            .any(|class| document.value["spec"]["gatewayClassName"] == *class)
+}
+
+/// Whether `route` has `parent` among its `parentRefs`.
+pub(super) fn names(route: &Document, parent: &Document) -> bool {
+    let parents = Vec::<Parent>::deserialize(&route.value["spec"]["parentRefs"]);
+    parents.is_ok_and(|all| all.iter().any(|one| one.names(route, parent)))
 }
 
 fn gateway(document: &Document, references: &References<'_>) -> Option<Gateway> {
@@ -88,9 +96,11 @@ fn gateway(document: &Document, references: &References<'_>) -> Option<Gateway> 
     }
     let mut sections = Vec::new();
     for (owner, listeners) in owners {
-        for section in listeners {
-            match section.listener(owner, references) {
-                Ok(mut listener) => {
+        for (at, section) in listeners.iter().enumerate() {
+            let section = ListenerSpec::deserialize(section);
+            let section = section.map_err(|error| format!("spec.listeners[{at}] cannot be read: {error}"));
+            match section.and_then(|section| Ok((section.listener(owner, references)?, section))) {
+                Ok((mut listener, section)) => {
                     // Without these checks, the listener would let in clients that the user wants to keep out.
                     if spec.tls.is_some() && listener.protocol.ends_tls() {
                         listener.problem = Some("the edge cannot apply spec.tls of the Gateway".to_owned());

@@ -23,7 +23,6 @@ const PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Spec {
-    selector: BTreeMap<String, String>,
     servers: Vec<Server>,
 }
 
@@ -64,15 +63,10 @@ pub(super) fn gateway(documents: &[&Document]) -> Option<Gateway> {
             .into(),
         is_of_istio: true,
     };
-    for document in documents.iter().filter(|one| one.is(ISTIO, "Gateway")) {
+    for document in documents.iter().filter(|one| is_served(one)) {
         let mut problems = Vec::new();
         let spec = document.spec::<Spec>().map_err(|problem| problems.push(problem));
-        let selects = |spec: &Spec| {
-            spec.selector
-                .iter()
-                .all(|(key, value)| gateway.labels.get(key) == Some(value))
-        };
-        if let Some(spec) = spec.ok().filter(selects) {
+        if let Ok(spec) = spec {
             let routes = routes(document, documents, &mut problems);
             for server in &spec.servers {
                 for host in &server.hosts {
@@ -86,6 +80,22 @@ pub(super) fn gateway(documents: &[&Document]) -> Option<Gateway> {
         problems.into_iter().for_each(|problem| gateway.note(problem));
     }
     (!gateway.listeners.is_empty() || !gateway.problems.is_empty()).then_some(gateway)
+}
+
+pub(super) fn is_served(document: &Document) -> bool {
+    let mut selector = document.value["spec"]["selector"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    document.is(ISTIO, "Gateway")
+        && selector.all(|(key, value)| LABELS.iter().any(|own| *key == own.0 && value == own.1))
+}
+
+/// Whether a VirtualService names gateways, but none of `parents`.
+pub(super) fn names_only_others(service: &Document, parents: &[&Document]) -> bool {
+    let mut names = service.value["spec"]["gateways"].as_array().into_iter().flatten();
+    let is_named = |parent: &&Document| parent.is(ISTIO, "Gateway") && spec_for(parent, service).is_some();
+    names.any(|name| name != "mesh") && !parents.iter().any(is_named)
 }
 
 /// The VirtualServices that name `gateway`, each with its rules for it.

@@ -29,9 +29,12 @@ pub(super) fn translate(
         .iter()
         .filter(|one| one.severity != Severity::Warning);
     problems.extend(found.map(|finding| format!("{document}: {}", finding.sentence())));
+    // An unknown field beside `rules` is often a misspelt `hostnames`.
+    let is_of_route = |finding: &Finding| finding.path.matches('.').count() == 1;
     // What is left of a condition with a mistake would match the requests of other routes.
-    let is_condition =
-        |finding: &Finding| finding.severity == Severity::Problem && finding.path.contains(".match");
+    let is_condition = |finding: &Finding| {
+        finding.severity == Severity::Problem && (finding.path.contains(".match") || is_of_route(finding))
+    };
     if findings.all().iter().any(is_condition) {
         return None;
     }

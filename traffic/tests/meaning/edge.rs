@@ -1,8 +1,10 @@
 //! Which listener and which rule of a Gateway get a request.
 
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use serde_json::Value;
 use tombolo_traffic::decide::Availability;
-use tombolo_traffic::edge::{Document, Gateway, Routing, gateways};
+use tombolo_traffic::edge::{Document, Gateway, Routing, gateways, strays};
 use tombolo_traffic::{Kind, Object, Request, Verdict, decide};
 
 #[derive(Debug)]
@@ -68,7 +70,14 @@ fn served(gateway: &Gateway, server_name: Option<&str>, host: &str, path: &str) 
     let request = Get(host, path);
     match gateway.routing(80, server_name, &request) {
         Routing::Routes(routes) => {
-            match decide(routes, &request, |_| Availability::Ready, &mut rand::rng()).verdict {
+            match decide(
+                routes,
+                &request,
+                |_| Availability::Ready,
+                &mut StdRng::seed_from_u64(0),
+            )
+            .verdict
+            {
                 Verdict::Forward(backend) => backend.service.name.to_string(),
                 Verdict::NoBackend => "500".to_owned(),
                 other => panic!("{other:?}"),
@@ -155,6 +164,46 @@ fn a_broken_route_answers_with_an_error_and_leaves_others_alone() {
             "{gateway:?}"
         );
     }
+}
+
+#[test]
+fn misspelt_names_are_found_and_take_no_request() {
+    let routes = vec![
+        route("shop/blog", "{name: edge}", "hostname: [blog.test]"),
+        route("shop/web", "{name: edge}", ""),
+    ];
+    let gateway = gateway("listeners: [{name: http, port: 80, protocol: HTTP}]", routes);
+    assert_eq!(served(&gateway, None, "shop.test", "/"), "web");
+    let found = strays(&[
+        object("Gateway", "shop/edge", "{gatewayClassName: tombolo}"),
+        object("Gateway", "shop/other", "{gatewayClassName: tombollo}"),
+        route("shop/web", "{name: edge}", ""),
+        route("shop/lost", "{name: egde}", ""),
+        object("istio Gateway", "shop/helm", "{selector: {istio: ingress}}"),
+        object(
+            "istio VirtualService",
+            "shop/lost",
+            "{hosts: [a], gateways: [hlem]}",
+        ),
+        object(
+            "istio VirtualService",
+            "shop/inner",
+            "{hosts: [a], gateways: [mesh]}",
+        ),
+    ]);
+    let names: Vec<&str> = found
+        .iter()
+        .filter_map(|text| text.split_once(':')?.0.rsplit(' ').next())
+        .collect();
+    assert_eq!(
+        names,
+        [
+            "Gateway/shop/other",
+            "HTTPRoute/shop/lost",
+            "Gateway/shop/helm",
+            "VirtualService/shop/lost"
+        ]
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ use tombolo_discovery::manifest::{Manifests, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
 use tombolo_install::meshed::coverage::{self, Backend};
 use tombolo_traffic::Object;
+use tombolo_traffic::edge::{Document, gateways, strays};
 
 use super::{Findings, policies};
 
@@ -53,6 +54,7 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
     check_endpoints(folder, manifests, findings);
     policies::check(manifests, &location, findings);
     check_coverage(folder, manifests, findings);
+    check_gateways(folder, manifests, findings);
     for key in manifests
         .exports
         .keys()
@@ -100,6 +102,38 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
         let slices: Vec<_> = slices.map(|slice| &slice.slice).collect();
         for reason in unserved(&service.ports, &slices) {
             findings.warning(described(folder), reason.message(key), reason.advice());
+        }
+    }
+}
+
+/// Mistakes in the Gateways of Tombolo's class and in their routes. The edge checks certificates and backends when it runs.
+fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
+    let documents: Vec<Document> = manifests.edge.values().cloned().collect();
+    if !documents.iter().any(Document::is_own_gateway) {
+        return;
+    }
+    for stray in strays(&documents) {
+        findings.warning(
+            described(folder),
+            stray,
+            "correct it, unless another controller serves it",
+        );
+    }
+    for gateway in gateways(&documents) {
+        let of_listeners = gateway.listeners.iter().filter_map(|listener| {
+            Some(format!(
+                "the listener {} does not work: {}",
+                listener.name,
+                listener.problem.as_ref()?
+            ))
+        });
+        for problem in of_listeners.chain(gateway.problems.iter().cloned()) {
+            let advice = "correct it; `tombolo get gateways` shows what a running edge serves";
+            findings.problem(
+                described(folder),
+                format!("Gateway {}: {problem}", gateway.name),
+                advice,
+            );
         }
     }
 }

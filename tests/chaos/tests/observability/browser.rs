@@ -1,7 +1,7 @@
 //! Headless Chromium, controlled by the WebDriver protocol.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tombolo_test_support::{Running, repository, within};
 
 use crate::client::{curl, wait_for};
 
-const DRIVER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 17_515);
+const DRIVER: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 17_515);
 
 /// Includes a drill.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -22,13 +22,24 @@ pub(super) const ENTER: &str = "\u{e007}";
 
 /// A window that is 1280 pixels wide. It is closed on drop.
 #[derive(Debug)]
-pub(super) struct Browser {
+pub(crate) struct Browser {
     session: String,
     _driver: Running,
 }
 
 impl Browser {
     pub(super) fn open(url: &str) -> Self {
+        Self::start(url, &["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"])
+    }
+
+    /// The names below `example` lead to `address`, and every certificate is accepted.
+    pub(crate) fn open_at(url: &str, address: IpAddr) -> Self {
+        let names = format!("--host-resolver-rules=MAP *.example {address}, MAP * ~NOTFOUND");
+        Self::start(url, &[&names, "--ignore-certificate-errors", "--no-proxy-server"])
+    }
+
+    /// `options` must keep the browser on loopback.
+    fn start(url: &str, options: &[&str]) -> Self {
         let mut driver = Command::new("chromedriver");
         let driver = Running::start(
             driver
@@ -36,13 +47,11 @@ impl Browser {
                 .stdout(Stdio::null()),
         );
         wait_for(200, DRIVER, "/status", &[]);
-        let only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
         let args = [
-            "--headless",
-            "--no-sandbox",
-            "--window-size=1280,1700",
-            only_loopback,
-        ];
+            &["--headless", "--no-sandbox", "--window-size=1280,1700"],
+            options,
+        ]
+        .concat();
         let wanted =
             json!({ "goog:chromeOptions": { "args": args }, "goog:loggingPrefs": { "browser": "SEVERE" } });
         let session = post("/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
@@ -60,7 +69,7 @@ impl Browser {
     }
 
     /// Runs the body of a function in the page.
-    pub(super) fn run(&self, script: &str) -> Value {
+    pub(crate) fn run(&self, script: &str) -> Value {
         self.post("execute/sync", &json!({ "script": script, "args": [] }))
     }
 

@@ -85,13 +85,14 @@ fn places(
             .iter()
             .filter(|host| host.intersection(&listener.hostname).is_some());
         let common: Vec<Hostname> = common.cloned().collect();
-        if !protocols(route).contains(&listener.protocol)
-            || !section
-                .spec
-                .allowed_routes
-                .admits(route, section.owner, "Same", references)
+        if !protocols(route).contains(&listener.protocol) {
+            reason = "the `protocol` of the listener does not fit its kind";
+        } else if !section
+            .spec
+            .allowed_routes
+            .admits(route, section.owner, "Same", references)
         {
-            reason = "no listener allows its kind and namespace; see `protocol` and `allowedRoutes`";
+            reason = "`allowedRoutes` of the listener does not allow it; by default, a route must be in the namespace of the Gateway";
         } else if common.is_empty() {
             reason = "no listener serves one of its `hostnames`";
         } else {
@@ -150,10 +151,7 @@ fn check(route: &Document, backend: &Backend, references: &References<'_>) -> Re
 }
 
 fn add(gateway: &mut Gateway, route: &Document, places: Vec<(usize, Vec<Hostname>)>, entries: &[Entry]) {
-    let backends = entries.iter().flat_map(|entry| match &entry.rule.action {
-        Action::Forward(backends) => backends.as_slice(),
-        Action::Redirect(_) | Action::Respond(_) => &[],
-    });
+    let backends = entries.iter().flat_map(|entry| entry.rule.action.backends());
     let has_requests = protocols(route).contains(&Protocol::Http);
     let backends: Arc<[Backend]> = backends.filter(|_| !has_requests).cloned().collect();
     for (at, hosts) in places {
