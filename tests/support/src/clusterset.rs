@@ -176,7 +176,10 @@ impl Clusterset {
             .split("\n\n")
             .filter(|one| !one.starts_with("[edge]"))
             .collect();
-        fs::write(&path, sections.join("\n\n")).expect("written");
+        // A process that has just been started may be reading the file.
+        let unfinished = path.with_extension("new");
+        fs::write(&unfinished, sections.join("\n\n")).expect("written");
+        fs::rename(unfinished, &path).expect("moved");
         path
     }
 
