@@ -52,7 +52,7 @@ const FLOWS_OF_CLIENT_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct Edge {
     outbound: Arc<Outbound>,
-    gateways: ArcSwap<BTreeMap<ServiceKey, Arc<Served>>>,
+    gateways: ArcSwap<BTreeMap<ServiceKey, Arc<GatewayState>>>,
     /// Proxies whose forwarding headers are believed.
     proxies: Vec<IpNet>,
     of_clients: Limit,
@@ -61,7 +61,7 @@ pub struct Edge {
 
 /// A Gateway with what the edge has prepared for it.
 #[derive(Debug)]
-struct Served {
+struct GatewayState {
     gateway: Gateway,
     certificates: Certificates,
     policies: Policies,
@@ -98,7 +98,7 @@ impl Edge {
         let old = self.gateways.load();
         let served = gateways.iter_mut().map(|gateway| {
             let before = old.get(&gateway.name).map(|old| &old.certificates);
-            let served = Served {
+            let served = GatewayState {
                 certificates: Certificates::load(&mut gateway.listeners, before),
                 gateway: gateway.clone(),
                 policies: Policies::default(),
@@ -147,7 +147,7 @@ impl Edge {
         Listeners::new(Arc::clone(&self.outbound.upstream), Arc::new(serve))
     }
 
-    fn served(&self, gateway: &ServiceKey) -> Option<Arc<Served>> {
+    fn served(&self, gateway: &ServiceKey) -> Option<Arc<GatewayState>> {
         self.gateways.load().get(gateway).cloned()
     }
 
@@ -250,7 +250,7 @@ impl Edge {
         &self,
         client: Client,
         limit: &Limit,
-        (served, listener): (&Served, &Listener),
+        (served, listener): (&GatewayState, &Listener),
         connection: &Connection,
     ) -> Result<(), FlowError> {
         let upstream = &self.outbound.upstream;
@@ -278,7 +278,7 @@ impl Edge {
 
     fn route(
         &self,
-        (served, listener): (&Served, &Listener),
+        (served, listener): (&GatewayState, &Listener),
         protocol: Transport,
         connection: &Connection,
     ) -> Result<Box<Route>, NoRoute> {

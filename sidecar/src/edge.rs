@@ -92,7 +92,7 @@ pub(crate) struct Addresses {
 
 /// The file with the addresses.
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct AddressFile {
     version: u32,
     addresses: Vec<(ServiceKey, IpAddr)>,
 }
@@ -107,7 +107,7 @@ impl Addresses {
 
     /// Reads the result of [`Self::encode`]. Addresses outside `range` are dropped.
     pub(crate) fn decode(range: IpNet, bytes: &[u8]) -> serde_json::Result<Self> {
-        let Stored { addresses, .. } = serde_json::from_slice(bytes)?;
+        let AddressFile { addresses, .. } = serde_json::from_slice(bytes)?;
         let given = addresses
             .into_iter()
             .filter(|(_, address)| range.contains(address))
@@ -117,7 +117,7 @@ impl Addresses {
 
     pub(crate) fn encode(&self) -> serde_json::Result<Vec<u8>> {
         let addresses = self.given.clone().into_iter().collect();
-        serde_json::to_vec(&Stored {
+        serde_json::to_vec(&AddressFile {
             version: 1,
             addresses,
         })

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tombolo_traffic::access::{Denial, Peer, Rules};
 use tombolo_traffic::token::Tokens;
 
-use super::{Connection, Served};
+use super::{Connection, GatewayState};
 use crate::access::{Call, Rejection};
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
@@ -29,7 +29,7 @@ struct Policy {
 /// Admits a flow without HTTP.
 pub(super) fn connection(
     upstream: &Upstream,
-    served: &Served,
+    served: &GatewayState,
     connection: &Connection,
 ) -> Result<(), Rejection> {
     let call = call(upstream, connection, connection.client);
@@ -40,7 +40,7 @@ pub(super) fn connection(
 /// Admits a request of `client`, and changes its head as the policies for tokens want.
 pub(super) fn request(
     upstream: &Upstream,
-    (served, connection): (&Served, &Connection),
+    (served, connection): (&GatewayState, &Connection),
     client: SocketAddr,
     head: &mut RequestHead,
 ) -> Result<(), Box<LocalResponse>> {
@@ -89,7 +89,11 @@ fn call<'c>(upstream: &'c Upstream, connection: &'c Connection, client: SocketAd
     }
 }
 
-fn policy(upstream: &Upstream, served: &Served, connection: &Connection) -> Result<Arc<Policy>, Rejection> {
+fn policy(
+    upstream: &Upstream,
+    served: &GatewayState,
+    connection: &Connection,
+) -> Result<Arc<Policy>, Rejection> {
     let compiled = upstream.process.policies().ok_or_else(Rejection::rules_unknown)?;
     let (port, mut known) = (connection.gateway.port, served.policies.0.lock());
     if let Some(policy) = known

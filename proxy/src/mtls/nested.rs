@@ -65,15 +65,17 @@ pub(crate) async fn accept(identity: &LocalIdentity, connection: Stream) -> io::
 }
 
 fn stream(session: TlsStream<ReadAhead<Stream>>) -> Stream {
-    layer(Nested(session), |nested| Some(nested.0.get_ref().0.get_ref()))
+    layer(NestedStream(session), |nested| {
+        Some(nested.0.get_ref().0.get_ref())
+    })
 }
 
 /// A TLS connection whose input ends only when that of the flow has ended too. A flow that is dropped before its end is reset, and
 /// loses what this side has sent last.
 #[derive(Debug)]
-struct Nested(TlsStream<ReadAhead<Stream>>);
+struct NestedStream(TlsStream<ReadAhead<Stream>>);
 
-impl AsyncRead for Nested {
+impl AsyncRead for NestedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -97,7 +99,7 @@ impl AsyncRead for Nested {
     }
 }
 
-impl AsyncWrite for Nested {
+impl AsyncWrite for NestedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

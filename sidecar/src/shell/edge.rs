@@ -194,7 +194,8 @@ impl GatewayTask {
         Ok(())
     }
 
-    /// Publishes the state of the Gateways, and logs their new problems. Backends come and go, so missing ones are not logged.
+    /// Publishes the state of the Gateways, and logs their new problems. It does not log missing backends, because a backend is often missing
+    /// only for a moment.
     fn report(&mut self, gateways: &[Gateway]) {
         let statuses = self.listeners.statuses();
         let failure = |socket: &_| statuses.lock().get(socket)?.failure.clone();

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 
-use self::listener::{Allowed, ListenerSpec};
+use self::listener::{AttachmentRule, ListenerSpec};
 use self::references::{Parent, References};
 use super::Gateway;
 use super::document::{CLASS, Document, GATEWAY_API};
@@ -25,7 +25,7 @@ const CLASSES: [&str; 2] = [CLASS, "istio"];
 struct Spec {
     /// Each is read alone, so that a mistake in one leaves the others.
     listeners: Vec<Value>,
-    allowed_listeners: Allowed,
+    allowed_listeners: AttachmentRule,
     parent_ref: Parent,
     addresses: Vec<Value>,
     tls: Option<Value>,

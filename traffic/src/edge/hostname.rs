@@ -33,7 +33,7 @@ impl Hostname {
         }
     }
 
-    /// Whether `host` is one of the names. A wildcard stands for one label or more.
+    /// Whether this name matches `host`. `*.example.com` matches `a.example.com` and `a.b.example.com`, but not `example.com`.
     pub(super) fn matches(&self, host: &str) -> bool {
         match self.0.strip_prefix('*') {
             Some("") => true,

@@ -20,7 +20,7 @@ pub(super) struct ListenerSpec {
     protocol: String,
     tls: Option<Tls>,
     #[serde(default)]
-    pub(super) allowed_routes: Allowed,
+    pub(super) allowed_routes: AttachmentRule,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -48,7 +48,7 @@ struct SecretRef {
 /// The objects that may attach.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Allowed {
+pub(super) struct AttachmentRule {
     namespaces: Namespaces,
     kinds: Vec<RouteKind>,
 }
@@ -150,7 +150,7 @@ impl ListenerSpec {
     }
 }
 
-impl Allowed {
+impl AttachmentRule {
     /// Whether `child` may attach to `owner`. `default` is the value of `from` if it is not set.
     pub(super) fn admits(
         &self,
