@@ -158,13 +158,7 @@ api-servers: control-planes ## The installation and the agent against real API s
 
 .PHONY: clusters
 clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
-	@$(MAKE) --no-print-directory --jobs suite-flat suite-mesh_api
-	cargo test --workspace --locked --test mesh -- --test-threads=1 --nocapture
-
-# The two conformance suites often wait, so they run at the same time. Each has its own clusters.
-.PHONY: suite-flat suite-mesh_api
-suite-flat suite-mesh_api:
-	cargo test --workspace --locked --test $(@:suite-%=%) -- --nocapture
+	cargo test --workspace --locked --test flat --test mesh_api --test mesh -- --test-threads=1 --nocapture
 
 .PHONY: chaos
 chaos: build ## Stories of failure in network namespaces, under traffic: those of every change; see docs/chaos.md; needs root
@@ -184,7 +178,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge edge-scale applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -263,11 +257,23 @@ conformance: programs release ## The MCS API's own suite alone, in clusters of a
 mesh-conformance: programs release ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --include-ignored --test-threads=1 --nocapture
 
+.PHONY: edge-conformance
+edge-conformance: programs release ## Gateway API's own suite for Gateways: all five profiles; needs root
+	$(RELEASED) cargo test --workspace --locked --test edge_api -- --ignored --nocapture
+
+.PHONY: edge
+edge: programs release ## The edge in two real clusters under traffic: its rollout, a lost controller, failover, Istio's Gateway; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge::
+
+.PHONY: edge-scale
+edge-scale: programs release ## The edge with 5,000 routes: the time until a new one serves, changes under load, memory; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge_scale::
+
 .PHONY: sidecars
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root

@@ -9,6 +9,7 @@
 mod backend;
 mod contender;
 mod content;
+mod edge;
 mod grpc;
 mod load;
 mod peers;
@@ -32,6 +33,7 @@ use crate::row::{Goal, Peer, Row};
 use crate::samples::{Samples, in_turns};
 use crate::tools::Tool;
 
+pub(crate) use self::edge::run as run_edge;
 pub(crate) use self::policies::run as run_policies;
 pub(crate) use self::profile::{Load, profile};
 pub(crate) use self::relay::relay;

@@ -66,6 +66,12 @@ const WORKS: &[Work] = &[
         run: gateway::run_sidecar,
     },
     Work {
+        name: "edge",
+        about: "requests with TLS through the edge on one core, compared with Envoy and HAProxy",
+        tools: gateway::TOOLS,
+        run: gateway::run_edge,
+    },
+    Work {
         name: "policies",
         about: "what access rules, logs and traces add to a request through two sidecars",
         tools: &[],

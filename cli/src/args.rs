@@ -92,8 +92,17 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAMESPACE/ACCOUNT")]
         workload: Option<Caller>,
     },
-    /// Run the edge of a cluster outside Kubernetes: serves the Gateways in its manifests
-    Edge(RoleArgs),
+    /// Run an edge: serves Gateways
+    Edge {
+        /// The cluster.toml of the cluster, outside Kubernetes
+        #[arg(long, value_name = "FILE", required_unless_present = "pod")]
+        config: Option<PathBuf>,
+        /// Serve the Gateway of the pod that this process is in. Tombolo starts such pods itself
+        #[arg(long, conflicts_with = "config")]
+        pod: bool,
+    },
+    /// Run the edge controller of a Kubernetes cluster: starts an edge for each Gateway
+    EdgeController,
     /// Run the process that the sidecars in the pods of a cluster connect to
     Mesh(RoleArgs),
     /// Run the agent of a Kubernetes node: redirects the connections of pods to their sidecars
@@ -245,11 +254,13 @@ pub(crate) enum GetCommand {
     Access(Counted),
     /// List the CPU and memory of sidecars beside their workloads, and the bytes between clusters and zones
     Costs(Counted),
-    /// List the Gateways of the clusters on this machine, with the address of each listener and their problems
+    /// List Gateways, with the address of each listener and their problems
     Gateways {
         /// Only those of this cluster
         #[arg(long)]
         cluster: Option<ClusterId>,
+        #[command(flatten)]
+        clusters: Clusters,
     },
     /// Print the NetworkPolicy that lets only granted clusters of a shared network reach the pods of an export
     #[command(name = "networkpolicy")]

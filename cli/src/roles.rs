@@ -20,6 +20,7 @@ use tombolo_discovery::platform::PlatformEvent;
 use tombolo_discovery::shell::directory;
 use tombolo_install::objects::DNS_SERVICE;
 use tombolo_kubernetes::{Kubernetes, PrepareError, Tunnels};
+use tombolo_traffic::edge::feed::LAUNCH_VARIABLE;
 
 use crate::commands::pod_resolver;
 use crate::policies::request::Caller;
@@ -217,6 +218,32 @@ pub(crate) async fn edge(config: &Path) -> Result<()> {
         result
     })
     .await
+}
+
+/// Runs the edge of the pod that this process is in.
+pub(crate) async fn edge_in_pod() -> Result<()> {
+    let launch = serde_json::from_str(&variable(LAUNCH_VARIABLE)?).context(LAUNCH_VARIABLE)?;
+    run("edge", "", |seams, shutdown| {
+        tombolo_sidecar::run_edge_in_pod(launch, seams, shutdown)
+    })
+    .await
+}
+
+/// Runs the edge controller. Its configuration is in its environment.
+pub(crate) async fn edge_controller() -> Result<()> {
+    const CONFIG: &str = "TOMBOLO_EDGE_CONTROLLER";
+    let config: tombolo_edge_controller::Config = toml::from_str(&variable(CONFIG)?).context(CONFIG)?;
+    let (cluster, pod) = (config.cluster.to_string(), variable("TOMBOLO_POD_NAME")?);
+    run("edge-controller", &cluster, |seams, shutdown| async move {
+        let client = tombolo_kubernetes::client().await?;
+        anyhow::Ok(tombolo_edge_controller::run(config, client, &pod, seams, shutdown).await?)
+    })
+    .await
+}
+
+fn variable(name: &str) -> Result<String> {
+    std::env::var(name)
+        .with_context(|| format!("{name} is not set; this role runs only in the pods that Tombolo creates"))
 }
 
 /// Runs the sidecar of the pod that this process is in.

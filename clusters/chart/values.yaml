@@ -74,6 +74,8 @@ mesh:
   enabled: false
   # To replace Istio: its kinds apply, and the label istio-injection=enabled requests a sidecar too. Needs `enabled`.
   istioKinds: false
+  # Serves Gateways of the class tombolo: the way into the cluster from outside. Needs `enabled`.
+  edge: false
   # An agent on each node redirects the connections of pods, so that they need no capability and no root. Needs `enabled`.
   nodeAgent: false
   # For the node agent: where the container runtime mounts the network namespaces of pods. This fits containerd and CRI-O.
@@ -85,8 +87,9 @@ resources:
   agent: { cpu: 50m, memory: 64Mi }
   gateway: { cpu: 100m, memory: 128Mi }
   dns: { cpu: 50m, memory: 64Mi }
-  # Only with the service mesh: the server for sidecars, the node agent, and each sidecar. Pods can override the latter with annotations.
+  # Only with the service mesh: the server for sidecars, the edge controller, the node agent, and each sidecar. Pods can override the latter with annotations.
   mesh: { cpu: 50m, memory: 64Mi }
+  edgeController: { cpu: 20m, memory: 64Mi }
   nodeAgent: { cpu: 10m, memory: 16Mi }
   # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults. Empty: no limit.
   sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }

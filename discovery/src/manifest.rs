@@ -485,7 +485,7 @@ impl Parser {
 fn leave_to_edge(manifests: &mut Manifests, positions: &BTreeSet<usize>) {
     manifests
         .policies
-        .retain(|_, policy| !is_only_for_gateways(&policy.object));
+        .retain(|_, policy| !is_only_for_gateways(policy.object.name.kind, &policy.object.spec));
     let mut losses = std::mem::take(&mut manifests.losses);
     for (at, ignored) in std::mem::take(&mut manifests.ignored).into_iter().enumerate() {
         if !positions.contains(&at) {

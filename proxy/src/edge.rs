@@ -6,6 +6,7 @@
 //! ```
 
 mod admission;
+mod backends;
 mod forwarding;
 mod requests;
 mod tls;
@@ -28,6 +29,7 @@ use tombolo_traffic::edge::{Gateway, Listener, Protocol, is_trusted, requested_h
 use tombolo_traffic::model::{Backend, BackendKind};
 
 use self::admission::Policies;
+use self::backends::BackendClients;
 use self::requests::Requests;
 use self::tls::Certificates;
 use crate::callee::{Callee, PortId};
@@ -64,6 +66,7 @@ pub struct Edge {
 struct GatewayState {
     gateway: Gateway,
     certificates: Certificates,
+    backends: BackendClients,
     policies: Policies,
 }
 
@@ -92,14 +95,14 @@ impl Edge {
         })
     }
 
-    /// Replaces all Gateways. Connections stay open, and their next request follows the new routes. Listeners whose certificates cannot be
-    /// used get a problem.
-    pub fn set(&self, gateways: &mut [Gateway]) {
+    /// Replaces all Gateways. Connections stay open, and their next request follows the new routes. It may read files.
+    pub fn set(&self, gateways: &[Gateway]) {
         let old = self.gateways.load();
-        let served = gateways.iter_mut().map(|gateway| {
-            let before = old.get(&gateway.name).map(|old| &old.certificates);
+        let served = gateways.iter().map(|gateway| {
+            let before = old.get(&gateway.name);
             let served = GatewayState {
-                certificates: Certificates::load(&mut gateway.listeners, before),
+                certificates: Certificates::load(&gateway.listeners, before.map(|old| &old.certificates)),
+                backends: BackendClients::load(gateway, before.map(|old| &old.backends)),
                 gateway: gateway.clone(),
                 policies: Policies::default(),
             };
@@ -300,6 +303,11 @@ impl Edge {
         let backend = listener.backend(name, state, &mut upstream.process.rng());
         let backend = backend.ok_or_else(|| NoRoute::NoBackend(connection.gateway.service.to_string()))?;
         let port = find(backend)?;
+        // The client's bytes must not arrive in plain text where a policy wants TLS.
+        let tls = || served.backends.of(&served.gateway, upstream, &port.id);
+        if listener.protocol.ends_tls() && !matches!(tls(), Ok(None)) {
+            return Err(NoRoute::BackendTls(port.id.service.to_string()));
+        }
         let attempts = upstream.balance(&port, backend.subset.as_deref(), client.ip());
         Ok(Box::new(Route::new(
             Callee::Service(port.id.clone()),

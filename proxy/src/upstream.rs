@@ -7,6 +7,7 @@
 //! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts outside the clusterset.
 
 pub(crate) mod app_protocol;
+pub(crate) mod backend_tls;
 pub mod backends;
 mod connect;
 pub(crate) mod connection;

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::places::{ListenAddress, Target};
 use tombolo_clusterset::{LinkProfile, ServiceKey};
+use tombolo_traffic::edge::report::GatewayReport;
 use tombolo_traffic::edge::{Gateway, Listener};
 use tombolo_wire::local::ClusterSite;
-
-/// Where the admin server lists the Gateways, as [`GatewayReport`]s.
-pub const GATEWAYS_PATH: &str = "/gateways";
 
 /// Only root can listen below this port.
 const FREE_PORTS: u16 = 1024;
@@ -51,36 +50,13 @@ fn own_identity() -> ServiceKey {
     ServiceKey::parse("tombolo-system/edge").expect("a valid name")
 }
 
-/// A Gateway as `tombolo get gateways` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GatewayReport {
-    /// Its namespace.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-    /// Its listeners.
-    pub listeners: Vec<ListenerReport>,
-    /// What is wrong with it or with its routes.
-    pub problems: Vec<String>,
-}
-
-/// A listener as `tombolo get gateways` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListenerReport {
-    /// Its name.
-    pub name: String,
-    /// `HTTP`, `HTTPS`, `TLS`, `TCP` or `UDP`.
-    pub protocol: String,
-    /// The port in the Gateway.
-    pub port: u16,
-    /// The hosts that it serves. `*`: all.
-    pub hostname: String,
-    /// Where to call it. None if the range has no address for the Gateway.
-    pub address: Option<SocketAddr>,
-    /// Number of attached routes.
-    pub routes: usize,
-    /// Why it serves nothing.
-    pub problem: Option<String>,
+/// Where an edge listens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// At one address for each Gateway. They are stored in this file.
+    Range(Addresses, PathBuf),
+    /// At all addresses of its pod.
+    Pod(IpAddr),
 }
 
 /// The address of each Gateway. That of a deleted one is given to another only when the range is full.
@@ -142,18 +118,20 @@ impl Addresses {
             .hosts()
             .find(|address| self.given.values().all(|given| given != address))
     }
+}
 
+impl Placement {
     /// The sockets for the working listeners of `gateways`. A listener that cannot have one gets a problem.
     pub(crate) fn sockets(&mut self, gateways: &mut [Gateway]) -> BTreeMap<ListenAddress, Target> {
-        self.assign(gateways);
+        if let Self::Range(addresses, _) = self {
+            addresses.assign(gateways);
+        }
         let mut sockets: BTreeMap<ListenAddress, Target> = BTreeMap::new();
         for gateway in gateways {
             for listener in gateway.listeners.iter_mut().filter(|one| one.problem.is_none()) {
                 let Some(socket) = self.socket(&gateway.name, listener) else {
-                    listener.problem = Some(format!(
-                        "edge.range {} has no free address; choose a larger range",
-                        self.range
-                    ));
+                    listener.problem =
+                        Some("edge.range has no free address; choose a larger range".to_owned());
                     continue;
                 };
                 let target = Target {
@@ -179,30 +157,25 @@ impl Addresses {
         gateway: &Gateway,
         failure: impl Fn(&ListenAddress) -> Option<String>,
     ) -> GatewayReport {
-        let listeners = gateway.listeners.iter().map(|listener| {
+        GatewayReport::new(gateway, |listener| {
             let socket = self.socket(&gateway.name, listener);
-            ListenerReport {
-                name: listener.name.clone(),
-                protocol: listener.protocol.as_str().to_owned(),
-                port: listener.port,
-                hostname: listener.hostname.to_string(),
-                address: socket.map(|socket| socket.address),
-                routes: listener.routes,
-                problem: listener.problem.clone().or_else(|| failure(&socket?)),
-            }
-        });
-        GatewayReport {
-            namespace: gateway.name.namespace.to_string(),
-            name: gateway.name.name.to_string(),
-            listeners: listeners.collect(),
-            problems: gateway.problems.clone(),
-        }
+            (
+                socket.map(|socket| socket.address.to_string()),
+                socket.and_then(|socket| failure(&socket)),
+            )
+        })
     }
 
     fn socket(&self, gateway: &ServiceKey, listener: &Listener) -> Option<ListenAddress> {
-        let shift = if listener.port < FREE_PORTS { PORT_SHIFT } else { 0 };
+        let address = match self {
+            Self::Pod(any) => SocketAddr::new(*any, listener.port),
+            Self::Range(addresses, _) => {
+                let shift = if listener.port < FREE_PORTS { PORT_SHIFT } else { 0 };
+                SocketAddr::new(*addresses.given.get(gateway)?, listener.port + shift)
+            }
+        };
         Some(ListenAddress {
-            address: SocketAddr::new(*self.given.get(gateway)?, listener.port + shift),
+            address,
             protocol: listener.protocol.transport(),
         })
     }

@@ -3,7 +3,7 @@
 //! Flows pass through [`tombolo_proxy::outbound`] and [`tombolo_proxy::inbound`]. This crate adds what only a sidecar has:
 //! - Pure modules: [`config`], [`listeners`] (where to listen), [`pools`] (when to dial the gateways of other
 //!   clusters), [`combined_links`] (combines the link states from the gateway and from the sidecar's own tunnels).
-//! - [`edge`]: the same process can serve Gateways instead of a workload. [`run_edge`] starts it so.
+//! - [`edge`]: the same process can serve Gateways instead of a workload. [`run_edge`] and [`run_edge_in_pod`] start it so.
 //! - `shell`: sockets, tunnels, traffic capture and tasks. [`run`] starts the sidecar.
 //!
 //! ```text
@@ -23,6 +23,7 @@ pub mod pools;
 mod shell;
 
 pub use config::{Config, Section};
+pub use shell::edge::pod::run as run_edge_in_pod;
 pub use shell::edge::run as run_edge;
 pub use shell::pod::run as run_in_pod;
 pub use shell::run::{Error, run};

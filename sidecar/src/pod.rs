@@ -1,7 +1,7 @@
 //! The configuration of a sidecar in a pod. The injection sets it in the environment.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use tombolo_clusterset::{NameError, Namespace};
 use tombolo_trust::{CertificateDer, ServiceAccount, SpiffeError, TrustDomain};
 
 /// File with the service account token of the pod.
-const TOKEN: &str = "/var/run/secrets/tombolo.io/token";
+pub(crate) const TOKEN: &str = "/var/run/secrets/tombolo.io/token";
 
 /// Directory that survives a restart of the sidecar, but not the pod.
-const STATE: &str = "/var/lib/tombolo";
+pub(crate) const STATE: &str = "/var/lib/tombolo";
 
 /// Configuration of a sidecar in a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,6 +108,14 @@ impl PodConfig {
     pub(crate) fn probed(&self) -> BTreeSet<SocketAddr> {
         let address = |port: &u16| Some(SocketAddr::new(*self.ips.first()?, *port));
         self.tcp_probes.iter().filter_map(address).collect()
+    }
+
+    /// The address at which to listen: both families, unless the pod has only IPv4. Then the node may not support IPv6.
+    pub(crate) fn any_address(&self) -> IpAddr {
+        match self.ips.iter().any(IpAddr::is_ipv6) {
+            true => Ipv6Addr::UNSPECIFIED.into(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        }
     }
 
     /// The workload's part of its SPIFFE id.

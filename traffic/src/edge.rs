@@ -4,11 +4,17 @@
 //! documents ─▶ gateway_api, istio (listeners, and the routes that attach to them) ─▶ Gateway ─▶ listener, host, rule
 //! ```
 
+mod backend_tls;
 mod client;
 mod document;
+pub mod feed;
 mod gateway_api;
 mod hostname;
 mod istio;
+mod names;
+mod references;
+pub mod report;
+pub mod review;
 mod route;
 mod secret;
 mod strays;
@@ -20,10 +26,15 @@ use std::sync::Arc;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 
+use self::backend_tls::BackendPolicies;
+pub use self::backend_tls::{AltName, BackendPolicy, BackendTls};
 pub use self::client::{client_address, is_trusted};
-pub use self::document::{Document, is_only_for_gateways};
+pub use self::document::{CLASS, Document, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
 pub use self::hostname::{Hostname, requested_host};
-pub use self::secret::KeyPair;
+pub use self::names::{CONTROLLER, fingerprint, short_name};
+use self::references::Index;
+use self::review::{Fault, Review};
+pub use self::secret::{Authorities, KeyPair};
 pub use self::strays::strays;
 use crate::decide::{Availability, drawn};
 use crate::kinds::Entry;
@@ -36,11 +47,21 @@ use crate::request::Request;
 /// The Gateways in `documents`, by name. Those of other controllers are left out.
 #[must_use]
 pub fn gateways(documents: &[Document]) -> Vec<Gateway> {
+    reviewed(documents)
+        .into_iter()
+        .map(|(gateway, _)| gateway)
+        .collect()
+}
+
+/// The same Gateways, each with the review of its objects.
+#[must_use]
+pub fn reviewed(documents: &[Document]) -> Vec<(Gateway, Review)> {
     let mut documents: Vec<&Document> = documents.iter().collect();
     documents.sort_by_key(|document| document.age());
-    let mut all = gateway_api::gateways(&documents);
-    all.extend(istio::gateway(&documents));
-    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let index = Index::new(&documents);
+    let mut all = gateway_api::gateways(&documents, &index);
+    all.extend(istio::gateway(&index));
+    all.sort_by(|a, b| a.0.name.cmp(&b.0.name));
     all
 }
 
@@ -55,6 +76,16 @@ pub struct Gateway {
     pub problems: Vec<String>,
     labels: BTreeMap<String, String>,
     is_of_istio: bool,
+    backend_tls: BackendPolicies,
+}
+
+/// How a listener ends TLS.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct ListenerTls {
+    /// Its certificates.
+    pub keys: Vec<KeyPair>,
+    /// Each client needs a certificate from one of these.
+    pub clients: Option<Authorities>,
 }
 
 /// What a listener speaks.
@@ -85,15 +116,17 @@ pub struct Listener {
     pub port: u16,
     /// The hosts that it serves.
     pub hostname: Hostname,
-    /// Its certificates.
-    pub keys: Vec<KeyPair>,
+    /// Its certificates, and its check of clients.
+    pub tls: ListenerTls,
     /// Why it serves nothing.
     pub problem: Option<String>,
     /// Number of attached routes.
     pub routes: usize,
     /// Whether requests are sent to HTTPS.
     redirects: bool,
-    requests: BTreeMap<Hostname, RouteTable>,
+    /// Whether an earlier listener has its place.
+    has_conflict: bool,
+    requests: Arc<BTreeMap<Hostname, RouteTable>>,
     flows: BTreeMap<Hostname, Arc<[Backend]>>,
 }
 
@@ -151,6 +184,32 @@ impl Protocol {
 }
 
 impl Gateway {
+    fn new(name: ServiceKey, labels: BTreeMap<String, String>, is_of_istio: bool) -> Self {
+        Self {
+            name,
+            listeners: Vec::new(),
+            problems: Vec::new(),
+            labels,
+            is_of_istio,
+            backend_tls: BackendPolicies::new(),
+        }
+    }
+
+    /// The BackendTLSPolicy for a port of `service`. `port_name` is called only if the service has a policy.
+    pub fn backend_tls(
+        &self,
+        service: &ServiceKey,
+        port_name: impl FnOnce() -> String,
+    ) -> Option<&BackendPolicy> {
+        let ports = self.backend_tls.get(service)?;
+        ports.get(&port_name()).or_else(|| ports.get(""))
+    }
+
+    /// All BackendTLSPolicies that can be applied.
+    pub fn backend_policies(&self) -> impl Iterator<Item = &Arc<BackendTls>> {
+        self.backend_tls.values().flat_map(BTreeMap::values).flatten()
+    }
+
     /// Whether it consists of Istio's Gateways.
     #[must_use]
     pub fn is_of_istio(&self) -> bool {
@@ -240,20 +299,29 @@ impl Gateway {
         }
     }
 
-    /// Adds a listener. It does not work if an earlier one has its port for another protocol, or has its hosts.
-    fn add(&mut self, mut new: Listener) {
-        let conflicts = |old: &&Listener| {
+    /// Adds a listener. It does not work if an earlier one has its port for another protocol, or has its hosts. That holds even while the
+    /// earlier one lacks its certificate, so that no ListenerSet can take its hosts then.
+    fn add(&mut self, mut new: Listener) -> Option<Fault> {
+        let place = |one: &Listener| (one.protocol.transport(), one.port);
+        let mut others = (self.listeners.iter()).filter(|old| !old.has_conflict && place(old) == place(&new));
+        let conflict = others.find_map(|old| {
             let may_share = self.is_of_istio && old.protocol == new.protocol;
-            !old.protocol.shares_port_with(new.protocol) || old.hostname == new.hostname && !may_share
-        };
-        let older = self.at(new.protocol.transport(), new.port).find(conflicts);
-        if let (Some(older), None) = (older, &new.problem) {
-            new.problem = Some(format!(
+            let reason = match old.protocol.shares_port_with(new.protocol) {
+                false => "ProtocolConflict",
+                true if old.hostname == new.hostname && !may_share => "HostnameConflict",
+                true => return None,
+            };
+            let text = format!(
                 "it conflicts with the listener {}; give it another port or host name",
-                older.name
-            ));
+                old.name
+            );
+            Some(Fault::new(reason, text))
+        });
+        if let Some(conflict) = &conflict {
+            (new.has_conflict, new.problem) = (true, Some(conflict.text.clone()));
         }
         self.listeners.push(new);
+        conflict
     }
 
     /// Puts the entries of each host into the order of their precedence. The oldest route decides between equals.
@@ -261,7 +329,7 @@ impl Gateway {
         for table in self
             .listeners
             .iter_mut()
-            .flat_map(|one| one.requests.values_mut())
+            .flat_map(|one| Arc::make_mut(&mut one.requests).values_mut())
         {
             table.entries.sort_by_key(|entry| Reverse(entry.precedence));
         }
@@ -275,11 +343,12 @@ impl Listener {
             protocol,
             port,
             hostname,
-            keys: Vec::new(),
+            tls: ListenerTls::default(),
             problem: None,
             routes: 0,
             redirects: false,
-            requests: BTreeMap::new(),
+            has_conflict: false,
+            requests: Arc::default(),
             flows: BTreeMap::new(),
         }
     }
@@ -296,8 +365,13 @@ impl Listener {
     }
 
     fn add_requests(&mut self, host: Hostname, entries: impl IntoIterator<Item = Entry>) {
-        let table = self.requests.entry(host).or_default();
+        let table = Arc::make_mut(&mut self.requests).entry(host).or_default();
         table.is_routed = true;
+        let entries = entries.into_iter();
+        if table.entries.is_empty() {
+            // Most hosts have one route.
+            table.entries.reserve_exact(entries.size_hint().0);
+        }
         table.entries.extend(entries);
     }
 

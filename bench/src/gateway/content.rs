@@ -54,9 +54,14 @@ pub(super) const HEAD_END: &[u8] = b"\r\n\r\n";
 /// A request with a unique `tag`. HTTP proxies route by the header `x-bench`.
 pub(super) fn request(wants: RequestKind, tag: u64) -> String {
     format!(
-        "GET /{}/{tag:016x} HTTP/1.1\r\nHost: backend\r\nx-bench: 1\r\n\r\n",
-        wants.word()
+        "GET {} HTTP/1.1\r\nHost: backend\r\nx-bench: 1\r\n\r\n",
+        path(wants, tag)
     )
+}
+
+/// The path of that request.
+pub(super) fn path(wants: RequestKind, tag: u64) -> String {
+    format!("/{}/{tag:016x}", wants.word())
 }
 
 /// Parses the kind and the tag of a request. None if it is invalid. Proxies may have changed its headers.
@@ -96,6 +101,12 @@ impl Answer {
         &self.bytes
     }
 
+    /// The body of that answer.
+    pub(super) fn body(&mut self, tag: u64) -> &[u8] {
+        let start = self.tag_at;
+        &self.to(tag)[start..]
+    }
+
     /// Whether `received` is the complete answer to the request with `tag`. Proxies may have added headers.
     pub(super) fn is_complete(&mut self, received: &[u8], tag: u64) -> Result<bool> {
         let end = received
@@ -104,9 +115,8 @@ impl Answer {
         let Some(end) = end.filter(|end| received.len() >= end + HEAD_END.len() + BODY) else {
             return Ok(false);
         };
-        let body = self.tag_at;
         ensure!(
-            received.starts_with(b"HTTP/1.1 200") && received[end + HEAD_END.len()..] == self.to(tag)[body..],
+            received.starts_with(b"HTTP/1.1 200") && received[end + HEAD_END.len()..] == *self.body(tag),
             "the answer does not match the request: {}",
             String::from_utf8_lossy(&received[..end])
         );

@@ -11,7 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub(super) use datagrams::datagrams;
-pub(super) use streams::{bulk, calls, calls_from_many_addresses, connections, hold, large_calls};
+pub(super) use streams::{
+    bulk, calls, calls_from_many_addresses, calls_over, connections, hold, large_calls,
+};
 
 /// Timeout for an answer. After it, a datagram was lost or a flow hangs.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context, Result};
 
@@ -23,7 +24,7 @@ const TLS: &str = r#"transport_socket: { name: envoy.transport_sockets.tls, type
 struct Proxy {
     listen: SocketAddr,
     upstream: SocketAddr,
-    sections: [(&'static str, String); 3],
+    sections: [(&'static str, String); 4],
 }
 
 impl Proxy {
@@ -31,7 +32,7 @@ impl Proxy {
         Proxy {
             listen: SocketAddr::from(([127, block, 1, 1], 8080)),
             upstream,
-            sections: ["SERVER_TLS", "CLIENT_TLS", "HTTP2"].map(|word| (word, String::new())),
+            sections: ["SERVER_TLS", "CLIENT_TLS", "HTTP2", "FORWARDING"].map(|word| (word, String::new())),
         }
     }
 
@@ -98,6 +99,38 @@ pub(super) fn haproxies_with_mtls(bed: &Bed, clusterset: &Clusterset) -> Result<
     let far = Proxy::new(42, BACKEND).with("SERVER_TLS", tls(false)?);
     let near = Proxy::new(43, far.listen).with("CLIENT_TLS", tls(true)?);
     haproxies(bed, &[("haproxy-mtls-near", near), ("haproxy-mtls-far", far)])
+}
+
+/// One HAProxy that ends TLS with the certificate and key in the file `both`, and tells the backend about the client.
+pub(super) fn haproxy_at_edge(bed: &Bed, both: &Path) -> Result<Contender> {
+    let tls = format!("ssl crt {} alpn h2,http/1.1", path_text(both)?);
+    let headers = "option forwardfor\n    http-request set-header x-forwarded-proto https\n    \
+                   http-request set-header x-forwarded-host %[req.hdr(host)]";
+    let proxy = Proxy::new(44, BACKEND).with("SERVER_TLS", tls);
+    haproxies(
+        bed,
+        &[("haproxy-edge", proxy.with("FORWARDING", headers.to_owned()))],
+    )
+}
+
+/// The same with Envoy.
+pub(super) fn envoy_at_edge(bed: &Bed, both: &Path) -> Result<Contender> {
+    let (both, (tls, _)) = (
+        path_text(both)?,
+        TLS.split_once(", validation_context").context("a section")?,
+    );
+    let tls = tls
+        .replace("KIND", "DownstreamTlsContext")
+        .replace("[h2]", "[h2, http/1.1]");
+    let proxy = Proxy::new(45, BACKEND).with(
+        "SERVER_TLS",
+        tls.replace("CHAIN", &both).replace("KEY", &both) + " } } }",
+    );
+    one_envoy(
+        bed,
+        "envoy-edge",
+        &proxy.with("FORWARDING", "use_remote_address: true".to_owned()),
+    )
 }
 
 /// Clients call the first one.

@@ -171,6 +171,24 @@ impl Clusterset {
         Ok(caller)
     }
 
+    /// Starts the edge of `far`. The first Gateway in `manifests` must listen at the port 8443.
+    pub(super) fn edge(&self, bed: &Bed, manifests: &str) -> Result<Contender> {
+        let folder = self.folder.join(FAR.name);
+        fs::write(folder.join("manifests/edge.yaml"), manifests)?;
+        let (config, block, admin) = (
+            fs::read_to_string(folder.join("cluster.toml"))?,
+            FAR.block,
+            FAR.admin("edge"),
+        );
+        let section = format!("[edge]\nrange = '127.{block}.48.0/24'\nadmin = '{admin}'\n");
+        fs::write(folder.join("cluster.toml"), config + &section)?;
+        Ok(Contender {
+            name: "Tombolo",
+            processes: vec![start_role(bed, &self.folder, SERVER_CORE, "edge", FAR, &[])?],
+            entry: SocketAddr::from(([127, FAR.block, 48, 1], 8443)),
+        })
+    }
+
     /// The certificate files of a gateway: (chain, key, roots).
     pub(super) fn certificate(&self, near: bool) -> [PathBuf; 3] {
         let cluster = if near { NEAR } else { FAR };
@@ -268,6 +286,7 @@ impl Cluster {
             "gateway" => (2, 7422),
             "sidecar" => (3, 7442),
             "guard" => (4, 7442),
+            "edge" => (9, 7462),
             _ => (10, 7432),
         };
         SocketAddr::from(([127, self.block, 0, host], port))

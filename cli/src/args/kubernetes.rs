@@ -67,6 +67,9 @@ pub(crate) struct InstallFlags {
     /// (same as mesh.istioKinds: true in the values)
     #[arg(long)]
     pub(crate) istio_kinds: bool,
+    /// Serve Gateways: the way into the cluster from outside. Implies --mesh (same as mesh.edge: true in the values)
+    #[arg(long)]
+    pub(crate) edge: bool,
     /// Run an agent on each node that redirects the connections of pods. Pods with a sidecar then need no capability and no root.
     /// Implies --mesh (same as mesh.nodeAgent: true in the values)
     #[arg(long)]

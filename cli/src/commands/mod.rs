@@ -85,7 +85,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             ..
         } => roles::sidecar(&config, workload.as_ref()).await?,
         Command::Sidecar { config: None, .. } => roles::sidecar_in_pod().await?,
-        Command::Edge(role) => roles::edge(&role.config).await?,
+        Command::Edge {
+            config: Some(config), ..
+        } => roles::edge(&config).await?,
+        Command::Edge { config: None, .. } => roles::edge_in_pod().await?,
+        Command::EdgeController => roles::edge_controller().await?,
         Command::Mesh(role) => roles::mesh(&role.config).await?,
         Command::NodeAgent { namespaces } => roles::node_agent(namespaces).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
@@ -166,9 +170,9 @@ async fn get(target: &Target, args: Get) -> Result<()> {
             ..
         } => get::costs::run(target, args).await,
         Get {
-            command: Some(GetCommand::Gateways { cluster }),
+            command: Some(GetCommand::Gateways { cluster, clusters }),
             ..
-        } => get::gateways::run(target, cluster.as_ref()).await,
+        } => get::gateways::run(target, cluster.as_ref(), &clusters).await,
         Get {
             command: Some(GetCommand::NetworkPolicy(args)),
             ..

@@ -46,7 +46,7 @@ async fn from_outside(site: &Site) -> Option<String> {
     let mut listeners = gateways.iter().flat_map(|gateway| &gateway.listeners);
     let open =
         listeners.find(|one| one.protocol == "HTTP" && one.hostname == "*" && one.problem.is_none())?;
-    let command = format!("curl -s http://{}/", open.address?);
+    let command = format!("curl -s http://{}/", open.address.as_ref()?);
     Some(format!("{command:<70} # from outside, through a Gateway"))
 }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tombolo_clusterset::mesh::{MESH_SERVICE, SETTINGS_CONFIG_MAP};
 use tombolo_injection::Sidecar;
-use tombolo_kubernetes::api::well_known::{LEASE, RELEASED_PORTS, STATE_CONFIG_MAP};
+use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, LEASE, RELEASED_PORTS, STATE_CONFIG_MAP};
 
 pub(crate) use access::AGENT_ACCOUNT;
 pub use access::installer_objects;
@@ -101,6 +101,7 @@ impl Object {
     pub(crate) fn named(api_version: &str, kind: &str, namespace: Option<&str>, name: &str) -> Self {
         let plural = match kind.strip_suffix('y') {
             Some(stem) => format!("{stem}ies"),
+            None if kind.ends_with('s') => format!("{kind}es"),
             None => format!("{kind}s"),
         };
         Self {
@@ -149,6 +150,10 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
     all.extend(templates::NETWORK_POLICY.render(options)?);
     all.extend(templates::DEPLOYMENT.render(options)?);
     all.extend(templates::NODE_AGENT.render(options)?);
+    if options.edge {
+        all.extend(access::edge(own_namespace));
+    }
+    all.extend(templates::EDGE.render(options)?);
     if options.mesh {
         let injection = Injection {
             namespace: own_namespace,
@@ -231,6 +236,28 @@ pub(crate) fn node_agent_names(namespace: &str) -> [Object; 3] {
         Object::named("v1", "ResourceQuota", Some(&namespace), NODE_AGENT),
         Object::named("apps/v1", "DaemonSet", Some(&namespace), NODE_AGENT),
     ]
+}
+
+/// The objects of the edge controller by name, in the order of [`objects`].
+pub(crate) fn edge_names(namespace: &str) -> Vec<Object> {
+    const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+    let own = |api_version, kind| Object::named(api_version, kind, Some(namespace), EDGE_CONTROLLER);
+    let mut all = access::edge(namespace);
+    all.extend([
+        Object::named(ADMISSION, "ValidatingAdmissionPolicy", None, EDGE_CONTROLLER),
+        Object::named(
+            ADMISSION,
+            "ValidatingAdmissionPolicyBinding",
+            None,
+            EDGE_CONTROLLER,
+        ),
+        // Created by the controller.
+        own("v1", "Secret"),
+        own("coordination.k8s.io/v1", "Lease"),
+        own("v1", "Service"),
+        own("apps/v1", "Deployment"),
+    ]);
+    all
 }
 
 /// The Namespace of an installation.

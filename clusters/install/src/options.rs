@@ -117,6 +117,8 @@ pub struct InstallOptions {
     pub mesh: bool,
     /// Whether Istio's kinds and labels apply. Only with the service mesh.
     pub istio_kinds: bool,
+    /// Whether to install the edge controller. Only with the service mesh.
+    pub edge: bool,
     /// With a node agent: the directory of the nodes with the network namespaces of pods. Only with the service mesh.
     pub node_agent: Option<String>,
     /// Certificate of the webhook that adds sidecars to pods in Kubernetes before 1.36. None: an admission policy adds them.
@@ -223,6 +225,10 @@ impl InstallOptions {
                 ISTIO_KINDS_NEED_THE_MESH,
             ));
         }
+        if mesh.edge && !mesh.enabled {
+            let advice = "the edge is a part of the mesh, so set mesh.enabled to true or mesh.edge to false";
+            return Err(invalid_choice("mesh.edge", true.to_string(), advice));
+        }
         let node_agent = node_agent(&mesh)?;
         Ok(Self {
             namespace,
@@ -270,6 +276,7 @@ impl InstallOptions {
             network_policy,
             mesh: mesh.enabled,
             istio_kinds: mesh.istio_kinds,
+            edge: mesh.edge,
             node_agent,
             webhook: None,
             resources,
@@ -450,6 +457,7 @@ pub(crate) mod tests {
             ("dns: {internal: {enabled: true}}", "dns.internal.address is ''"),
             ("join: {token: x, brokers: ['1.2.3.4:7400']}", "join.token"),
             ("mesh: {istioKinds: true}", "set mesh.enabled to true"),
+            ("mesh: {edge: true}", "set mesh.enabled to true"),
             ("mesh: {nodeAgent: true}", "set mesh.enabled to true"),
             (
                 "mesh: {enabled: true, nodeAgent: true, networkNamespaces: netns}",

@@ -1,7 +1,11 @@
 //! The required RBAC permissions, with reasons. Used for the RBAC objects, for `tombolo install
 //! --explain-rbac`, and to check the permissions of the user who runs an installation.
 
+mod edge;
+
 use k8s_openapi::api::rbac::v1::PolicyRule;
+
+pub use self::edge::{EDGE, EDGE_INSTALLER};
 
 /// Where a permission applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -597,6 +601,15 @@ pub fn required_for_node_agent() -> Vec<AccessReview> {
         .collect()
 }
 
+/// The further access reviews for an installation with the edge.
+#[must_use]
+pub fn required_for_edge() -> Vec<AccessReview> {
+    EDGE.iter()
+        .chain(EDGE_INSTALLER)
+        .flat_map(Permission::access_reviews)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -609,6 +622,8 @@ mod tests {
             .chain(MESH_INSTALLER)
             .chain(CAPTURE_PROBE)
             .chain(NODE_AGENT_INSTALLER)
+            .chain(EDGE)
+            .chain(EDGE_INSTALLER)
         {
             let all = [permission.resources, permission.verbs, &[permission.group]];
             assert!(all.iter().all(|list| !list.contains(&"*")), "{permission:?}");

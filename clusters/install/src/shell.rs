@@ -10,6 +10,7 @@ mod definitions;
 mod derived;
 pub mod diagnostics;
 pub mod dns;
+mod edge;
 pub mod error;
 mod events;
 mod installed_namespace;

@@ -92,6 +92,7 @@ pub(crate) struct DnsInternalValues {
 pub(crate) struct MeshValues {
     pub(crate) enabled: bool,
     pub(crate) istio_kinds: bool,
+    pub(crate) edge: bool,
     pub(crate) node_agent: bool,
     pub(crate) network_namespaces: String,
 }
@@ -108,6 +109,8 @@ pub struct Resources {
     pub dns: Requests,
     /// The server for sidecars.
     pub mesh: Requests,
+    /// The edge controller.
+    pub edge_controller: Requests,
     /// The node agent.
     pub node_agent: Requests,
     /// Default for each sidecar.

@@ -139,6 +139,7 @@ fn chart_and_print_create_the_same_objects() {
         "mesh.yaml",
         "istio-kinds.yaml",
         "node-agent.yaml",
+        "edge.yaml",
     ] {
         check(&[case(name)]);
     }

@@ -33,6 +33,8 @@ pub mod rejoin;
 pub mod shell;
 pub mod stored_state;
 
+pub use shell::election::{Leadership, elect};
 pub use shell::name_check::Resolver;
 pub use shell::platform::{Kubernetes, PrepareError, Tunnels, client, client_of, own_pod};
 pub use shell::token_reviews::TokenReviews;
+pub use shell::watches::{WATCH_SECONDS, status as watch_status};

@@ -8,7 +8,6 @@ use data_encoding::BASE64URL_NOPAD;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use serde::Deserialize;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::mesh::TOKEN_AUDIENCE;
 use tombolo_clusterset::name::excerpt;
 use tombolo_discovery::shell::platform::PodIdentity;
 use tombolo_trust::ServiceAccount;
@@ -36,8 +35,8 @@ const SECRET_CHARS: usize = 8;
 /// the token.
 ///
 /// # Errors
-/// If the token is not valid for [`TOKEN_AUDIENCE`], or not bound to a pod.
-pub fn identity(status: &TokenReviewStatus, token: &str) -> Result<PodIdentity, String> {
+/// If the token is not valid for `audience`, or not bound to a pod.
+pub fn identity(status: &TokenReviewStatus, token: &str, audience: &str) -> Result<PodIdentity, String> {
     if status.authenticated != Some(true) {
         let reason = status.error.as_deref().unwrap_or_default();
         return Err(match reason.is_empty() || shows(reason, token) {
@@ -46,13 +45,8 @@ pub fn identity(status: &TokenReviewStatus, token: &str) -> Result<PodIdentity, 
         });
     }
     // An API server that ignores audiences returns none.
-    if !status
-        .audiences
-        .iter()
-        .flatten()
-        .any(|audience| audience == TOKEN_AUDIENCE)
-    {
-        return Err(format!("the token is not for the audience {TOKEN_AUDIENCE}"));
+    if !status.audiences.iter().flatten().any(|one| one == audience) {
+        return Err(format!("the token is not for the audience {audience}"));
     }
     let user = status.user.as_ref();
     let account = user
@@ -135,12 +129,14 @@ impl Answers {
 mod tests {
     use serde_json::{Value, json};
 
+    use tombolo_clusterset::mesh::TOKEN_AUDIENCE;
+
     use super::*;
 
     const TOKEN: &str = "header-part.claims-part.signature-part";
 
     fn of(status: Value) -> Result<PodIdentity, String> {
-        identity(&serde_json::from_value(status).unwrap(), TOKEN)
+        identity(&serde_json::from_value(status).unwrap(), TOKEN, TOKEN_AUDIENCE)
     }
 
     fn accepted(username: &str, extra: &Value) -> Value {

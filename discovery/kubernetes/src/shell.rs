@@ -2,7 +2,7 @@
 
 mod confirmations;
 mod controller;
-mod election;
+pub mod election;
 mod events;
 mod hostnames;
 pub mod identity;
@@ -15,6 +15,6 @@ pub mod platform;
 mod port_records;
 pub mod state_store;
 pub mod token_reviews;
-mod watches;
+pub mod watches;
 mod withdrawal;
 mod writes;

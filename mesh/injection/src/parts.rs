@@ -87,21 +87,16 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [no_api_token()],
     });
+    let mut variables = pod_variables();
+    variables.push(json!({ "name": SETTINGS_VARIABLE, "value": pod.settings }));
+    variables.push(json!({ "name": PROBES_VARIABLE, "value": pod.probes }));
     let proxy = json!({
         "name": SIDECAR,
         "image": sidecar.image,
         "imagePullPolicy": sidecar.image_pull_policy,
         "args": ["sidecar", "--pod"],
         "restartPolicy": "Always",
-        "env": [
-            field("TOMBOLO_POD_NAME", "metadata.name"),
-            field("TOMBOLO_POD_NAMESPACE", "metadata.namespace"),
-            field("TOMBOLO_POD_IPS", "status.podIPs"),
-            field("TOMBOLO_NODE_NAME", "spec.nodeName"),
-            field("TOMBOLO_SERVICE_ACCOUNT", "spec.serviceAccountName"),
-            { "name": SETTINGS_VARIABLE, "value": pod.settings },
-            { "name": PROBES_VARIABLE, "value": pod.probes },
-        ],
+        "env": variables,
         "resources": pod.resources,
         "startupProbe": {
             "httpGet": { "path": "/readyz", "port": SIDECAR_ADMIN_PORT },
@@ -117,15 +112,7 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
             no_api_token(),
         ],
     });
-    let token = json!({
-        "path": "token",
-        "audience": TOKEN_AUDIENCE,
-        "expirationSeconds": TOKEN_SECONDS,
-    });
-    // The labels of a pod tell its workload and its zone.
-    let labels = json!({ "items": [{ "path": "labels", "fieldRef": { "fieldPath": "metadata.labels" } }] });
-    let sources = json!([{ "serviceAccountToken": token }, { "downwardAPI": labels }]);
-    let token_volume = json!({ "name": TOKEN_VOLUME, "projected": { "sources": sources } });
+    let token_volume = json!({ "name": TOKEN_VOLUME, "projected": { "sources": identity_sources() } });
     // In memory, so that it does not keep the cluster autoscaler from removing the node.
     let state_volume =
         json!({ "name": STATE_VOLUME, "emptyDir": { "medium": "Memory", "sizeLimit": STATE_SIZE } });
@@ -136,6 +123,34 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         add("/spec/initContainers/0", rules),
         add("/spec/volumes/-", token_volume),
         add("/spec/volumes/-", state_volume),
+    ]
+}
+
+/// The environment variables by which a sidecar or an edge knows its pod.
+#[must_use]
+pub fn pod_variables() -> Vec<Value> {
+    vec![
+        field("TOMBOLO_POD_NAME", "metadata.name"),
+        field("TOMBOLO_POD_NAMESPACE", "metadata.namespace"),
+        field("TOMBOLO_POD_IPS", "status.podIPs"),
+        field("TOMBOLO_NODE_NAME", "spec.nodeName"),
+        field("TOMBOLO_SERVICE_ACCOUNT", "spec.serviceAccountName"),
+    ]
+}
+
+/// The sources of the projected volume with which they get their identity.
+#[must_use]
+pub fn identity_sources() -> Vec<Value> {
+    let token = json!({
+        "path": "token",
+        "audience": TOKEN_AUDIENCE,
+        "expirationSeconds": TOKEN_SECONDS,
+    });
+    // The labels of a pod tell its workload and its zone.
+    let labels = json!({ "items": [{ "path": "labels", "fieldRef": { "fieldPath": "metadata.labels" } }] });
+    vec![
+        json!({ "serviceAccountToken": token }),
+        json!({ "downwardAPI": labels }),
     ]
 }
 
@@ -175,7 +190,8 @@ fn no_api_token() -> Value {
 }
 
 /// The security context of a container. It overrides all settings of the pod.
-fn security(user: u32, capabilities: &[&str]) -> Value {
+#[must_use]
+pub fn security(user: u32, capabilities: &[&str]) -> Value {
     let mut context = json!({
         "runAsUser": user,
         "runAsGroup": user,

@@ -87,6 +87,11 @@ impl Requests {
         };
         let mut target = router.at_edge(head, routes, ports, record).await?;
         target.version = version(&target, head, session.version);
+        let tls = served
+            .backends
+            .of(&served.gateway, &session.upstream, &target.port.id);
+        target.tls = tls.map_err(|reason| answer::error(head, 500, &reason))?;
+        head.is_https = target.tls.is_some();
         Ok(target)
     }
 }

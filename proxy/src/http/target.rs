@@ -15,6 +15,7 @@ use super::answer;
 use super::downstream::Session;
 use crate::codec::message::{Headers, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
+use crate::upstream::backend_tls::BackendClient;
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::port::Port;
 
@@ -29,6 +30,8 @@ pub(crate) struct Target<'t> {
     pub(crate) dedicated: Option<&'t Arc<Endpoint>>,
     /// The version of HTTP that the backend gets.
     pub(crate) version: Version,
+    /// The TLS that the application of the backend expects.
+    pub(crate) tls: Option<Arc<BackendClient>>,
     /// Changes of the response besides those of rule and backend.
     pub(crate) changes: Vec<HeaderChange>,
     /// The cookie that binds the client to its endpoint from now on.
@@ -86,6 +89,7 @@ impl Target<'_> {
             port,
             backend,
             dedicated: None,
+            tls: None,
             changes: Vec::new(),
         }
     }

@@ -38,6 +38,8 @@ pub(crate) struct Http1 {
     pub(crate) keeps_alive: bool,
     /// From then on, the pool gives it no further request.
     pub(crate) retires_at: Option<Instant>,
+    /// See [`Connection::mark_tls`].
+    pub(crate) tls: u64,
     allowance: Allowance,
     /// Marks the connection as one of this process while it lives.
     _own: Option<OwnConnection>,
@@ -59,6 +61,8 @@ pub(crate) struct Http2 {
     shared: Arc<Mutex<SendRequest<Bytes>>>,
     /// From then on, the pool gives it no further request.
     pub(crate) retires_at: Option<Instant>,
+    /// See [`Connection::mark_tls`].
+    pub(crate) tls: u64,
     allowance: Allowance,
 }
 
@@ -200,6 +204,7 @@ impl Connection {
                 remaining: BodyDecoder::Nothing,
                 keeps_alive: true,
                 retires_at: None,
+                tls: 0,
                 allowance: Allowance::default(),
                 _own: own,
                 _open: open,
@@ -218,6 +223,7 @@ impl Connection {
             sender,
             shared,
             retires_at: None,
+            tls: 0,
             allowance: Allowance::default(),
         }))
     }
@@ -227,6 +233,14 @@ impl Connection {
         match self {
             Self::Http1(connection) => connection.retires_at = Some(at),
             Self::Http2(connection) => connection.retires_at = Some(at),
+        }
+    }
+
+    /// Notes which [`BackendClient`](super::backend_tls::BackendClient) has opened the connection. 0: none.
+    pub(crate) fn mark_tls(&mut self, id: u64) {
+        match self {
+            Self::Http1(connection) => connection.tls = id,
+            Self::Http2(connection) => connection.tls = id,
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Owner(Arc<()>);
 pub(crate) struct Demand<'o> {
     pub(crate) owner: &'o Owner,
     pub(crate) http2: bool,
+    /// See [`Connection::mark_tls`].
+    pub(crate) tls: u64,
     /// Whether the request may be sent again if the connection fails.
     pub(crate) is_idempotent: bool,
     /// Whether it is the first request of an HTTP/1 client's connection.
@@ -104,7 +106,7 @@ impl Pool {
     /// A connection that was used before.
     pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
         match demand.http2 {
-            true => self.take_http2(demand.owner, now).map(Connection::Http2),
+            true => self.take_http2(demand, now).map(Connection::Http2),
             false => self.take_http1(demand, now).map(Connection::Http1),
         }
     }
@@ -114,8 +116,9 @@ impl Pool {
             true => demand.idle,
             false => demand.idle.min(FRESH),
         };
-        let fits = |entry: &Entry<_>| {
-            (demand.is_idempotent || !demand.is_first)
+        let fits = |entry: &Entry<Box<Http1>>| {
+            entry.connection.tls == demand.tls
+                && (demand.is_idempotent || !demand.is_first)
                 && (!entry.is_reserved || entry.belongs_to(demand.owner))
         };
         loop {
@@ -134,7 +137,8 @@ impl Pool {
         }
     }
 
-    fn take_http2(&self, owner: &Owner, now: Instant) -> Option<Http2> {
+    fn take_http2(&self, demand: Demand<'_>, now: Instant) -> Option<Http2> {
+        let Demand { owner, tls, .. } = demand;
         let mut all = self.http2.lock();
         all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
         // A retired connection stays while it is busy, because it may be the only one that a limit of connections allows.
@@ -142,14 +146,18 @@ impl Pool {
         let own = || {
             all.iter()
                 .enumerate()
-                .filter(|(_, entry)| entry.belongs_to(owner) && !is_retired(entry.connection.retires_at, now))
+                .filter(|(_, entry)| entry.belongs_to(owner) && entry.connection.tls == tls)
+                .filter(|(_, entry)| !is_retired(entry.connection.retires_at, now))
         };
         let free = own().find(|(_, entry)| entry.connection.has_room());
         // A server with few streams gets more connections, but not any number.
         let found = free.or_else(|| own().nth(HTTP2_MAX - 1)).map(|(at, _)| at);
         let at = found.or_else(|| {
             all.iter_mut().position(|entry| {
-                entry.is_orphan() && !entry.connection.is_busy() && entry.connection.is_open()
+                entry.is_orphan()
+                    && entry.connection.tls == tls
+                    && !entry.connection.is_busy()
+                    && entry.connection.is_open()
             })
         })?;
         let entry = all.get_mut(at)?;
@@ -161,7 +169,9 @@ impl Pool {
     pub(crate) fn take_shared(&self, demand: Demand<'_>) -> Option<Connection> {
         let mut all = self.http2.lock();
         all.retain_mut(|entry| entry.connection.is_open());
-        let first = all.first().filter(|_| demand.http2)?;
+        let first = all
+            .iter()
+            .find(|one| demand.http2 && one.connection.tls == demand.tls)?;
         Some(Connection::Http2(first.connection.clone()))
     }
 
@@ -234,6 +244,7 @@ mod tests {
             let demand = Demand {
                 owner: &owner,
                 http2: version == Version::Http2,
+                tls: 0,
                 is_idempotent: true,
                 is_first: false,
                 idle: IDLE_MAX,

@@ -138,6 +138,8 @@ pub(crate) enum NoRoute {
     NoEndpoint(String),
     #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]
     NoBackend(String),
+    #[error("{0} has a BackendTLSPolicy, which the edge applies only to HTTP")]
+    BackendTls(String),
 }
 
 impl From<NoRoute> for FlowError {

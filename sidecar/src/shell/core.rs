@@ -17,6 +17,7 @@ use tombolo_observability::{Observer, report};
 use tombolo_proxy::listen::{self, Statuses};
 use tombolo_proxy::outbound::{self, Outbound};
 use tombolo_proxy::upstream::{Links, OwnConnections, Settings};
+use tombolo_traffic::edge::report::{GATEWAYS_PATH, GatewayReport};
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, LocalIdentity, LocalIdentityError, Metrics as TunnelMetrics, NoFlows,
 };
@@ -27,7 +28,6 @@ use super::run::Error;
 use super::saturation::Saturation;
 use super::tunnels::OwnTunnels;
 use super::{drills, links, tap, tcp_probes};
-use crate::edge::{GATEWAYS_PATH, GatewayReport};
 use crate::metrics::Metrics;
 use crate::pools::Topology;
 

@@ -37,6 +37,12 @@ pub enum Error {
         /// The operating system's error, with the address.
         source: io::Error,
     },
+    /// The environment of the pod is no configuration.
+    #[error(transparent)]
+    Pod(#[from] crate::pod::PodConfigError),
+    /// The edge of a pod cannot trust its controller.
+    #[error("the certificate of the controller cannot be used: {0}")]
+    Controller(#[source] tombolo_daemon::supervise::TaskError),
     /// The socket for tunnels cannot be opened.
     #[error(transparent)]
     Bind(#[from] BindError),

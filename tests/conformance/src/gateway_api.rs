@@ -1,4 +1,4 @@
-//! The conformance suite of Gateway API for service meshes: a Go module. `gateway-api/go.mod` pins its version.
+//! The conformance suite of Gateway API, for service meshes and for Gateways: a Go module. `gateway-api/go.mod` pins its version.
 //!
 //! The suite's report omits tests that belong to no profile. Therefore the output of the test binary is evaluated.
 
@@ -7,16 +7,35 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use tombolo_bed::{Cluster, program_image};
+use tombolo_bed::{Cluster, coredns_image, program_image};
 use tombolo_test_support::go::{Source, module};
 
 use crate::verdict::{ExpectedFailure, Outcome, Verdict};
 
-/// Number of tests for meshes. A run with fewer tests is incomplete.
-const TESTS: usize = 22;
+/// A part of the suite.
+#[derive(Debug, Clone, Copy)]
+struct Part {
+    /// A run with fewer tests is incomplete.
+    tests: usize,
+    /// The names of tests for meshes begin with `Mesh`.
+    is_for_meshes: bool,
+}
 
-/// The names of tests for meshes begin with this.
-const MESH: &str = "Mesh";
+const MESHES: Part = Part {
+    tests: 22,
+    is_for_meshes: true,
+};
+
+/// The 129 tests of the five profiles, and two that belong to none.
+const GATEWAYS: Part = Part {
+    tests: 131,
+    is_for_meshes: false,
+};
+
+/// The backends of the tests for Gateways. All tags get the program of the suite's version.
+const BASIC_IMAGE: &str = "registry.k8s.io/gateway-api/echo-basic";
+const BASIC_TAGS: [&str; 3] = ["v1.5.1", "v1.6.0-dev.2", "v1.6.0-dev.3"];
+const DNS_IMAGE: &str = "registry.k8s.io/coredns/coredns:v1.12.2";
 
 /// The image in the suite's manifests. Its tag is that of the suite.
 const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
@@ -26,30 +45,23 @@ const LAST_LINES: usize = 20;
 
 /// The compiled suite, its echo application, and the definitions of Gateway API.
 #[derive(Debug)]
-pub struct MeshSuite {
+pub struct GatewayApiSuite {
     tests: PathBuf,
     echo: PathBuf,
     definitions: PathBuf,
 }
 
-impl MeshSuite {
+impl GatewayApiSuite {
     /// Builds and caches the pinned version.
     ///
     /// # Errors
     /// If it cannot be built.
     pub fn get() -> Result<Self> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway-api");
-        let source = |name, is_test| Source {
-            name,
-            folder: folder.clone(),
-            package: ".".to_owned(),
-            linker_flags: "-s -w".to_owned(),
-            is_test,
-        };
+        let source = |name, is_test| source(name, ".", is_test);
         Ok(Self {
             tests: source("gateway-api-conformance.test", true).binary()?,
             echo: source("client", false).binary()?,
-            definitions: module(&folder, "sigs.k8s.io/gateway-api")?.join("config/crd/standard"),
+            definitions: module(&folder(), "sigs.k8s.io/gateway-api")?.join("config/crd"),
         })
     }
 
@@ -58,10 +70,67 @@ impl MeshSuite {
     /// # Errors
     /// If the cluster refuses one of them.
     pub fn prepare(&self, cluster: &Cluster) -> Result<()> {
-        let definitions = self.definitions.to_str().context("a path in UTF-8")?;
-        let apply = ["apply", "--server-side", "--filename", definitions];
-        cluster.plane().run_kubectl(&apply)?;
+        self.define(cluster, "standard")?;
         cluster.load_image(&program_image(ECHO_IMAGE, &self.echo, &["server"])?)
+    }
+
+    /// The same for the tests of Gateways. Some need the experimental definitions.
+    ///
+    /// # Errors
+    /// If the cluster refuses one of them.
+    pub fn prepare_for_gateways(&self, cluster: &Cluster) -> Result<()> {
+        self.define(cluster, "experimental")?;
+        let echo = source(
+            "echo-basic",
+            "sigs.k8s.io/gateway-api/conformance/echo-basic",
+            false,
+        )
+        .binary()?;
+        for tag in BASIC_TAGS {
+            cluster.load_image(&program_image(&format!("{BASIC_IMAGE}:{tag}"), &echo, &[])?)?;
+        }
+        cluster.load_image(&coredns_image(DNS_IMAGE)?)
+    }
+
+    fn define(&self, cluster: &Cluster, channel: &str) -> Result<()> {
+        let mut apply = vec!["apply".to_owned(), "--server-side".to_owned()];
+        for entry in fs::read_dir(self.definitions.join(channel))? {
+            let file = entry?.path();
+            if !file.ends_with("kustomization.yaml") {
+                apply.push(format!("--filename={}", file.display()));
+            }
+        }
+        cluster.plane().run_kubectl(&apply).map(drop)
+    }
+
+    /// Runs all tests for Gateways of the class `tombolo` in `cluster`, which is the current context of `kubeconfig`.
+    ///
+    /// # Errors
+    /// If the suite cannot be started.
+    pub fn run_for_gateways(
+        &self,
+        cluster: &Cluster,
+        kubeconfig: &Path,
+        version: &str,
+        folder: &Path,
+    ) -> Result<Verdict> {
+        let usable = cluster
+            .spare_address()
+            .context("the cluster has no load balancers")?;
+        let arguments = [
+            "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP",
+            "--gateway-class=tombolo",
+            "--exempt-features=Mesh",
+            &format!("--usable-address={usable}"),
+            "--unusable-address=192.0.2.1",
+            // The cluster has 16 addresses for Gateways.
+            "-test.parallel=2",
+        ];
+        Ok(evaluate(
+            &self.run(kubeconfig, &arguments, version, folder)?,
+            GATEWAYS,
+            &[],
+        ))
     }
 
     /// Runs all tests for meshes in the current context of `kubeconfig`. Pods of namespaces with `label` must get a sidecar.
@@ -69,7 +138,7 @@ impl MeshSuite {
     ///
     /// # Errors
     /// If the suite cannot be started.
-    pub fn run(
+    pub fn run_for_meshes(
         &self,
         kubeconfig: &Path,
         label: &str,
@@ -77,16 +146,30 @@ impl MeshSuite {
         folder: &Path,
         expected: &[ExpectedFailure],
     ) -> Result<Verdict> {
+        let arguments = [
+            "--conformance-profiles=MESH-HTTP,MESH-GRPC",
+            "--gateway-class=",
+            // The tests for Gateways need this feature. All others run.
+            "--exempt-features=Gateway",
+            &format!("--namespace-labels={label}"),
+        ];
+        Ok(evaluate(
+            &self.run(kubeconfig, &arguments, version, folder)?,
+            MESHES,
+            expected,
+        ))
+    }
+
+    /// Returns the output of the suite.
+    fn run(&self, kubeconfig: &Path, arguments: &[&str], version: &str, folder: &Path) -> Result<String> {
         fs::create_dir_all(folder)?;
         let output = folder.join("output.txt");
         let file = File::create(&output)?;
         Command::new(&self.tests)
             .env("KUBECONFIG", kubeconfig)
-            .args(["-test.v", "-test.run=TestConformance", "-test.timeout=20m"])
-            .args(["--conformance-profiles=MESH-HTTP,MESH-GRPC", "--gateway-class="])
-            // The tests for Gateways need this feature. All others run.
-            .args(["--all-features", "--exempt-features=Gateway"])
-            .arg(format!("--namespace-labels={label}"))
+            .args(["-test.v", "-test.run=TestConformance", "-test.timeout=30m"])
+            .arg("--all-features")
+            .args(arguments)
             .arg(format!(
                 "--report-output={}",
                 folder.join("report.yaml").display()
@@ -103,14 +186,27 @@ impl MeshSuite {
             .stderr(file)
             .status()
             .context("starting the suite")?;
-        let text = fs::read_to_string(&output).with_context(|| format!("reading {}", output.display()))?;
-        Ok(evaluate(&text, expected))
+        fs::read_to_string(&output).with_context(|| format!("reading {}", output.display()))
+    }
+}
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway-api")
+}
+
+fn source(name: &'static str, package: &str, is_test: bool) -> Source {
+    Source {
+        name,
+        folder: folder(),
+        package: package.to_owned(),
+        linker_flags: "-s -w".to_owned(),
+        is_test,
     }
 }
 
 /// Evaluates the output of the test binary. It has a line such as `--- PASS: TestConformance/MeshBasic (0.51s)` for each test.
-fn evaluate(output: &str, expected: &[ExpectedFailure]) -> Verdict {
-    let mut verdict = Verdict::new(TESTS);
+fn evaluate(output: &str, part: Part, expected: &[ExpectedFailure]) -> Verdict {
+    let mut verdict = Verdict::new(part.tests);
     let results = output.lines().filter_map(|line| {
         let (outcome, rest) = line.trim_start().strip_prefix("--- ")?.split_once(": ")?;
         let (test, took) = rest.strip_prefix("TestConformance/")?.split_once(' ')?;
@@ -120,7 +216,8 @@ fn evaluate(output: &str, expected: &[ExpectedFailure]) -> Verdict {
             _ => Outcome::Failed,
         };
         // Parts of tests have a further slash in their names.
-        (test.starts_with(MESH) && !test.contains('/')).then_some((test, outcome, took))
+        (test.starts_with("Mesh") == part.is_for_meshes && !test.contains('/'))
+            .then_some((test, outcome, took))
     });
     let mut started = false;
     for (test, outcome, took) in results {
@@ -154,25 +251,25 @@ mod tests {
 
     #[test]
     fn all_tests_for_meshes_must_pass() {
-        let mut outcomes = vec!["PASS"; TESTS];
-        assert!(evaluate(&output(&outcomes), &[]).is_good());
-        assert!(!evaluate(&output(&outcomes[1..]), &[]).is_good());
+        let mut outcomes = vec!["PASS"; MESHES.tests];
+        assert!(evaluate(&output(&outcomes), MESHES, &[]).is_good());
+        assert!(!evaluate(&output(&outcomes[1..]), MESHES, &[]).is_good());
         outcomes[3] = "SKIP";
-        assert!(!evaluate(&output(&outcomes), &[]).is_good());
+        assert!(!evaluate(&output(&outcomes), MESHES, &[]).is_good());
         outcomes[3] = "FAIL";
-        let verdict = evaluate(&output(&outcomes), &[]);
+        let verdict = evaluate(&output(&outcomes), MESHES, &[]);
         assert!(!verdict.is_good());
         assert!(verdict.to_string().contains("failed: Mesh3 (1.50s)"), "{verdict}");
         let expected = ExpectedFailure {
             description: "Mesh3",
             reason: "reason",
         };
-        assert!(evaluate(&output(&outcomes), &[expected]).is_good());
+        assert!(evaluate(&output(&outcomes), MESHES, &[expected]).is_good());
     }
 
     #[test]
     fn a_suite_that_does_not_start_tells_why() {
-        let verdict = evaluate("panic: no API server\n", &[]);
+        let verdict = evaluate("panic: no API server\n", MESHES, &[]);
         assert!(!verdict.is_good());
         assert!(verdict.to_string().contains("no API server"), "{verdict}");
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed};
-use tombolo_conformance::{ExpectedFailure, MeshSuite, Suite, Verdict};
+use tombolo_conformance::{ExpectedFailure, GatewayApiSuite, Suite, Verdict};
 use tombolo_test_support::repository;
 
 /// Starts two clusters and runs the MCS conformance suite in them.
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<ExitCode> {
     let suite = Suite::get()?;
     if args.build {
-        return MeshSuite::get().map(|_| ExitCode::SUCCESS);
+        return GatewayApiSuite::get().map(|_| ExitCode::SUCCESS);
     }
     let tombolo = repository().join(&args.tombolo);
     let folder = repository().join(&args.report);

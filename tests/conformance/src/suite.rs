@@ -14,6 +14,9 @@ const SUITE_VARIABLE: &str = "MCS_CONFORMANCE_SUITE";
 /// File name of the suite. Ginkgo requires this extension.
 const SUITE_FILE: &str = "mcs-conformance.test";
 
+/// Ginkgo's own report. That of the suite has only the first line of each failure.
+const DETAILS_FILE: &str = "ginkgo.json";
+
 /// Number of specs that run at once. With more, the suite's pods start too late on two processors.
 const PROCESSES: u8 = 3;
 
@@ -77,6 +80,7 @@ impl Suite {
             .args([
                 "-v",
                 "--no-color",
+                &format!("--json-report={DETAILS_FILE}"),
                 &format!("--procs={PROCESSES}"),
                 SUITE_FILE,
                 "--",
@@ -88,6 +92,11 @@ impl Suite {
             .status()
             .context("starting the suite")?;
         anyhow::ensure!(report.is_file(), "the suite wrote no report ({status})");
+        let details: serde_json::Value = serde_json::from_slice(&fs::read(folder.join(DETAILS_FILE))?)?;
+        let specs = details[0]["SpecReports"].as_array().into_iter().flatten();
+        for message in specs.filter_map(|spec| spec["Failure"]["Message"].as_str()) {
+            println!("{message}");
+        }
         Ok(())
     }
 }

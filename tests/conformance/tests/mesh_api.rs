@@ -4,7 +4,7 @@
 
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed, tombolo_image};
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
-use tombolo_conformance::MeshSuite;
+use tombolo_conformance::GatewayApiSuite;
 use tombolo_test_support::{binary, repository};
 
 #[test]
@@ -25,7 +25,7 @@ fn sidecars_pass_the_suite_of_gateway_api_over_ipv6() {
 /// `results` is the name of a folder for the report and the output.
 fn pass_the_suite(spec: ClusterSpec, results: &str) {
     // Built first, because the cluster needs the processors.
-    let suite = MeshSuite::get().expect("the suite is built");
+    let suite = GatewayApiSuite::get().expect("the suite is built");
     let image = tombolo_image(&binary()).expect("the image is built");
     let testbed = Testbed::start(&[spec]).expect("the testbed starts");
     let cluster = testbed.cluster("c1");
@@ -43,7 +43,7 @@ fn pass_the_suite(spec: ClusterSpec, results: &str) {
     let folder = repository().join("target/gateway-api-conformance").join(results);
     let label = format!("{MESH_LABEL}={ENABLED}");
     let verdict = suite
-        .run(kubeconfig, &label, &version, &folder, &[])
+        .run_for_meshes(kubeconfig, &label, &version, &folder, &[])
         .expect("the suite runs");
     print!("{verdict}");
     assert!(

@@ -136,6 +136,12 @@ impl Cluster {
         &self.plan.spec
     }
 
+    /// An address for `loadBalancerIP`. Other Services get it last.
+    #[must_use]
+    pub fn spare_address(&self) -> Option<std::net::IpAddr> {
+        self.plan.balancers.last()?.first().copied()
+    }
+
     /// The control plane. It provides the kubeconfig and `kubectl`, and can stop and restart its components.
     #[must_use]
     pub fn plane(&self) -> &ControlPlane {

@@ -3,8 +3,9 @@
 mod debian;
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use tombolo_image::{Image, beside, program_layer, write};
@@ -43,8 +44,7 @@ pub fn base_archives() -> Result<Vec<PathBuf>> {
         };
         write(archive, tools.iter().chain([&pause]))
     })?;
-    let dns = program_image(COREDNS_IMAGE, &Program::CoreDns.path()?, &[])?;
-    Ok(vec![base, dns])
+    Ok(vec![base, coredns_image(COREDNS_IMAGE)?])
 }
 
 /// Creates an archive with an image that contains only `program`, a static binary from the cache. Its path names its content. The
@@ -68,6 +68,14 @@ pub fn program_image(name: &str, program: &Path, arguments: &[&str]) -> Result<P
         };
         write(archive, [&image])
     })
+}
+
+/// Creates an archive with the CoreDNS of the clusters under another name.
+///
+/// # Errors
+/// If it cannot be built.
+pub fn coredns_image(name: &str) -> Result<PathBuf> {
+    program_image(name, &Program::CoreDns.path()?, &[])
 }
 
 /// Creates an archive with [`TOMBOLO_IMAGE`] and [`TOMBOLO_NEXT_IMAGE`], which run `binary`.
@@ -125,12 +133,28 @@ fn cached(key: &[&[u8]], make: impl FnOnce(&Path) -> Result<()>) -> Result<PathB
     let folder = cache().join("images");
     fs::create_dir_all(&folder)?;
     let path = folder.join(format!("{}.tar", digest_of(key.iter().copied())));
-    let lock = fs::File::create(folder.join("lock"))?;
+    let lock = File::create(folder.join("lock"))?;
     lock.lock()?;
     if !path.is_file() {
+        remove_unused(&folder)?;
         let unfinished = path.with_extension("unfinished");
         make(&unfinished)?;
         fs::rename(&unfinished, &path)?;
     }
+    File::open(&path)?.set_modified(SystemTime::now())?;
     Ok(path)
+}
+
+/// Each build of Tombolo leaves an archive of several hundred megabytes.
+fn remove_unused(folder: &Path) -> Result<()> {
+    const UNUSED_MAX: Duration = Duration::from_secs(6 * 3600);
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension() == Some("tar".as_ref())
+            && path.metadata()?.modified()?.elapsed().unwrap_or_default() > UNUSED_MAX
+        {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }

@@ -76,6 +76,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "observability",
         ],
     ),
+    (
+        "edge-controller",
+        &["clusterset", "daemon", "injection", "kubernetes", "traffic"],
+    ),
     ("mesh/injection", &["clusterset"]),
     ("sidecar/capture", &["clusterset"]),
     ("clusters/image", &[]),
@@ -93,7 +97,10 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("h2", &["tunnel", "proxy", "bench"]),
     // The CLI and the chaos tests send DNS queries, and the fuzz tests parse DNS answers.
     ("hickory-proto", &["dns", "cli", "tests/chaos", "tests/fuzz"]),
-    ("kube", &["discovery/kubernetes", "clusters/install"]),
+    (
+        "kube",
+        &["discovery/kubernetes", "clusters/install", "edge-controller"],
+    ),
     (
         "clap",
         &[

@@ -1,22 +1,30 @@
 //! Gateways and ListenerSets of Gateway API, and the routes that attach to them.
 
+mod allowed;
 mod listener;
-mod references;
 mod routes;
+mod tls;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
-use tombolo_clusterset::{ServiceKey, ServiceName};
+use tombolo_clusterset::ServiceKey;
 
-use self::listener::{AttachmentRule, ListenerSpec};
-use self::references::{Parent, References};
+use self::allowed::AttachmentRule;
+use self::listener::Section;
+use self::routes::{Children, Route};
+use self::tls::GatewayTls;
 use super::Gateway;
+use super::backend_tls::{self, Targets};
 use super::document::{CLASS, Document, GATEWAY_API};
+use super::names::{CONTROLLER, short_name};
+use super::references::{Index, Key, Parent, References, key};
+use super::review::{Fault, Review};
 use crate::kinds::selection::GATEWAY_LABEL;
 
-/// The classes that the edge serves. The samples of Istio name the second one.
+/// The classes that the edge serves if no GatewayClass has their name. The samples of Istio name the second one.
 const CLASSES: [&str; 2] = [CLASS, "istio"];
 
 /// The fields of a Gateway or a ListenerSet.
@@ -27,92 +35,141 @@ struct Spec {
     listeners: Vec<Value>,
     allowed_listeners: AttachmentRule,
     parent_ref: Parent,
-    addresses: Vec<Value>,
-    tls: Option<Value>,
+    tls: GatewayTls,
 }
 
-/// Where a listener comes from, and which routes it takes.
-struct Section<'d> {
-    owner: &'d Document,
-    spec: ListenerSpec,
+/// What all Gateways share.
+struct Context<'d> {
+    index: &'d Index<'d>,
+    sets: Vec<(&'d Document, Arc<Result<Spec, String>>)>,
+    children: Children<'d>,
+    targets: Targets<'d>,
 }
 
 /// `documents` begin with the oldest.
-pub(super) fn gateways(documents: &[&Document]) -> Vec<Gateway> {
-    let references = References::new(documents);
-    let served = documents.iter().filter(|one| is_served(one));
-    served.filter_map(|one| gateway(one, &references)).collect()
-}
-
-pub(super) fn is_served(document: &Document) -> bool {
-    document.is(GATEWAY_API, "Gateway")
-        && CLASSES
-            .iter()
-            .any(|class| document.value["spec"]["gatewayClassName"] == *class)
-}
-
-/// Whether `route` has `parent` among its `parentRefs`.
-pub(super) fn names(route: &Document, parent: &Document) -> bool {
-    let parents = Vec::<Parent>::deserialize(&route.value["spec"]["parentRefs"]);
-    parents.is_ok_and(|all| all.iter().any(|one| one.names(route, parent)))
-}
-
-fn gateway(document: &Document, references: &References<'_>) -> Option<Gateway> {
-    // A Gateway may have dots in its name, but its Service may not.
-    let name = ServiceName::parse(&document.name.replace('.', "-")).ok()?;
-    let labels = BTreeMap::deserialize(&document.value["metadata"]["labels"]);
-    let mut gateway = Gateway {
-        name: ServiceKey::new(document.namespace.clone(), name),
-        listeners: Vec::new(),
-        problems: Vec::new(),
-        labels: labels.unwrap_or_default(),
-        is_of_istio: false,
+pub(super) fn gateways(documents: &[&Document], index: &Index<'_>) -> Vec<(Gateway, Review)> {
+    let routes: Vec<_> = (documents.iter().copied())
+        .filter(|one| one.group == GATEWAY_API && one.kind.ends_with("Route"))
+        .map(|one| (one, one.derived(Route::read)))
+        .collect();
+    let sets = index.all(GATEWAY_API, "ListenerSet");
+    let context = Context {
+        index,
+        sets: sets
+            .map(|set| (set, set.derived(Document::spec::<Spec>)))
+            .collect(),
+        children: routes::children(&routes),
+        targets: backend_tls::targets(index),
     };
-    gateway
-        .labels
-        .insert(GATEWAY_LABEL.to_owned(), document.name.clone());
-    let spec: Spec = match document.spec() {
-        Ok(spec) => spec,
+    let served = index
+        .all(GATEWAY_API, "Gateway")
+        .filter(|one| is_served(one, index));
+    served.filter_map(|one| gateway(one, &context)).collect()
+}
+
+pub(super) fn is_served(gateway: &Document, index: &Index<'_>) -> bool {
+    match index.get(class(gateway)) {
+        Some(class) => class.value()["spec"]["controllerName"] == CONTROLLER,
+        None => CLASSES.contains(&class(gateway)[3]),
+    }
+}
+
+fn class(gateway: &Document) -> Key<'_> {
+    let name = gateway.value()["spec"]["gatewayClassName"].as_str();
+    [GATEWAY_API, "GatewayClass", "default", name.unwrap_or_default()]
+}
+
+/// Whether `route` names an object that exists among its `parentRefs`.
+pub(super) fn has_parent(route: &Document, index: &Index<'_>) -> bool {
+    let read = route.derived(Route::read);
+    let mut parents = read.parents.iter();
+    parents.any(|parent| index.get(parent.key(route)).is_some())
+}
+
+fn gateway<'d>(document: &'d Document, context: &Context<'d>) -> Option<(Gateway, Review)> {
+    let references = References::new(context.index);
+    let labels = BTreeMap::deserialize(&references.uses(document).value()["metadata"]["labels"]);
+    let mut labels = labels.unwrap_or_default();
+    labels.insert(GATEWAY_LABEL.to_owned(), document.name.clone());
+    let name = ServiceKey::new(document.namespace.clone(), short_name(&document.name)?);
+    let mut gateway = Gateway::new(name, labels, false);
+    let mut review = Review {
+        document: Some(document.clone()),
+        ..Review::default()
+    };
+    if let Some(class) = context.index.get(class(document)) {
+        references.uses(class);
+    }
+    match document.spec::<Spec>() {
+        Ok(spec) => build(
+            (&mut gateway, &mut review),
+            (document, &spec),
+            context,
+            &references,
+        ),
         Err(problem) => {
+            review.refusal = Some(Fault::new("Invalid", problem.as_str()));
             gateway.note(problem);
-            return Some(gateway);
         }
-    };
-    if !spec.addresses.is_empty() {
-        gateway.note("spec.addresses has no effect: the edge chooses the address".to_owned());
     }
-    let mut owners = vec![(document, spec.listeners)];
-    for set in references.all(GATEWAY_API, "ListenerSet") {
-        match set.spec::<Spec>() {
-            Ok(own) if !own.parent_ref.names(set, document) => {}
-            Ok(own) if spec.allowed_listeners.admits(set, document, "None", references) => {
-                owners.push((set, own.listeners));
+    references.finish(&mut review);
+    Some((gateway, review))
+}
+
+fn build<'d>(
+    (gateway, review): (&mut Gateway, &mut Review),
+    (document, spec): (&'d Document, &Spec),
+    context: &Context<'d>,
+    references: &References<'d>,
+) {
+    let mut owners = vec![(document, spec.listeners.as_slice())];
+    for (set, own) in &context.sets {
+        let own = match &**own {
+            Ok(own) if own.parent_ref.key(set) != key(document) => continue,
+            Ok(own) => own,
+            Err(problem) => {
+                gateway.note(problem.clone());
+                continue;
             }
-            Ok(_) => gateway.note(format!(
-                "{set} is not allowed; name its namespace in spec.allowedListeners of the Gateway"
-            )),
-            Err(problem) => gateway.note(problem),
-        }
+        };
+        let is_allowed = spec.allowed_listeners.admits(set, document, "None", references);
+        let refusal = (!is_allowed).then(|| {
+            let text =
+                format!("{set} is not allowed; name its namespace in spec.allowedListeners of the Gateway");
+            gateway.note(text.clone());
+            Fault::new("NotAllowed", text)
+        });
+        review.sets.push((references.uses(set).clone(), refusal));
+        owners.push((set, if is_allowed { &own.listeners } else { &[] }));
     }
-    let mut sections = Vec::new();
+    let mut parents = Vec::new();
     for (owner, listeners) in owners {
-        for (at, section) in listeners.iter().enumerate() {
-            let section = ListenerSpec::deserialize(section);
-            let section = section.map_err(|error| format!("spec.listeners[{at}] cannot be read: {error}"));
-            match section.and_then(|section| Ok((section.listener(owner, references)?, section))) {
-                Ok((mut listener, section)) => {
-                    // Without these checks, the listener would let in clients that the user wants to keep out.
-                    if spec.tls.is_some() && listener.protocol.ends_tls() {
-                        listener.problem = Some("the edge cannot apply spec.tls of the Gateway".to_owned());
-                    }
-                    gateway.add(listener);
-                    sections.push(Section { owner, spec: section });
-                }
-                Err(problem) => gateway.note(format!("{owner}: {problem}")),
-            }
-        }
+        let clients = |port| spec.tls.clients(port, document, references);
+        let sections = listeners
+            .iter()
+            .map(|one| Section::add(gateway, (owner, one), clients, references));
+        parents.push((owner, sections.collect::<Vec<_>>()));
     }
-    routes::attach(&mut gateway, &sections, references);
+    review.routes = routes::attach(gateway, &parents, context, references);
+    let sections = parents.into_iter().flat_map(|(_, sections)| sections);
+    review.listeners = sections.map(|section| section.review(gateway)).collect();
+    review.accepts_any_client = spec.tls.accepts_any_client();
+
+    let client = spec.tls.client(document, references);
+    let services = review.routes.iter().filter(|_| !context.targets.is_empty());
+    let services = services.flat_map(|route| route.backends.iter().map(|(_, service)| service));
+    (gateway.backend_tls, review.policies) =
+        backend_tls::apply(&services.collect(), &context.targets, &client, references);
+    review.unresolved = client.err();
+    let of_policies = review.policies.iter();
+    let of_policies =
+        of_policies.filter_map(|one| Some(format!("{}: {}", one.policy, one.refusal.as_ref()?.text)));
+    let of_client = review
+        .unresolved
+        .iter()
+        .map(|fault| format!("spec.tls.backend: {}", fault.text));
+    of_client
+        .chain(of_policies)
+        .for_each(|problem| gateway.note(problem));
     gateway.sort();
-    Some(gateway)
 }

@@ -47,10 +47,15 @@ impl Hostname {
         (!self.0.starts_with('*'), self.0.len())
     }
 
+    /// Whether a host belongs to both.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.matches(&other.0) || other.matches(&self.0)
+    }
+
     /// The hosts that belong to both.
     pub(super) fn intersection(&self, other: &Self) -> Option<Self> {
         let narrower = std::cmp::max_by_key(self, other, |name| name.exactness());
-        (self.matches(&narrower.0) && other.matches(&narrower.0)).then(|| narrower.clone())
+        self.overlaps(other).then(|| narrower.clone())
     }
 
     /// All names that match `host`, the most exact first. A host that is too long for the DNS matches only `*`.

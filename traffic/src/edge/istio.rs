@@ -8,8 +8,10 @@ use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
 
 use super::document::{Document, ISTIO};
+use super::references::{Index, References};
+use super::review::Review;
 use super::route::translate;
-use super::{Gateway, Hostname, KeyPair, Listener, Protocol};
+use super::{Authorities, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
 use crate::kinds::Routes;
 use crate::object::Kind;
 
@@ -52,26 +54,21 @@ struct Tls {
     others: BTreeMap<String, Value>,
 }
 
-/// None if no Gateway selects the ingress gateway. `documents` begin with the oldest.
-pub(super) fn gateway(documents: &[&Document]) -> Option<Gateway> {
-    let mut gateway = Gateway {
-        name: ServiceKey::parse(NAME).ok()?,
-        listeners: Vec::new(),
-        problems: Vec::new(),
-        labels: LABELS
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .into(),
-        is_of_istio: true,
-    };
-    for document in documents.iter().filter(|one| is_served(one)) {
+/// None if no Gateway selects the ingress gateway.
+pub(super) fn gateway(index: &Index<'_>) -> Option<(Gateway, Review)> {
+    let labels = LABELS.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let mut gateway = Gateway::new(ServiceKey::parse(NAME).ok()?, labels.into(), true);
+    let references = References::new(index);
+    for document in index.all(ISTIO, "Gateway").filter(|one| is_served(one)) {
+        references.uses(document);
         let mut problems = Vec::new();
         let spec = document.spec::<Spec>().map_err(|problem| problems.push(problem));
         if let Ok(spec) = spec {
-            let routes = routes(document, documents, &mut problems);
+            let routes = routes(document, &references, &mut problems);
             for server in &spec.servers {
                 for host in &server.hosts {
-                    match server.listener(host, document, documents, &routes) {
-                        Ok(listener) => gateway.add(listener),
+                    match server.listener(host, document, &references, &routes) {
+                        Ok(listener) => drop(gateway.add(listener)),
                         Err(problem) => problems.push(format!("{document}: {problem}")),
                     }
                 }
@@ -79,11 +76,13 @@ pub(super) fn gateway(documents: &[&Document]) -> Option<Gateway> {
         }
         problems.into_iter().for_each(|problem| gateway.note(problem));
     }
-    (!gateway.listeners.is_empty() || !gateway.problems.is_empty()).then_some(gateway)
+    let mut review = Review::default();
+    references.finish(&mut review);
+    (!gateway.listeners.is_empty() || !gateway.problems.is_empty()).then_some((gateway, review))
 }
 
 pub(super) fn is_served(document: &Document) -> bool {
-    let mut selector = document.value["spec"]["selector"]
+    let mut selector = document.value()["spec"]["selector"]
         .as_object()
         .into_iter()
         .flatten();
@@ -93,7 +92,10 @@ pub(super) fn is_served(document: &Document) -> bool {
 
 /// Whether a VirtualService names gateways, but none of `parents`.
 pub(super) fn names_only_others(service: &Document, parents: &[&Document]) -> bool {
-    let mut names = service.value["spec"]["gateways"].as_array().into_iter().flatten();
+    let mut names = service.value()["spec"]["gateways"]
+        .as_array()
+        .into_iter()
+        .flatten();
     let is_named = |parent: &&Document| parent.is(ISTIO, "Gateway") && spec_for(parent, service).is_some();
     names.any(|name| name != "mesh") && !parents.iter().any(is_named)
 }
@@ -101,17 +103,17 @@ pub(super) fn names_only_others(service: &Document, parents: &[&Document]) -> bo
 /// The VirtualServices that name `gateway`, each with its rules for it.
 fn routes<'d>(
     gateway: &Document,
-    documents: &[&'d Document],
+    references: &References<'d>,
     problems: &mut Vec<String>,
 ) -> Vec<(&'d Document, Routes)> {
-    let services = documents.iter().filter(|one| one.is(ISTIO, "VirtualService"));
+    let services = references.index.all(ISTIO, "VirtualService");
     let translated = services.filter_map(|service| {
         let spec = spec_for(gateway, service)?;
-        let routes = translate(service, Kind::VirtualService, &spec, problems)?;
+        let (routes, _) = translate(references.uses(service), Kind::VirtualService, &spec, problems)?;
         routes
             .callers
             .are_in(&ServiceKey::parse(NAME).ok()?.namespace)
-            .then_some((*service, routes))
+            .then_some((service, routes))
     });
     translated.collect()
 }
@@ -138,7 +140,7 @@ fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
         let names = object.as_object_mut()?.remove("gateways")?;
         Some(names.as_array()?.iter().filter_map(Value::as_str).any(is_gateway))
     };
-    let mut spec = service.value["spec"].clone();
+    let mut spec = service.value()["spec"].clone();
     take(&mut spec).filter(|is_named| *is_named)?;
     for field in ["http", "tcp", "tls"] {
         if let Some(rules) = spec.get_mut(field).and_then(Value::as_array_mut) {
@@ -168,7 +170,7 @@ impl Server {
         &self,
         host: &str,
         owner: &Document,
-        documents: &[&Document],
+        references: &References<'_>,
         routes: &[(&Document, Routes)],
     ) -> Result<Listener, String> {
         let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
@@ -201,8 +203,8 @@ impl Server {
         );
         listener.redirects = self.tls.https_redirect && protocol == Protocol::Http;
         if protocol.ends_tls() {
-            match self.key(documents) {
-                Ok(key) => listener.keys.push(key),
+            match self.tls(references) {
+                Ok(tls) => listener.tls = tls,
                 Err(problem) => listener.problem = Some(problem),
             }
         }
@@ -212,14 +214,14 @@ impl Server {
             named => service.namespace.as_str() == named,
         };
         for (service, routes) in routes.iter().filter(|(service, _)| is_allowed(service)) {
-            let named = service.value["spec"]["hosts"].as_array().into_iter().flatten();
+            let named = service.value()["spec"]["hosts"].as_array().into_iter().flatten();
             let named = named.filter_map(|name| Hostname::parse(name.as_str()?).ok()?.intersection(&hosts));
             attach(&mut listener, &named.collect::<Vec<_>>(), routes);
         }
         Ok(listener)
     }
 
-    fn key(&self, documents: &[&Document]) -> Result<KeyPair, String> {
+    fn tls(&self, references: &References<'_>) -> Result<ListenerTls, String> {
         // These can only be as strict as the edge is anyway.
         let is_harmless = |name: &str, value: &Value| name == "minProtocolVersion" && value != "TLSV1_3";
         if let Some((name, _)) = self
@@ -230,13 +232,21 @@ impl Server {
         {
             return Err(format!("the edge cannot apply tls.{name}"));
         }
-        match (self.tls.mode.as_deref(), &self.tls.credential_name) {
-            (Some("SIMPLE"), Some(name)) => KeyPair::find(documents, crate::policies::ROOT_NAMESPACE, name),
-            (Some("SIMPLE"), None) => {
-                Err("it has no certificate; name a Secret in tls.credentialName".to_owned())
-            }
-            _ => Err("the edge has only the TLS modes SIMPLE and PASSTHROUGH".to_owned()),
-        }
+        let is_mutual = match self.tls.mode.as_deref() {
+            Some("SIMPLE") => false,
+            Some("MUTUAL") => true,
+            _ => return Err("the edge has only the TLS modes SIMPLE, MUTUAL and PASSTHROUGH".to_owned()),
+        };
+        let name = self.tls.credential_name.as_ref();
+        let name = name.ok_or("it has no certificate; name a Secret in tls.credentialName")?;
+        let find = |name: &str| references.want("Secret", crate::policies::ROOT_NAMESPACE, name);
+        let secret = find(name)?;
+        let clients =
+            is_mutual.then(|| Authorities::read(&[find(&format!("{name}-cacert")).unwrap_or(secret)]));
+        Ok(ListenerTls {
+            keys: vec![KeyPair::read(secret)?],
+            clients: clients.transpose()?,
+        })
     }
 }
 

@@ -15,13 +15,13 @@ use crate::schema::valid_part;
 /// The rules of `document`, which has this `spec` for the edge. Its problems are added to `problems`.
 ///
 /// The rules of a route with a problem still match, and answer with an error. Otherwise a broader route would get their requests. None if
-/// the problem is in a condition.
+/// the problem is in a condition. The second value tells whether there is no problem.
 pub(super) fn translate(
     document: &Document,
     kind: Kind,
     spec: &Value,
     problems: &mut Vec<String>,
-) -> Option<Routes> {
+) -> Option<(Routes, bool)> {
     let metadata = json!({ "namespace": document.namespace.as_str(), "name": document.name });
     let (mut object, findings) = Object::read(kind, json!({ "metadata": metadata, "spec": spec })).ok()?;
     let found = findings
@@ -48,7 +48,7 @@ pub(super) fn translate(
             entry.backends = Arc::new([]);
         }
     }
-    Some(routes)
+    Some((routes, !findings.has_problems()))
 }
 
 pub(super) fn change_rules(entries: &mut [Entry], mut change: impl FnMut(&mut Rule)) {

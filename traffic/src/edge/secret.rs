@@ -1,51 +1,147 @@
-//! Certificates and keys in Secrets.
+//! Certificates and keys in Secrets and ConfigMaps.
 
 use std::fmt;
+use std::sync::Arc;
 
 use data_encoding::BASE64;
+use rustls::RootCertStore;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 
 use super::document::Document;
+use super::references::{Reference, References};
+use super::review::Fault;
 
-/// The content of a Secret of type `kubernetes.io/tls`. It is not checked yet.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyPair {
-    /// The name of the Secret.
-    pub secret: String,
-    /// The certificate and its issuers, as PEM.
-    pub chain: Vec<u8>,
-    /// The private key, as PEM.
-    pub key: Vec<u8>,
+/// A certificate with its issuers and its key. An expired one is served, because its clients can tell the cause better than a closed port does.
+#[derive(Clone)]
+pub struct KeyPair(pub Arc<CertifiedKey>);
+
+/// The certificates of authorities, each in DER. There is at least one.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Authorities(Arc<[Vec<u8>]>);
+
+impl KeyPair {
+    /// Reads a Secret of type `kubernetes.io/tls`. An error says why it cannot be used.
+    pub(super) fn read(secret: &Document) -> Result<Self, String> {
+        Arc::unwrap_or_clone(secret.derived(Self::check))
+    }
+
+    fn check(secret: &Document) -> Result<Self, String> {
+        let name = format!("the Secret {}/{}", secret.namespace, secret.name);
+        let chain = certificates(secret, "tls.crt")?;
+        let key = PrivateKeyDer::from_pem_slice(&entry(secret, "tls.key")?)
+            .map_err(|_| format!("tls.key of {name} is not a private key in PEM without a password"))?;
+        let certified = CertifiedKey::from_der(chain, key, &default_provider());
+        certified.map(|key| Self(Arc::new(key))).map_err(|error| {
+            format!("{name} cannot be used ({error}); its key must belong to its first certificate")
+        })
+    }
+
+    /// The pair that `owner` names. `invalid` is the reason of all faults but a missing grant.
+    pub(super) fn resolve(
+        owner: &Document,
+        reference: &Reference,
+        references: &References<'_>,
+        invalid: &'static str,
+    ) -> Result<Self, Fault> {
+        if !reference.is_of("Secret") {
+            return Err(Fault::new(invalid, "a certificate must be in a Secret"));
+        }
+        let secret = references.resolve(owner, ("Secret", reference), invalid)?;
+        Self::read(secret).map_err(|text| Fault::new(invalid, text))
+    }
+}
+
+impl Authorities {
+    /// Reads `ca.crt` of each of `documents`.
+    pub(super) fn read(documents: &[&Document]) -> Result<Self, String> {
+        let mut all = Vec::new();
+        for document in documents {
+            for certificate in certificates(document, "ca.crt")? {
+                all.push(certificate.to_vec());
+                let added = RootCertStore::empty().add(certificate);
+                added.map_err(|error| format!("ca.crt of {document} cannot be used: {error}"))?;
+            }
+        }
+        match all.is_empty() {
+            true => Err("caCertificateRefs names no ConfigMap".to_owned()),
+            false => Ok(Self(all.into())),
+        }
+    }
+
+    /// The authorities that `owner` names. `other_kind` is the reason if one is not in a ConfigMap.
+    pub(super) fn resolve(
+        owner: &Document,
+        named: &[Reference],
+        references: &References<'_>,
+        other_kind: &'static str,
+    ) -> Result<Self, Fault> {
+        const INVALID: &str = "InvalidCACertificateRef";
+        let found = named.iter().map(|reference| match reference.is_of("ConfigMap") {
+            true => references.resolve(owner, ("ConfigMap", reference), INVALID),
+            false => Err(Fault::new(
+                other_kind,
+                "caCertificateRefs may name only ConfigMaps",
+            )),
+        });
+        Self::read(&found.collect::<Result<Vec<_>, _>>()?).map_err(|text| Fault::new(INVALID, text))
+    }
+
+    /// The certificates as roots of trust.
+    #[must_use]
+    pub fn roots(&self) -> RootCertStore {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.0.iter().map(|der| CertificateDer::from(der.as_slice())));
+        roots
+    }
+}
+
+fn certificates(document: &Document, key: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&entry(document, key)?).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.ok_or_else(|| format!("{key} of {} is not a certificate in PEM", described(document)))
+}
+
+fn entry(document: &Document, key: &str) -> Result<Vec<u8>, String> {
+    let (value, name) = (document.parse(), described(document));
+    match (value["stringData"][key].as_str(), value["data"][key].as_str()) {
+        (Some(text), _) => Ok(text.into()),
+        (None, Some(text)) if document.kind == "ConfigMap" => Ok(text.into()),
+        (None, Some(text)) => {
+            // `base64` breaks its output into lines.
+            let text: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
+            let decoded = BASE64.decode(&text);
+            decoded.map_err(|_| format!("{key} of {name} is not base64; put PEM text under `stringData`"))
+        }
+        (None, None) => Err(format!("{name} has no {key}")),
+    }
+}
+
+fn described(document: &Document) -> String {
+    format!("the {} {}/{}", document.kind, document.namespace, document.name)
+}
+
+/// The key belongs to the certificate, so the certificates decide.
+impl PartialEq for KeyPair {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0.cert == other.0.cert
+    }
+}
+
+impl Eq for KeyPair {}
+
+impl std::hash::Hash for KeyPair {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        // A certificate ends with its signature.
+        let first = self.0.cert.first();
+        first.and_then(|der| der.last_chunk::<16>()).hash(state);
+    }
 }
 
 impl fmt::Debug for KeyPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.secret)
-    }
-}
-
-impl KeyPair {
-    /// Reads the Secret `namespace/name`. An error says why it cannot be used.
-    pub(super) fn find(documents: &[&Document], namespace: &str, name: &str) -> Result<Self, String> {
-        let secret = format!("{namespace}/{name}");
-        let is_named = |one: &&&Document| {
-            one.is("", "Secret") && one.namespace.as_str() == namespace && one.name == name
-        };
-        let found = documents.iter().find(is_named);
-        let value = &found
-            .ok_or_else(|| format!("the Secret {secret} does not exist"))?
-            .value;
-        let read = |key: &str| match (value["stringData"][key].as_str(), value["data"][key].as_str()) {
-            (Some(text), _) => Ok(text.as_bytes().to_vec()),
-            (None, Some(text)) => {
-                // `base64` breaks its output into lines.
-                let text: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
-                BASE64.decode(&text).map_err(|_| {
-                    format!("{key} of the Secret {secret} is not base64; put PEM text under `stringData`")
-                })
-            }
-            (None, None) => Err(format!("the Secret {secret} has no {key}")),
-        };
-        let (chain, key) = (read("tls.crt")?, read("tls.key")?);
-        Ok(Self { secret, chain, key })
+        f.debug_struct("KeyPair").finish_non_exhaustive()
     }
 }

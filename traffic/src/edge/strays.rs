@@ -1,6 +1,7 @@
 //! Objects that no Gateway of the edge concerns. A typing error is the usual cause.
 
 use super::document::{Document, GATEWAY_API, ISTIO};
+use super::references::Index;
 use super::{gateway_api, istio};
 
 /// The Gateways that the edge does not serve, and the routes that name no Gateway at all, each as a sentence.
@@ -8,14 +9,13 @@ use super::{gateway_api, istio};
 pub fn strays(documents: &[Document]) -> Vec<String> {
     let is_parent = |one: &&Document| matches!(one.kind, "Gateway" | "ListenerSet");
     let parents: Vec<&Document> = documents.iter().filter(is_parent).collect();
+    let index = Index::new(&documents.iter().collect::<Vec<_>>());
     let reason = |one: &Document| match (one.group, one.kind) {
-        (GATEWAY_API, "Gateway") if !gateway_api::is_served(one) => {
+        (GATEWAY_API, "Gateway") if !gateway_api::is_served(one, &index) => {
             Some("its gatewayClassName is not tombolo")
         }
         (ISTIO, "Gateway") if !istio::is_served(one) => Some("its selector is not `istio: ingressgateway`"),
-        (GATEWAY_API, kind)
-            if kind.ends_with("Route") && !parents.iter().any(|parent| gateway_api::names(one, parent)) =>
-        {
+        (GATEWAY_API, kind) if kind.ends_with("Route") && !gateway_api::has_parent(one, &index) => {
             Some("no Gateway has the namespace and the name in its parentRefs")
         }
         (ISTIO, "VirtualService") if istio::names_only_others(one, &parents) => {

@@ -71,7 +71,9 @@ impl SnapshotFeed {
         feed
     }
 
-    fn subscribe(
+    /// Like [`start`](Self::start). It begins with the snapshot that an earlier process has `stored`.
+    #[must_use]
+    pub fn subscribe(
         agent: &AgentConnection,
         cluster: ClusterId,
         interest: &Interest,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
@@ -18,8 +18,8 @@ const BULK: u64 = 32 * 1024 * 1024;
 const CONCURRENT: usize = 32;
 
 /// A client that keeps its connection.
-struct Caller {
-    stream: TcpStream,
+struct Caller<S = TcpStream> {
+    stream: S,
     answer: Answer,
     buffer: Vec<u8>,
     tag: u64,
@@ -35,14 +35,20 @@ impl Caller {
 
     fn of(stream: TcpStream, number: u64) -> Result<Caller> {
         stream.set_nodelay(true)?;
+        Ok(Caller::over(stream, number))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
+    fn over(stream: S, number: u64) -> Self {
         let answer = Answer::new();
         let buffer = vec![0; 2 * answer.len()];
-        Ok(Caller {
+        Caller {
             stream,
             answer,
             buffer,
             tag: number << 32,
-        })
+        }
     }
 
     async fn call(&mut self, wants: RequestKind) -> Result<()> {
@@ -65,10 +71,28 @@ impl Caller {
     }
 }
 
-impl Client for Caller {
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Client for Caller<S> {
     async fn ask(&mut self) -> Result<()> {
         self.call(RequestKind::Call).await
     }
+}
+
+/// Measures calls by `clients` that keep the connections from `connect`.
+pub(in crate::gateway) async fn calls_over<S, F>(
+    connect: impl Fn() -> F,
+    clients: usize,
+    turn: Duration,
+) -> Result<Seen>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = Result<S>>,
+{
+    let connect = &connect;
+    run_clients(clients, turn, |number| async move {
+        let mut caller = Caller::over(connect().await?, number);
+        caller.ask().await.map(|()| caller)
+    })
+    .await
 }
 
 /// A client that keeps its connection and asks for large answers.

@@ -106,7 +106,7 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
     }
 }
 
-/// Mistakes in the Gateways of Tombolo's class and in their routes. The edge checks certificates and backends when it runs.
+/// Mistakes in the Gateways of Tombolo's class and in their routes. The edge checks backends when it runs.
 fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
     let documents: Vec<Document> = manifests.edge.values().cloned().collect();
     if !documents.iter().any(Document::is_own_gateway) {

@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tombolo_clusterset::ClusterId;
-use tombolo_sidecar::edge::{GATEWAYS_PATH, GatewayReport};
+use tombolo_install::shell::admin::{EDGE_CONTROLLER_PORT, edge_controllers};
+use tombolo_install::shell::cluster::Cluster;
+use tombolo_traffic::edge::report::{GATEWAYS_PATH, GatewayReport};
 
-use crate::args::Target;
-use crate::operator::admin;
+use crate::args::{Clusters, Target};
+use crate::operator::admin::{self, Admin};
 use crate::output::{print, table, warn};
 use crate::up::{ClusterAddresses, Layout};
 
@@ -25,7 +27,54 @@ struct GatewayItem {
     gateway: GatewayReport,
 }
 
-pub(crate) async fn run(target: &Target, only: Option<&ClusterId>) -> Result<()> {
+/// `/state` of an edge controller.
+#[derive(Debug, Deserialize)]
+struct State {
+    cluster: String,
+    leader: bool,
+}
+
+pub(crate) async fn run(target: &Target, only: Option<&ClusterId>, clusters: &Clusters) -> Result<()> {
+    let mut items = Vec::new();
+    if clusters.contexts.is_empty() {
+        items = of_this_machine(target, only).await?;
+    }
+    for context in &clusters.contexts {
+        items.extend(of_context(context, clusters).await?);
+    }
+    items.retain(|item| only.is_none_or(|only| only.as_str() == item.cluster));
+    print(target.output, "gateways", &Listing { items }, text)
+}
+
+/// Asks the edge controller. The leader also knows why objects could not be written.
+async fn of_context(context: &str, args: &Clusters) -> Result<Vec<GatewayItem>> {
+    let (cluster, system) = (
+        Cluster::connect(context, args.kubeconfig.as_deref()).await?,
+        &args.tombolo_namespace,
+    );
+    let mut best = None;
+    for pod in edge_controllers(&cluster, system).await? {
+        let admin = Admin::pod(&cluster, system, &pod, EDGE_CONTROLLER_PORT);
+        let state: State = admin
+            .json("/state")
+            .await
+            .with_context(|| format!("cannot ask {system}/{pod}"))?;
+        if state.leader || best.is_none() {
+            best = Some((state.cluster, admin));
+        }
+    }
+    let (cluster, admin) = best.with_context(|| {
+        format!("no edge controller is ready in {system} of {context}; `tombolo upgrade --context {context} --edge` installs it")
+    })?;
+    let gateways: Vec<GatewayReport> = admin.json(GATEWAYS_PATH).await?;
+    let item = |gateway| GatewayItem {
+        cluster: cluster.clone(),
+        gateway,
+    };
+    Ok(gateways.into_iter().map(item).collect())
+}
+
+async fn of_this_machine(target: &Target, only: Option<&ClusterId>) -> Result<Vec<GatewayItem>> {
     let clusters = Layout::new(&target.data_dir).clusters().into_iter();
     let clusters = clusters.filter(|(name, _)| only.is_none_or(|only| only.as_str() == name));
     let edges = clusters
@@ -48,7 +97,7 @@ pub(crate) async fn run(target: &Target, only: Option<&ClusterId>) -> Result<()>
         has_answer,
         "no edge answers; `tombolo up` starts one for each cluster whose cluster.toml has [edge]"
     );
-    print(target.output, "gateways", &Listing { items }, text)
+    Ok(items)
 }
 
 /// Asks the edge with this admin address.
@@ -65,14 +114,14 @@ fn text(listing: &Listing) -> String {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         let mut note = |text: String| problems.push([cluster.clone(), name.clone(), text]);
         for listener in &gateway.listeners {
-            let address = listener.address.filter(|_| listener.problem.is_none());
+            let address = listener.address.clone().filter(|_| listener.problem.is_none());
             rows.push([
                 cluster.clone(),
                 name.clone(),
                 listener.name.clone(),
                 format!("{}/{}", listener.port, listener.protocol),
                 listener.hostname.clone(),
-                address.map_or_else(|| "-".to_owned(), |address| address.to_string()),
+                address.unwrap_or_else(|| "-".to_owned()),
                 listener.routes.to_string(),
             ]);
             if let Some(problem) = &listener.problem {

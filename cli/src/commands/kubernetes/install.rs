@@ -6,7 +6,8 @@ use serde_json::json;
 use tombolo_install::objects::{installer_objects, objects};
 use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
-    AGENT, CAPTURE_PROBE, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission, Scope,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission,
+    Scope,
 };
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::dns;
@@ -112,12 +113,14 @@ fn explain(target: &Target) -> Result<()> {
     };
     let agent = AGENT.iter().map(row("agent"));
     let rows: Vec<Row> = agent
+        .chain(EDGE.iter().map(row("edge controller")))
         .chain(
             INSTALLER
                 .iter()
                 .chain(MESH_INSTALLER)
                 .chain(CAPTURE_PROBE)
                 .chain(NODE_AGENT_INSTALLER)
+                .chain(EDGE_INSTALLER)
                 .map(row("installer")),
         )
         .collect();

@@ -48,6 +48,7 @@ fn flag_values(flags: &InstallFlags) -> Value {
         network,
         mesh,
         istio_kinds,
+        edge,
         node_agent,
     } = flags;
     let mut values = serde_json::Map::new();
@@ -63,6 +64,7 @@ fn flag_values(flags: &InstallFlags) -> Value {
     for (is_set, key) in [
         (mesh, "enabled"),
         (istio_kinds, "istioKinds"),
+        (edge, "edge"),
         (node_agent, "nodeAgent"),
     ] {
         if *is_set {

@@ -2,11 +2,13 @@
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding, RoleRef, Subject};
+use tombolo_kubernetes::api::well_known::EDGE_CONTROLLER;
 
 use super::{Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
-    AGENT, CAPTURE_PROBE, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission, Scope,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission,
+    Scope,
 };
 
 /// ServiceAccount of the pods.
@@ -18,6 +20,11 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 /// ServiceAccount, roles and bindings of the agent.
 pub(super) fn agent(namespace: &str) -> Vec<Object> {
     account_with_permissions(namespace, AGENT_ACCOUNT, AGENT)
+}
+
+/// The same for the edge controller.
+pub(super) fn edge(namespace: &str) -> Vec<Object> {
+    account_with_permissions(namespace, EDGE_CONTROLLER, EDGE)
 }
 
 /// A ServiceAccount that may run `join`, `upgrade` and `leave`. An administrator applies it once.
@@ -36,6 +43,7 @@ pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
         .chain(AGENT)
         .chain(mesh)
         .chain(node_agent)
+        .chain(EDGE.iter().chain(EDGE_INSTALLER).filter(|_| options.edge))
         .copied()
         .collect();
     all.extend(account_with_permissions(

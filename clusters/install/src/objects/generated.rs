@@ -26,6 +26,7 @@ const NODE_AGENT: &str = "if .Values.mesh.nodeAgent";
 pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
     let namespace = documents([&restricted_namespace(NAMESPACE)])?;
     let rbac = documents(&access::agent(NAMESPACE))?;
+    let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
     let with_istio_kinds = |node_agent| -> Result<String, Error> {
         Ok(variants(
             ISTIO_KINDS,
@@ -37,7 +38,7 @@ pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
         ("_generated.tpl", definitions()?),
         ("istio-kinds.yaml", istio_kinds()?),
         ("namespace.yaml", block("if .Values.createNamespace", &namespace)),
-        ("rbac.yaml", format!("{RBAC_HEADER}{rbac}")),
+        ("rbac.yaml", format!("{RBAC_HEADER}{rbac}{of_edge}")),
         (
             "sidecars.yaml",
             variants(NODE_AGENT, &with_istio_kinds(false)?, &with_istio_kinds(true)?),

@@ -1,4 +1,4 @@
-//! Renders the hand-written templates of `clusters/chart` as Helm does: configuration, Services, NetworkPolicy, Deployment and node agent.
+//! Renders the hand-written templates of `clusters/chart` as Helm does: configuration, Services, NetworkPolicy, Deployment, node agent and edge.
 
 mod functions;
 
@@ -31,6 +31,7 @@ pub(super) const SERVICES: File = template_file!("services.yaml");
 pub(super) const NETWORK_POLICY: File = template_file!("networkpolicy.yaml");
 pub(super) const DEPLOYMENT: File = template_file!("deployment.yaml");
 pub(super) const NODE_AGENT: File = template_file!("node-agent.yaml");
+pub(super) const EDGE: File = template_file!("edge.yaml");
 
 /// What the templates can `include`.
 static DEFINITIONS: LazyLock<gotmpl::Result<Template>> = LazyLock::new(|| {
@@ -148,6 +149,7 @@ fn values(options: &InstallOptions) -> Value {
         "mesh": {
             "enabled": options.mesh,
             "istioKinds": options.istio_kinds,
+            "edge": options.edge,
             "nodeAgent": options.node_agent.is_some(),
             "networkNamespaces": options.node_agent,
         },

@@ -540,6 +540,7 @@ fn every_installed_object_can_be_deleted() {
         .iter()
         .chain(&policy_names(DEFAULT_NAMESPACE))
         .chain(&node_agent_names(DEFAULT_NAMESPACE))
+        .chain(&edge_names(DEFAULT_NAMESPACE))
         .map(ToString::to_string)
         .collect();
     let token = "join: {token: '', brokers: []}";
@@ -547,7 +548,7 @@ fn every_installed_object_can_be_deleted() {
     let all = [
         token,
         internal,
-        "mesh: {enabled: true, istioKinds: true, nodeAgent: true}",
+        "mesh: {enabled: true, istioKinds: true, nodeAgent: true, edge: true}",
     ]
     .map(rendered);
     for object in all.iter().flatten().chain(&rendered_with_webhook()) {

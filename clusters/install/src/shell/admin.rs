@@ -29,6 +29,9 @@ pub const DNS_ADMIN_PORT: u16 = 7432;
 /// The port at which it answers queries.
 pub const DNS_PORT: u16 = 5353;
 
+/// The admin port of the edge controller.
+pub const EDGE_CONTROLLER_PORT: u16 = 7472;
+
 /// One of Tombolo's own pods.
 #[derive(Debug, Clone)]
 pub struct SystemPod {
@@ -89,6 +92,28 @@ pub async fn system_pods(cluster: &Cluster, namespace: &Namespace) -> Result<Vec
     }
     pods.sort_by_key(|pod| !pod.is_ready);
     Ok(pods)
+}
+
+/// The names of the ready pods of the edge controller.
+///
+/// # Errors
+/// If they cannot be listed.
+pub async fn edge_controllers(cluster: &Cluster, namespace: &Namespace) -> Result<Vec<String>, Error> {
+    let labels = ListParams::default()
+        .labels("app.kubernetes.io/name=tombolo,app.kubernetes.io/component=edge-controller");
+    let ready = |pod: Pod| {
+        pod.metadata
+            .name
+            .clone()
+            .filter(|_| pod_state(&pod) == PodState::Ready && !is_ending(&pod))
+    };
+    let pods = list::all(
+        &Api::namespaced(cluster.client(), namespace.as_str()),
+        labels,
+        ready,
+    )
+    .await;
+    pods.map_err(|error| Error::api(format!("list the pods of {namespace}"), &error))
 }
 
 /// A connection to `port` of a pod.

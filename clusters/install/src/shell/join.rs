@@ -16,8 +16,8 @@ use super::events::last_warning;
 use super::leave::remove_leaving_annotation;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
-use super::survey::Survey;
-use super::{apply, capture, dns, installed_namespace, node_agent};
+use super::survey::{self, Survey};
+use super::{apply, capture, dns, edge, installed_namespace, node_agent};
 use crate::certificate::WebhookCertificate;
 use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS};
 use crate::istio::Presence;
@@ -26,6 +26,7 @@ use crate::objects::{
     options_config_map, policy_names,
 };
 use crate::options::{GatewayService, InstallOptions};
+use crate::permissions::required_for_edge;
 use crate::preflight::{self, Finding, MemberRanges, Verdict};
 use crate::probe_pod::ProbeRequest;
 use crate::values::{stored_cluster_id, stored_mesh};
@@ -144,6 +145,9 @@ pub async fn join(
         }
         unneeded.extend(agents);
     }
+    if !options.edge && survey.helm_release.is_none() {
+        unneeded.extend(edge::installed_objects(cluster, options.namespace.as_str()).await?);
+    }
     for definition in absent_istio_definitions(options, survey) {
         let change = apply::create_definition(cluster, definition, request.dry_run).await?;
         progress.object(definition, change);
@@ -175,6 +179,9 @@ pub async fn join(
     wait_for_rollout(cluster, own_namespace, request.within, progress).await?;
     if options.node_agent.is_some() {
         node_agent::wait(cluster, own_namespace, request.within, progress).await?;
+    }
+    if options.edge {
+        edge::wait(cluster, own_namespace, request.within, progress).await?;
     }
     wait_for_load_balancer(cluster, options, progress).await?;
     if options.dns.hook && !report.dns_by_hand {
@@ -237,6 +244,15 @@ async fn with_webhook(
 
 /// Runs the checks that can fail. The check of the brokers needs a pod and runs only if all others pass.
 async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Result<Vec<Finding>, Error> {
+    let mut missing = Vec::new();
+    if request.options.edge {
+        // These are many, so the survey does not ask for them in advance.
+        missing = survey::missing(cluster, request.options.namespace.as_str(), required_for_edge()).await?;
+    }
+    let survey = &Survey {
+        missing: [survey.missing.clone(), missing].concat(),
+        ..survey.clone()
+    };
     let mut findings = survey.findings(&request.options, &request.members);
     let Some(join) = &request.options.join else {
         return Ok(findings);

@@ -27,7 +27,7 @@ use super::error::{Error, is_absent, watch_failed};
 use super::pods::{run_pod, unique_suffix};
 use super::progress::{Change, Progress};
 use super::upgrade::stored_options;
-use super::{apply, definitions, derived, dns, installed_namespace, node_agent};
+use super::{apply, definitions, derived, dns, edge, installed_namespace, node_agent};
 use crate::brokers;
 use crate::leave_plan::{self, Installed};
 use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds};
@@ -104,7 +104,8 @@ pub async fn leave(
         purged.extend(crds());
         purged.extend(definitions::own_of_istio_kinds(cluster).await?);
     }
-    let mut plan = node_agent::installed_objects(cluster, own_namespace).await?;
+    let mut plan = edge::installed_objects(cluster, own_namespace).await?;
+    plan.extend(node_agent::installed_objects(cluster, own_namespace).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
     if request.dry_run {
         report.dns_by_hand = dns::unhook(cluster, true, progress).await?;

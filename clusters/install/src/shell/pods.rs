@@ -242,7 +242,7 @@ fn images(spec: Option<&PodSpec>) -> Vec<String> {
 }
 
 /// Whether all replicas have the current template and are available.
-fn is_rolled_out(deployment: &Deployment) -> bool {
+pub(super) fn is_rolled_out(deployment: &Deployment) -> bool {
     let wanted = deployment
         .spec
         .as_ref()

@@ -215,7 +215,7 @@ pub async fn ranges_of(cluster: &Cluster) -> Result<Ranges, Error> {
 }
 
 /// The permissions among `required` that the current user does not have.
-async fn missing(
+pub(super) async fn missing(
     cluster: &Cluster,
     namespace: &str,
     required: Vec<AccessReview>,

@@ -64,6 +64,12 @@ pub const LEAVING: &str = "tombolo.io/leaving";
 pub const GATEWAY_SERVICE: &str = "tombolo-gateway";
 /// The Lease for leader election.
 pub const LEASE: &str = "tombolo-agent";
+
+/// The name of the edge controller's Deployment, Service, account, Secret and Lease.
+pub const EDGE_CONTROLLER: &str = "tombolo-edge";
+
+/// The label `app.kubernetes.io/managed-by` of the objects that it creates, and its field manager.
+pub const EDGE_MANAGER: &str = "edge.tombolo.io";
 /// The ConfigMap with released gateway ports that are in quarantine.
 pub const RELEASED_PORTS: &str = "tombolo-released-ports";
 /// The ConfigMap with the stored state of the clusterset. The names of those with its exports begin with it.

@@ -6,11 +6,12 @@ use kube::core::{ApiResource, DynamicObject};
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_discovery::manifest::{Change, PolicyManifest};
+use tombolo_traffic::edge::is_only_for_gateways;
 use tombolo_traffic::{Kind, ObjectName};
 
 use super::store::{ObjectChange, ObjectId, Store};
 use super::{Cache, Effects, WorkItem};
-use crate::desired::policy_status::PolicyState;
+use crate::desired::policy_status::{CONTROLLER, PolicyState};
 use crate::observe::{self, InvalidObject};
 
 /// A cached policy.
@@ -23,6 +24,13 @@ pub struct CachedPolicy {
 }
 
 impl CachedPolicy {
+    /// None for a route that names only gateways, unless its status still has an entry of the mesh.
+    fn of_mesh(kind: Kind, policy: &DynamicObject) -> Option<Self> {
+        let mut entries = policy.data["status"]["parents"].as_array().into_iter().flatten();
+        let has_entry = entries.any(|entry| entry["controllerName"] == CONTROLLER);
+        (has_entry || !is_only_for_gateways(kind, &policy.data["spec"])).then(|| Self::read(kind, policy))
+    }
+
     /// Parses a policy of `kind`.
     #[must_use]
     pub fn read(kind: Kind, policy: &DynamicObject) -> Self {
@@ -103,7 +111,7 @@ impl Cache {
         let Some(store) = self.policies.get_mut(&kind) else {
             return;
         };
-        let changed = store.apply_event(event, |policy| Some(CachedPolicy::read(kind, policy)));
+        let changed = store.apply_event(event, |policy| CachedPolicy::of_mesh(kind, policy));
         for changed in &changed {
             self.policy_changed(kind, changed, effects);
         }
@@ -120,7 +128,7 @@ impl Cache {
 
     /// Stores a policy whose status this process wrote.
     pub fn policy_written(&mut self, kind: Kind, policy: &DynamicObject, effects: &mut Effects) {
-        let read = |policy: &DynamicObject| Some(CachedPolicy::read(kind, policy));
+        let read = |policy: &DynamicObject| CachedPolicy::of_mesh(kind, policy);
         let store = self.policies.get_mut(&kind);
         if let Some(changed) = store.and_then(|store| store.insert_written(policy, read)) {
             self.policy_changed(kind, &changed, effects);

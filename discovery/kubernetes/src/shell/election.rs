@@ -7,6 +7,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::PostParams;
 use kube::{Api, Client};
+use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tombolo_clusterset::Namespace;
@@ -14,7 +15,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_discovery::platform::View;
 
-use crate::api::well_known::{FIELD_MANAGER, LEASE};
+use crate::api::well_known::FIELD_MANAGER;
 use crate::leader::{Election, LEASE_DURATION, LeaseRecord, LeaseWrite, RETRY_PERIOD};
 
 /// Timeout for reading and writing the Lease. It is shorter than the retry period, so that a slow API server does not make
@@ -33,9 +34,47 @@ pub(super) struct LeaderStatus {
 /// Changes with each renewal.
 pub(super) type LeaderWatch = watch::Receiver<LeaderStatus>;
 
+/// Whether a replica without an agent leads.
+#[derive(Debug, Clone)]
+pub struct Leadership(LeaderWatch);
+
+/// Lets `pod` compete for the Lease with this namespace and name, while the future runs. That ends when `shutdown` drains.
+pub fn elect(
+    client: Client,
+    lease: (&Namespace, &'static str),
+    pod: &str,
+    seams: &Seams,
+    shutdown: Shutdown,
+) -> (Leadership, impl Future<Output = ()> + use<>) {
+    let (candidate, status) = Candidate::new(client, lease, pod, seams.clone());
+    (Leadership(status), candidate.run(None, shutdown))
+}
+
+impl Leadership {
+    /// Whether it leads now.
+    #[must_use]
+    pub fn now(&self) -> bool {
+        self.0.borrow().until.is_some()
+    }
+
+    /// Resolves when [`Self::now`] is no longer `leads`.
+    pub async fn differs_from(&mut self, leads: bool) {
+        if self
+            .0
+            .wait_for(|status| status.until.is_some() != leads)
+            .await
+            .is_err()
+        {
+            // The process is being stopped.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 /// Takes part in the election for this replica.
 pub(super) struct Candidate {
     leases: Api<Lease>,
+    lease: &'static str,
     election: Election,
     seams: Seams,
     status: watch::Sender<LeaderStatus>,
@@ -45,16 +84,19 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// A candidate in the namespace `system`.
+    /// A candidate for the Lease with this namespace and name.
     pub(super) fn new(
         client: Client,
-        system: &Namespace,
-        election: Election,
+        (system, lease): (&Namespace, &'static str),
+        pod: &str,
         seams: Seams,
     ) -> (Self, LeaderWatch) {
+        // The random part is unique for each process, so that a process never takes another one's Lease for its own.
+        let election = Election::new(pod, &format!("{:016x}", seams.entropy.rng().random::<u64>()));
         let (status, receiver) = watch::channel(LeaderStatus::default());
         let candidate = Self {
             leases: Api::namespaced(client, system.as_str()),
+            lease,
             election,
             seams,
             status,
@@ -65,8 +107,8 @@ impl Candidate {
     }
 
     /// Takes part until `shutdown` drains, then releases the Lease. `view` shows whether the agent can reach a broker.
-    pub(super) async fn run(mut self, view: watch::Receiver<Option<Arc<View>>>, shutdown: Shutdown) {
-        self.view = Some(view);
+    pub(super) async fn run(mut self, view: Option<watch::Receiver<Option<Arc<View>>>>, shutdown: Shutdown) {
+        self.view = view;
         loop {
             tokio::select! {
                 () = shutdown.drain() => break,
@@ -116,10 +158,10 @@ impl Candidate {
         };
         match error {
             Some(error) if !std::mem::replace(&mut self.failing, true) => {
-                tracing::warn!(error, "cannot read or renew the lease {LEASE}; retrying");
+                tracing::warn!(error, "cannot read or renew the lease {}; retrying", self.lease);
             }
             None if std::mem::take(&mut self.failing) => {
-                tracing::info!("the lease {LEASE} can be read and renewed again")
+                tracing::info!("the lease {} can be read and renewed again", self.lease)
             }
             _ => {}
         }
@@ -127,7 +169,7 @@ impl Candidate {
     }
 
     async fn try_read_and_renew(&mut self) -> Result<(), kube::Error> {
-        let lease = self.leases.get_opt(LEASE).await?;
+        let lease = self.leases.get_opt(self.lease).await?;
         let now = self.seams.clock.now().into_std();
         self.election.observe(lease.as_ref().map(record), now);
         let yields = self.election.should_yield(self.broker_reachable(), now);
@@ -216,7 +258,7 @@ impl Candidate {
         };
         let lease = Lease {
             metadata: ObjectMeta {
-                name: Some(LEASE.to_owned()),
+                name: Some(self.lease.to_owned()),
                 resource_version: resource_version.clone(),
                 ..ObjectMeta::default()
             },
@@ -224,7 +266,7 @@ impl Candidate {
         };
         match resource_version {
             None => self.leases.create(&params, &lease).await,
-            Some(_) => self.leases.replace(LEASE, &params, &lease).await,
+            Some(_) => self.leases.replace(self.lease, &params, &lease).await,
         }
     }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kube::Client;
 use prometheus_client::registry::Registry;
-use rand::Rng;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::mesh::TOKEN_AUDIENCE;
 use tombolo_daemon::admin::{self, Admin};
 use tombolo_daemon::ready::Readiness;
 use tombolo_daemon::seam::Seams;
@@ -32,8 +32,8 @@ use super::own_problems::OwnProblems;
 use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
 use super::{events, hostnames, watches};
+use crate::api::well_known::LEASE;
 use crate::desired::OwnPod;
-use crate::leader::Election;
 use crate::reconciler::{Reconciler, ReconcilerConfig};
 
 /// Timeout for connecting to the API server.
@@ -170,13 +170,12 @@ impl Kubernetes {
         let PlatformSection::Kubernetes(section) = config.section.platform.clone() else {
             return Err(PrepareError::NotKubernetes);
         };
-        // The random part is unique for each process, so that a process never takes another one's Lease for its own.
-        let election = Election::new(
+        let (mut candidate, leader_watch) = Candidate::new(
+            client.clone(),
+            (&section.system_namespace, LEASE),
             &pod.name,
-            &format!("{:016x}", seams.entropy.rng().random::<u64>()),
+            seams.clone(),
         );
-        let (mut candidate, leader_watch) =
-            Candidate::new(client.clone(), &section.system_namespace, election, seams.clone());
 
         let readiness = Readiness::new();
         let blocker = readiness.block("identity");
@@ -206,7 +205,7 @@ impl Kubernetes {
         blocker.mark_ready();
         Ok(Self {
             section,
-            tokens: Arc::new(TokenReviews::new(client.clone(), seams.clone())),
+            tokens: Arc::new(TokenReviews::new(client.clone(), TOKEN_AUDIENCE, seams.clone())),
             client,
             pod,
             tunnels,
@@ -296,7 +295,7 @@ impl Platform for Kubernetes {
                 };
                 tasks.spawn(name_check::run(resolver, reports, seams.clock.clone()));
             }
-            let election = tokio::spawn(candidate.run(view.clone(), shutdown.clone()));
+            let election = tokio::spawn(candidate.run(Some(view.clone()), shutdown.clone()));
 
             let config = ReconcilerConfig {
                 system: system.clone(),

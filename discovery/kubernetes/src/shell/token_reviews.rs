@@ -9,7 +9,6 @@ use kube::{Api, Client};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use tombolo_clusterset::mesh::TOKEN_AUDIENCE;
 use tombolo_daemon::seam::Seams;
 use tombolo_discovery::shell::platform::{PodIdentity, PodTokens};
 
@@ -26,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Checks tokens with TokenReviews.
 pub struct TokenReviews {
     client: Client,
+    audience: &'static str,
     seams: Seams,
     answers: Mutex<Answers>,
     reviews: Semaphore,
@@ -38,15 +38,30 @@ impl std::fmt::Debug for TokenReviews {
 }
 
 impl TokenReviews {
-    /// Sends reviews with `client`, whose user needs the permission to create them.
+    /// Accepts tokens for `audience`. Sends reviews with `client`, whose user needs the permission to create them.
     #[must_use]
-    pub fn new(client: Client, seams: Seams) -> Self {
+    pub fn new(client: Client, audience: &'static str, seams: Seams) -> Self {
         Self {
             client,
+            audience,
             seams,
             answers: Mutex::default(),
             reviews: Semaphore::new(REVIEWS_MAX),
         }
+    }
+
+    /// The pod that `token` belongs to.
+    ///
+    /// # Errors
+    /// A sentence that says why the token is not accepted.
+    pub async fn review_in_time(&self, token: String) -> Result<PodIdentity, String> {
+        let answer = timeout(TIMEOUT, self.review(token)).await;
+        answer.unwrap_or_else(|_| {
+            let seconds = TIMEOUT.as_secs();
+            Err(format!(
+                "the API server did not review the token within {seconds} s"
+            ))
+        })
     }
 
     async fn review(&self, token: String) -> Result<PodIdentity, String> {
@@ -64,7 +79,7 @@ impl TokenReviews {
         }
         let review = TokenReview {
             spec: TokenReviewSpec {
-                audiences: Some(vec![TOKEN_AUDIENCE.to_owned()]),
+                audiences: Some(vec![self.audience.to_owned()]),
                 token: Some(token.clone()),
             },
             ..TokenReview::default()
@@ -76,7 +91,7 @@ impl TokenReviews {
             let failure = Failure::of(&error);
             format!("the API server did not review the token: {failure}")
         })?;
-        let pod = identity(&answer.status.unwrap_or_default(), &token)?;
+        let pod = identity(&answer.status.unwrap_or_default(), &token, self.audience)?;
         let clock = &self.seams.clock;
         let rest = expiry(&token).and_then(|expiry| expiry.duration_since(clock.wall()).ok());
         let (rest, now) = (rest.unwrap_or_default(), clock.now().into_std());
@@ -92,14 +107,6 @@ impl TokenReviews {
 
 impl PodTokens for TokenReviews {
     fn identify(&self, token: String) -> BoxFuture<'_, Result<PodIdentity, String>> {
-        Box::pin(async move {
-            let answer = timeout(TIMEOUT, self.review(token)).await;
-            answer.unwrap_or_else(|_| {
-                let seconds = TIMEOUT.as_secs();
-                Err(format!(
-                    "the API server did not review the token within {seconds} s"
-                ))
-            })
-        })
+        Box::pin(self.review_in_time(token))
     }
 }

@@ -37,7 +37,7 @@ const MISSING_RETRY: Duration = Duration::from_secs(10);
 /// Timeout of a watch request, after which it is sent again. If the server disappears without closing the connection, this
 /// is noticed within the timeout plus five seconds. With the default of about five minutes, the agent would work with
 /// outdated objects for that long.
-pub(super) const WATCH_SECONDS: u32 = 45;
+pub const WATCH_SECONDS: u32 = 45;
 
 /// Maximum number of watch messages that wait for the controller. Beyond that, the watches stop reading.
 pub(super) const QUEUE_MAX: usize = 1_024;
@@ -279,7 +279,8 @@ fn has_expired(error: &watcher::Error) -> bool {
 }
 
 /// The answer of the API server, if it gave one.
-fn status(error: &watcher::Error) -> Option<&Status> {
+#[must_use]
+pub fn status(error: &watcher::Error) -> Option<&Status> {
     match error {
         watcher::Error::InitialListFailed(kube::Error::Api(status))
         | watcher::Error::WatchStartFailed(kube::Error::Api(status))

@@ -148,7 +148,7 @@ fn tokens(Stage { east, .. }: &Stage) {
     let for_mesh = ["--audience", TOKEN_AUDIENCE];
     let reviews = || {
         let client = east.runtime.block_on(client(east.account.clone())).unwrap();
-        TokenReviews::new(client, Seams::host())
+        TokenReviews::new(client, TOKEN_AUDIENCE, Seams::host())
     };
     let known = reviews();
     let identify =

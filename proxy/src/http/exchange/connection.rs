@@ -76,6 +76,7 @@ pub(super) async fn find(
     let demand = Demand {
         owner: &session.downstream.owner,
         http2: target.version == Version::Http2,
+        tls: target.tls.as_ref().map_or(0, |client| client.id),
         is_idempotent: head.is_idempotent(),
         is_first: session.downstream.is_new(),
         idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
@@ -206,7 +207,7 @@ async fn dial(
     let candidates = endpoints.beginning_with(chosen, key, &mut process.rng());
     let attempts = candidates.iter().map(|one| one.attempt.clone()).collect();
     let route = Route {
-        version: Some(target.version),
+        version: Some(target.version).filter(|_| target.tls.is_none()),
         ..Route::new(Callee::Service(port.id.clone()), session.client, attempts)
     };
     let connecting = session.upstream.connect(&route);
@@ -226,8 +227,15 @@ async fn dial(
         .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
     let is_tunnelled = connected.is_nested || matches!(connected.backend, Backend::Flow(_));
-    let connection = Connection::new(connected.backend, target.version, Some(open), None).await;
+    let mut backend = connected.backend;
+    if let Some(client) = &target.tls {
+        let encrypted = Box::pin(client.connect(backend, target.version)).await;
+        backend =
+            encrypted.map_err(|error| Failure::unreachable(format!("TLS to the backend failed: {error}")))?;
+    }
+    let connection = Connection::new(backend, target.version, Some(open), None).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
+    connection.mark_tls(demand.tls);
     if is_tunnelled {
         connection.retire_at(process.now() + TUNNELLED_AGE_MAX);
     }

@@ -30,7 +30,8 @@ fn clusters_join_and_conform() {
     let suite = Suite::get().expect("the conformance suite is built");
     let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns());
     let testbed = Testbed::start(&specs).expect("the testbed starts");
-    let _membership = Membership::of_all(&testbed);
+    let membership = Membership::of_all(&testbed);
+    membership.await_links();
     pass_conformance_suite(&testbed, &suite);
 }
 

@@ -39,6 +39,18 @@ impl<'a> Membership<'a> {
         membership
     }
 
+    /// Waits until both clusters have a tunnel. Before that, neither uses the pods of the other.
+    pub(crate) fn await_links(&self) {
+        until("the links are up", || {
+            let mut command = self.installation.tombolo();
+            command.args(["get", "links", "--context=c1", "--context=c2", "-o=json"]);
+            match tombolo_bed::run(command.env("KUBECONFIG", self.testbed.kubeconfig())) {
+                Ok(links) => (links.matches(r#""up""#).count() != 2).then_some(links),
+                Err(error) => Some(format!("{error:#}")),
+            }
+        });
+    }
+
     /// Joins with a new token.
     fn join(&self, cluster: &Cluster) {
         let output = self

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed, run, tombolo_image, tools_image};
-use tombolo_conformance::MeshSuite;
+use tombolo_conformance::GatewayApiSuite;
 use tombolo_test_support::{binary, within};
 
 use crate::rotation::rotate;
@@ -37,7 +37,7 @@ fn an_ingress_controller_respects_a_canary_after_a_rotation_and_a_reboot() {
             .load_image(&image.expect("the image is built"))
             .expect("the image is loaded");
     }
-    let suite = MeshSuite::get().expect("the suite is built");
+    let suite = GatewayApiSuite::get().expect("the suite is built");
     suite.prepare(cluster).expect("the cluster accepts Gateway API");
     let installation = Installation::without_members(&testbed, &binary()).expect("the broker starts");
     installation

@@ -10,6 +10,8 @@ mod callers;
 mod dist;
 mod drains;
 mod earlier;
+mod edge;
+mod edge_scale;
 mod flagger;
 mod ingress;
 mod istio;
@@ -114,14 +116,18 @@ fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
     }
 }
 
-/// Starts clusters and a broker. All clusters join with `option`.
-fn start_joined(specs: &[ClusterSpec], option: &str) -> (Testbed, Installation) {
+/// Starts clusters and a broker. All clusters join with `options`.
+fn start_joined(specs: &[ClusterSpec], options: &str) -> (Testbed, Installation) {
     let image = tombolo_image(&binary()).expect("the image is built");
     let testbed = Testbed::start(specs).expect("the testbed starts");
     let installation = Installation::without_members(&testbed, &binary()).expect("the broker starts");
     let join = |cluster: &Cluster| {
         cluster.load_image(&image)?;
-        installation.join(cluster, testbed.kubeconfig().as_os_str(), &[option])
+        installation.join(
+            cluster,
+            testbed.kubeconfig().as_os_str(),
+            &Vec::from_iter(options.split(' ')),
+        )
     };
     testbed.in_each(join).expect("the clusters join");
     (testbed, installation)

@@ -22,6 +22,7 @@ import (
 	_ "github.com/coredns/coredns/plugin/rewrite"
 	_ "github.com/coredns/coredns/plugin/template"
 	_ "github.com/coredns/coredns/plugin/timeouts"
+	_ "github.com/coredns/coredns/plugin/whoami"
 )
 
 func init() {
@@ -44,6 +45,7 @@ func init() {
 		"kubernetes",
 		"loop",
 		"forward",
+		"whoami",
 	}
 }
 

@@ -119,7 +119,10 @@ impl Client {
             // The watch ended in the middle of an event.
             let Ok(event) = event else { break };
             if let Some(grant) = claims.decide(&event) {
-                self.write(&grant)?;
+                // The Service may be gone already.
+                if let Err(error) = self.write(&grant) {
+                    eprintln!("load balancers: {error:#}");
+                }
             }
         }
         Ok(())
@@ -180,15 +183,29 @@ impl Claims {
             self.taken.remove(&uid);
             return None;
         }
-        if service["status"]["loadBalancer"]["ingress"].is_array() {
+        let is_free = |index: &usize| {
+            self.taken
+                .iter()
+                .all(|(other, taken)| taken != index || *other == uid)
+        };
+        let wanted = service["spec"]["loadBalancerIP"]
+            .as_str()
+            .and_then(|ip| ip.parse::<IpAddr>().ok());
+        let index = match (wanted, self.taken.get(&uid)) {
+            (Some(ip), _) => self
+                .addresses
+                .iter()
+                .position(|pair| pair.contains(&ip))
+                .filter(is_free)?,
+            (None, Some(index)) => *index,
+            (None, None) => (0..self.addresses.len()).find(is_free)?,
+        };
+        let given = service["status"]["loadBalancer"]["ingress"].as_array();
+        if given
+            .is_some_and(|given| wanted.is_none_or(|ip| given.iter().any(|one| one["ip"] == ip.to_string())))
+        {
             return None;
         }
-        let index = match self.taken.get(&uid) {
-            Some(index) => *index,
-            None => {
-                (0..self.addresses.len()).find(|index| self.taken.values().all(|taken| taken != index))?
-            }
-        };
         self.taken.insert(uid, index);
         let families: Vec<&str> = service["spec"]["ipFamilies"]
             .as_array()?
@@ -265,6 +282,15 @@ mod tests {
             given(claims.decide(&event("MODIFIED", "c", "LoadBalancer"))).as_deref(),
             Some("198.18.0.128")
         );
+    }
+
+    #[test]
+    fn a_service_gets_only_the_address_that_it_asks_for() {
+        for (wanted, expected) in [("198.18.0.129", Some("198.18.0.129")), ("192.0.2.1", None)] {
+            let mut asking = event("ADDED", "a", "LoadBalancer");
+            asking["object"]["spec"]["loadBalancerIP"] = wanted.into();
+            assert_eq!(given(claims().decide(&asking)).as_deref(), expected);
+        }
     }
 
     #[test]

@@ -1,166 +1,270 @@
 //! Attaches routes to the listeners of a Gateway.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use serde_json::Value;
 
-use super::Section;
-use super::references::{Parent, References};
-use crate::edge::document::{Document, GATEWAY_API};
+use super::Context;
+use super::listener::Section;
+use crate::edge::document::Document;
+use crate::edge::references::{Key, Parent, References, key};
+use crate::edge::review::{Fault, RouteReview};
 use crate::edge::route::{change_rules, translate};
-use crate::edge::{Gateway, Hostname, Protocol};
+use crate::edge::{Gateway, Hostname};
 use crate::kinds::Entry;
 use crate::model::{Action, Backend, BackendKind};
 use crate::object::Kind;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    parent_refs: Vec<Parent>,
-    hostnames: Vec<String>,
+/// What a route means by itself.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) parents: Vec<Parent>,
+    hosts: Vec<Hostname>,
+    entries: Vec<Entry>,
+    /// Its findings, each as a sentence.
+    problems: Vec<String>,
+    /// Whether one of them stops its rules.
+    is_invalid: bool,
 }
 
-/// `sections` belong to the listeners of `gateway`, in the same order.
-pub(super) fn attach(gateway: &mut Gateway, sections: &[Section<'_>], references: &References<'_>) {
-    let routes = references.documents.iter();
-    for route in routes.filter(|one| one.group == GATEWAY_API && !protocols(one).is_empty()) {
-        let mut problems = Vec::new();
-        match places(route, gateway, sections, references) {
-            Ok(places) if places.is_empty() => {}
-            Ok(places) => add(gateway, route, places, &entries(route, references, &mut problems)),
-            Err(problem) => problems.push(problem),
+/// The routes that name each parent, the oldest first.
+pub(super) type Children<'d> = BTreeMap<Key<'d>, Vec<(&'d Document, &'d Route)>>;
+
+pub(super) fn children<'d>(routes: &'d [(&'d Document, Arc<Route>)]) -> Children<'d> {
+    let mut all = Children::new();
+    for (document, route) in routes {
+        for parent in &route.parents {
+            let siblings = all.entry(parent.key(document)).or_default();
+            if siblings.last().is_none_or(|last| last.0 != *document) {
+                siblings.push((document, route));
+            }
         }
-        problems.into_iter().for_each(|problem| gateway.note(problem));
     }
+    all
 }
 
-/// The protocols of the listeners that can take a route.
-fn protocols(route: &Document) -> &'static [Protocol] {
-    match route.kind {
-        "HTTPRoute" | "GRPCRoute" => &[Protocol::Http, Protocol::Https],
-        "TLSRoute" => &[Protocol::TlsPassthrough, Protocol::TlsTerminate],
-        "TCPRoute" => &[Protocol::Tcp, Protocol::TlsTerminate],
-        "UDPRoute" => &[Protocol::Udp],
-        _ => &[],
-    }
-}
-
-/// The positions of the listeners that take `route`, each with its hosts. Empty if the route is for other Gateways.
-fn places(
-    route: &Document,
-    gateway: &Gateway,
-    sections: &[Section<'_>],
-    references: &References<'_>,
-) -> Result<Vec<(usize, Vec<Hostname>)>, String> {
-    let spec: Spec = route.spec()?;
-    let parents = |section: &Section<'_>| {
-        spec.parent_refs
-            .iter()
-            .any(|parent| parent.names(route, section.owner))
-    };
-    if !sections.iter().any(parents) {
-        return Ok(Vec::new());
-    }
-    let hosts: Result<Vec<_>, _> = spec.hostnames.iter().map(|name| Hostname::parse(name)).collect();
-    let mut hosts = hosts.map_err(|error| format!("{route}: {error}"))?;
-    if hosts.is_empty() {
-        hosts.push(Hostname::any());
-    }
-    let mut places = Vec::new();
-    let mut reason = "no listener has the `sectionName` and the `port` that it names";
-    for (at, (listener, section)) in gateway.listeners.iter().zip(sections).enumerate() {
-        let is_named = spec.parent_refs.iter().any(|parent| {
-            parent.names(route, section.owner)
-                && parent
-                    .section_name
-                    .as_ref()
-                    .is_none_or(|name| *name == section.spec.name)
-                && parent.port.is_none_or(|port| port == listener.port)
+impl Route {
+    /// The other kinds have a part of the fields of an HTTPRoute, and are read as one.
+    pub(super) fn read(document: &Document) -> Self {
+        let mut spec = document
+            .parse()
+            .get_mut("spec")
+            .map(Value::take)
+            .unwrap_or_default();
+        let mut take = |field| {
+            spec.as_object_mut()?
+                .remove(field)
+                .filter(|value| !value.is_null())
+        };
+        let parents = take("parentRefs").and_then(|all| Vec::deserialize(all).ok());
+        let hosts = take("hostnames").map_or(Ok(Vec::new()), Vec::<String>::deserialize);
+        let hosts = hosts.map_err(|error| format!("spec.hostnames cannot be read: {error}"));
+        let hosts = hosts.and_then(|all| match all.is_empty() {
+            true => Ok(vec![Hostname::any()]),
+            false => all.iter().map(|name| Hostname::parse(name)).collect(),
         });
-        if !is_named {
+        let kind = match document.kind {
+            "GRPCRoute" => Kind::GrpcRoute,
+            _ => Kind::HttpRoute,
+        };
+        let mut problems = Vec::from_iter(hosts.as_ref().err().map(|text| format!("{document}: {text}")));
+        let translated = translate(document, kind, &spec, &mut problems);
+        let is_invalid = hosts.is_err() || translated.as_ref().is_none_or(|(_, is_valid)| !is_valid);
+        let mut entries = translated.map(|(routes, _)| routes.entries).unwrap_or_default();
+        entries.shrink_to_fit();
+        Self {
+            parents: parents.unwrap_or_default(),
+            hosts: hosts.unwrap_or_default(),
+            entries,
+            problems,
+            is_invalid,
+        }
+    }
+}
+
+/// `owners` are the Gateway and its ListenerSets, each with its listeners.
+pub(super) fn attach<'d>(
+    gateway: &mut Gateway,
+    owners: &[(&'d Document, Vec<Section>)],
+    context: &Context<'d>,
+    references: &References<'d>,
+) -> Vec<RouteReview> {
+    let mut reviews = Vec::new();
+    for (owner, sections) in owners {
+        for (document, route) in context.children.get(&key(owner)).into_iter().flatten() {
+            let mut review = RouteReview {
+                route: references.uses(document).clone(),
+                parent: 0,
+                refusal: None,
+                unresolved: None,
+                backends: Vec::new(),
+            };
+            let entries = usable_entries(route, &mut review, context, references);
+            let mut all_places = Vec::new();
+            for (at, parent) in route.parents.iter().enumerate() {
+                if parent.key(document) != key(owner) {
+                    continue;
+                }
+                let found = places((document, route, parent), (owner, sections), gateway, references);
+                let refusal = match found {
+                    Err(fault) if !route.hosts.is_empty() => {
+                        gateway.note(format!("{document} is not attached: {}", fault.text));
+                        Some(fault)
+                    }
+                    found => {
+                        all_places.extend(found.unwrap_or_default());
+                        (route.is_invalid).then(|| Fault::new("UnsupportedValue", route.problems.join("; ")))
+                    }
+                };
+                reviews.push(RouteReview {
+                    parent: at,
+                    refusal,
+                    ..review.clone()
+                });
+            }
+            let unresolved = review
+                .unresolved
+                .map(|fault| format!("{document}: {}", fault.text));
+            let problems = route.problems.iter().cloned().chain(unresolved);
+            problems.for_each(|problem| gateway.note(problem));
+            all_places.sort_unstable();
+            all_places.dedup();
+            add(gateway, (document, route), &all_places, &entries);
+        }
+    }
+    reviews
+}
+
+/// The positions of the listeners that take a route by its reference `parent`.
+fn places(
+    (document, route, parent): (&Document, &Route, &Parent),
+    (owner, sections): (&Document, &[Section]),
+    gateway: &Gateway,
+    references: &References<'_>,
+) -> Result<Vec<usize>, Fault> {
+    const NOT_ALLOWED: &str = "NotAllowedByListeners";
+    let mut places = Vec::new();
+    // Of all listeners, the one that fits best gives the reason.
+    let mut best = (
+        0,
+        "NoMatchingParent",
+        "no listener has the `sectionName` and the `port` that it names",
+    );
+    for section in sections {
+        let Some((at, listener)) = section.at.and_then(|at| Some((at, gateway.listeners.get(at)?))) else {
+            continue;
+        };
+        if parent
+            .section_name
+            .as_ref()
+            .is_some_and(|name| *name != listener.name)
+            || parent.port.is_some_and(|port| port != listener.port)
+        {
             continue;
         }
-        // The hosts of the route decide about precedence, so they are not narrowed to those of the listener.
-        let common = hosts
-            .iter()
-            .filter(|host| host.intersection(&listener.hostname).is_some());
-        let common: Vec<Hostname> = common.cloned().collect();
-        if !protocols(route).contains(&listener.protocol) {
-            reason = "the `protocol` of the listener does not fit its kind";
-        } else if !section
-            .spec
-            .allowed_routes
-            .admits(route, section.owner, "Same", references)
-        {
-            reason = "`allowedRoutes` of the listener does not allow it; by default, a route must be in the namespace of the Gateway";
-        } else if common.is_empty() {
-            reason = "no listener serves one of its `hostnames`";
+        if !section.review.kinds.contains(&document.kind) {
+            best = best.max((
+                1,
+                NOT_ALLOWED,
+                "the `protocol` or the `allowedRoutes` of the listener does not fit its kind",
+            ));
+        } else if !section.allowed.admits(document, owner, "Same", references) {
+            let text = "`allowedRoutes` of the listener does not allow it; by default, a route must be in the namespace of the Gateway";
+            best = best.max((2, NOT_ALLOWED, text));
+        } else if !route.hosts.iter().any(|host| host.overlaps(&listener.hostname)) {
+            best = (
+                3,
+                "NoMatchingListenerHostname",
+                "no listener serves one of its `hostnames`",
+            );
         } else {
-            places.push((at, common));
+            places.push(at);
         }
     }
     match places.is_empty() {
-        true => Err(format!("{route} is not attached: {reason}")),
+        true => Err(Fault::new(best.1, best.2)),
         false => Ok(places),
     }
 }
 
-/// The rules of a route. The other kinds have a part of the fields of an HTTPRoute, and are read as one.
-fn entries(route: &Document, references: &References<'_>, problems: &mut Vec<String>) -> Vec<Entry> {
-    let kind = match route.kind {
-        "GRPCRoute" => Kind::GrpcRoute,
-        _ => Kind::HttpRoute,
+/// The rules of a route, in which the backends that it may not use fail. `review` gets the backends.
+fn usable_entries<'r>(
+    route: &'r Route,
+    review: &mut RouteReview,
+    context: &Context<'_>,
+    references: &References<'_>,
+) -> Cow<'r, [Entry]> {
+    let document = review.route.clone();
+    let check = |backend: &Backend| {
+        let (namespace, name) = (backend.service.namespace.as_str(), backend.service.name.as_str());
+        match backend.kind {
+            BackendKind::Service => references.check(&document, ["", "Service", namespace, name]),
+            BackendKind::Import => references.check(
+                &document,
+                ["multicluster.x-k8s.io", "ServiceImport", namespace, name],
+            ),
+            BackendKind::Unknown => Err(Fault::new(
+                "InvalidKind",
+                "a backend is neither a Service nor a ServiceImport",
+            )),
+        }
     };
-    let mut spec = route.value["spec"].clone();
-    if let Some(fields) = spec.as_object_mut() {
-        fields.remove("parentRefs");
-        fields.remove("hostnames");
+    let check_mirror = |backend: &Backend| match context.targets.contains_key(&backend.service) {
+        true => {
+            let text = format!(
+                "{} has a BackendTLSPolicy, so it gets no mirrored requests",
+                backend.service
+            );
+            Err(Fault::new("UnsupportedProtocol", text))
+        }
+        false => check(backend),
+    };
+    for rule in route.entries.iter().map(|entry| &entry.rule) {
+        let backends = rule.action.backends().iter().map(|one| (one, check(one)));
+        let mirrors = rule
+            .mirrors
+            .iter()
+            .map(|one| (&one.backend, check_mirror(&one.backend)));
+        for (backend, checked) in backends.chain(mirrors) {
+            match checked {
+                Ok(()) => review.backends.push((backend.kind, backend.service.clone())),
+                Err(fault) => drop(review.unresolved.get_or_insert(fault)),
+            }
+        }
     }
-    let routes = translate(route, kind, &spec, problems);
-    let mut entries = routes.map(|routes| routes.entries).unwrap_or_default();
-    let mut is_usable = |backend: &Backend| {
-        let checked = check(route, backend, references);
-        checked
-            .map_err(|problem| problems.push(format!("{route}: {problem}")))
-            .is_ok()
-    };
+    review.backends.dedup();
+    if review.unresolved.is_none() {
+        return route.entries.as_slice().into();
+    }
+    let mut entries = route.entries.clone();
     change_rules(&mut entries, |rule| {
-        rule.mirrors.retain(|mirror| is_usable(&mirror.backend));
+        rule.mirrors
+            .retain(|mirror| check_mirror(&mirror.backend).is_ok());
         if let Action::Forward(backends) = &mut rule.action {
-            for backend in backends.iter_mut().filter(|backend| !is_usable(backend)) {
+            for backend in backends.iter_mut().filter(|backend| check(backend).is_err()) {
                 backend.kind = BackendKind::Unknown;
             }
         }
     });
-    entries
+    entries.into()
 }
 
-fn check(route: &Document, backend: &Backend, references: &References<'_>) -> Result<(), String> {
-    let kind = match backend.kind {
-        BackendKind::Service => "Service",
-        BackendKind::Import => "ServiceImport",
-        BackendKind::Unknown => return Err("a backend is neither a Service nor a ServiceImport".to_owned()),
-    };
-    let service = &backend.service;
-    if let Some(policy) = references.backend_tls(service) {
-        return Err(format!(
-            "calls to {service} fail, because the edge cannot apply {policy}"
-        ));
-    }
-    references.check(route, kind, service.namespace.as_str(), service.name.as_str())
-}
-
-fn add(gateway: &mut Gateway, route: &Document, places: Vec<(usize, Vec<Hostname>)>, entries: &[Entry]) {
+fn add(gateway: &mut Gateway, (document, route): (&Document, &Route), places: &[usize], entries: &[Entry]) {
     let backends = entries.iter().flat_map(|entry| entry.rule.action.backends());
-    let has_requests = protocols(route).contains(&Protocol::Http);
-    let backends: Arc<[Backend]> = backends.filter(|_| !has_requests).cloned().collect();
-    for (at, hosts) in places {
-        let listener = &mut gateway.listeners[at];
+    let has_requests = matches!(document.kind, "HTTPRoute" | "GRPCRoute");
+    let backends: Option<Arc<[Backend]>> = (!has_requests).then(|| backends.cloned().collect());
+    for at in places {
+        let listener = &mut gateway.listeners[*at];
         listener.routes += 1;
-        for host in hosts {
-            match has_requests {
-                true => listener.add_requests(host, entries.iter().cloned()),
-                false => listener.add_flows(host, &backends),
+        // The hosts of the route decide about precedence, so they are not narrowed to those of the listener.
+        for host in &route.hosts {
+            match &backends {
+                _ if !host.overlaps(&listener.hostname) => {}
+                None => listener.add_requests(host.clone(), entries.iter().cloned()),
+                Some(backends) => listener.add_flows(host.clone(), backends),
             }
         }
     }

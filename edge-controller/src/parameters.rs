@@ -1,0 +1,93 @@
+//! The settings of a Gateway's pods and Service. They are in a ConfigMap that the Gateway or its class names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tombolo_traffic::edge::Name;
+use tombolo_traffic::edge::review::Fault;
+
+use crate::objects::Objects;
+
+/// The entry of the ConfigMap.
+const KEY: &str = "parameters";
+
+/// There is no free pod template, because the author of a Gateway must not gain the right to run any pod.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct Parameters {
+    /// None: two at first, then whatever `kubectl scale` or an autoscaler sets.
+    pub(crate) replicas: Option<u16>,
+    pub(crate) resources: Option<ResourceRequirements>,
+    pub(crate) node_selector: BTreeMap<String, String>,
+    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) service: Service,
+    pub(crate) trusted_proxies: Vec<IpNet>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct Service {
+    #[serde(rename = "type")]
+    pub(crate) kind: ServiceType,
+    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) external_traffic_policy: TrafficPolicy,
+    pub(crate) load_balancer_class: Option<String>,
+    pub(crate) load_balancer_source_ranges: Vec<IpNet>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ServiceType {
+    #[default]
+    LoadBalancer,
+    NodePort,
+    #[serde(rename = "ClusterIP")]
+    ClusterIp,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TrafficPolicy {
+    /// The edge sees the address of the client.
+    #[default]
+    Local,
+    Cluster,
+}
+
+impl Parameters {
+    /// Reads the ConfigMap that `reference` names, and adds it to `wanted`. The reference of a Gateway means its own `namespace`.
+    pub(crate) fn read(
+        reference: &Value,
+        namespace: Option<&str>,
+        objects: &Objects,
+        wanted: &mut BTreeSet<Name>,
+    ) -> Result<Self, Fault> {
+        if reference.is_null() {
+            return Ok(Self::default());
+        }
+        let invalid = |text: String| Fault::new("InvalidParameters", text);
+        let text = |field: &str| reference[field].as_str().unwrap_or_default();
+        let name = Name::new(
+            text("group"),
+            text("kind"),
+            namespace.unwrap_or(text("namespace")),
+            text("name"),
+        );
+        let name = name.filter(|name| name.is("", "ConfigMap"));
+        let name =
+            name.ok_or_else(|| invalid("parametersRef must name a ConfigMap and its namespace".to_owned()))?;
+        wanted.insert(name.clone());
+        let found = objects
+            .content(&name)
+            .ok_or_else(|| invalid(format!("{name} does not exist")))?;
+        let text = found.value()["data"][KEY].as_str();
+        let text = text.ok_or_else(|| invalid(format!("{name} has no entry `{KEY}`")))?;
+        let read = serde_saphyr::from_str_with_options::<Option<Self>>(
+            text,
+            serde_saphyr::options! { with_snippet: false },
+        );
+        read.map(Option::unwrap_or_default)
+            .map_err(|error| invalid(format!("{name}: {error}")))
+    }
+}

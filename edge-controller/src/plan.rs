@@ -1,0 +1,159 @@
+//! The writes that make the cluster match its Gateways.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tombolo_clusterset::ServiceKey;
+use tombolo_traffic::edge;
+use tombolo_traffic::edge::report::GatewayReport;
+
+use crate::kinds::{ACCOUNT, CLASS, GATEWAY, ISTIO_GATEWAY, WORKLOAD};
+use crate::objects::{Id, Objects};
+use crate::served::{Built, Served};
+use crate::status::{self, Progress, Status};
+use crate::workload::{self, Desired, Template};
+
+/// Why the objects of each Gateway could not be written.
+pub(crate) type Failures = BTreeMap<ServiceKey, String>;
+
+/// One write, or several that depend on each other.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Write {
+    /// Creates a GatewayClass of this name.
+    Class(&'static str),
+    /// Applies objects of a Gateway in their order, until one fails.
+    Apply(ServiceKey, Vec<Desired>),
+    /// Deletes the object if it still has this UID.
+    Delete(Id, String),
+    Status(Status),
+}
+
+/// What to write, and what to tell `tombolo get gateways`.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) writes: Vec<Write>,
+    pub(crate) reports: Vec<GatewayReport>,
+}
+
+impl Plan {
+    /// `built` comes from the documents of `objects`.
+    pub(crate) fn new(
+        built: &Built,
+        objects: &Objects,
+        template: &Template,
+        failures: &Failures,
+        now: jiff::Timestamp,
+    ) -> Self {
+        let classes = [Some(edge::CLASS), template.config.istio_kinds.then_some("istio")];
+        let is_missing =
+            |name: &&str| objects.version(CLASS).is_some() && objects.get(CLASS, "", name).is_none();
+        let mut writes: Vec<Write> = classes
+            .into_iter()
+            .flatten()
+            .filter(is_missing)
+            .map(Write::Class)
+            .collect();
+        writes.extend(
+            built
+                .served
+                .iter()
+                .filter_map(|served| apply(served, objects, template)),
+        );
+        writes.extend(deletions(built, objects));
+        let progress = |served: &Served| Progress::of(served, objects, failures.get(&served.gateway.name));
+        let progress: Vec<Progress> = built.served.iter().map(progress).collect();
+        writes.extend(
+            status::changes(built, &progress, objects, now)
+                .into_iter()
+                .map(Write::Status),
+        );
+        let reports = built
+            .served
+            .iter()
+            .zip(&progress)
+            .map(|(served, progress)| report(served, progress, objects));
+        Self {
+            writes,
+            reports: reports.collect(),
+        }
+    }
+}
+
+/// A Gateway with a mistake keeps the objects that it has, and so its address.
+fn apply(served: &Served, objects: &Objects, template: &Template) -> Option<Write> {
+    let own = served.review.document.as_ref();
+    let is_deleted = own.is_some_and(|own| {
+        objects
+            .get(GATEWAY, served.namespace(), &own.name)
+            .is_none_or(|one| one.is_deleted)
+    });
+    let settings = served
+        .settings
+        .as_ref()
+        .ok()
+        .filter(|_| !is_deleted && !served.ports().is_empty())?;
+    let mut desired = workload::objects(served, settings, template, objects);
+    desired.retain(|Desired { id, fingerprint, .. }| {
+        let stored = objects.get(id.kind, &id.namespace, &id.name);
+        stored.and_then(|stored| stored.applied.as_ref()) != Some(fingerprint)
+    });
+    (!desired.is_empty()).then(|| Write::Apply(served.gateway.name.clone(), desired))
+}
+
+/// Kubernetes deletes the objects of a deleted Gateway too, but not those of one with another class, or of Istio's.
+fn deletions(built: &Built, objects: &Objects) -> Vec<Write> {
+    // An API server that denies both kinds for a moment must not cost the Gateways their addresses.
+    if objects
+        .version(GATEWAY)
+        .or(objects.version(ISTIO_GATEWAY))
+        .is_none()
+    {
+        return Vec::new();
+    }
+    let mut deletions = Vec::new();
+    for kind in WORKLOAD {
+        let wanted = built.served.iter().map(|served| {
+            let name = if kind == ACCOUNT {
+                &served.account
+            } else {
+                &served.name
+            };
+            Id::new(kind, served.namespace(), name)
+        });
+        let wanted: BTreeSet<Id> = wanted.collect();
+        let own = objects
+            .of(kind)
+            .filter(|(_, object)| object.applied.is_some() && !object.is_deleted);
+        let unwanted = own.filter(|(id, _)| !wanted.contains(id));
+        deletions.extend(unwanted.map(|(id, object)| Write::Delete(id.clone(), object.uid.clone())));
+    }
+    deletions
+}
+
+fn report(served: &Served, progress: &Progress, objects: &Objects) -> GatewayReport {
+    let host = progress
+        .addresses
+        .first()
+        .map(|(_, host)| match host.contains(':') {
+            true => format!("[{host}]"),
+            false => host.clone(),
+        });
+    let address = |port| host.as_ref().map(|host| format!("{host}:{port}"));
+    let mut report = GatewayReport::new(&served.gateway, |listener| (address(listener.port), None));
+    if let Some(own) = &served.review.document {
+        report.name.clone_from(&own.name);
+    }
+    let missing = served.review.routes.iter();
+    let missing =
+        missing.filter_map(|one| Some(format!("{}: {}", one.route, status::missing(one, objects)?.text)));
+    report.problems.extend(
+        progress
+            .delay
+            .iter()
+            .map(|fault| fault.text.clone())
+            .chain(missing),
+    );
+    report
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,201 @@
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::config::Config;
+use crate::kinds::{self, DEPLOYMENT, Kind, ROUTES, SERVICE};
+use crate::objects::{Change, Object};
+
+/// A cluster that stores every write.
+struct Cluster {
+    stored: BTreeMap<Id, Value>,
+    template: Template,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let config = json!({
+            "cluster": "east", "namespace": "system", "listen": "0.0.0.0:1", "admin": "0.0.0.0:2",
+            "image": "tombolo", "image_pull_policy": "Never", "image_pull_secrets": [], "istio_kinds": true,
+        });
+        let config: Config = serde_json::from_value(config).unwrap();
+        let certificate = String::new();
+        let mut cluster = Self {
+            stored: BTreeMap::new(),
+            template: Template { config, certificate },
+        };
+        cluster.put(
+            kinds::CONFIG_MAP,
+            "system/tombolo-sidecars",
+            "{data: {settings.json: '{}'}}",
+        );
+        cluster
+    }
+
+    fn put(&mut self, kind: &'static Kind, name: &str, fields: &str) {
+        let (namespace, name) = name.split_once('/').unwrap();
+        let mut value: Value = serde_saphyr::from_str(fields).unwrap();
+        value["metadata"] =
+            json!({ "namespace": namespace, "name": name, "uid": name, "resourceVersion": fields });
+        if namespace.is_empty() {
+            value["metadata"]["namespace"] = Value::Null;
+        }
+        self.stored.insert(Id::new(kind, namespace, name), value);
+    }
+
+    fn gateway(&mut self, rest: &str) {
+        let listeners = "{name: web, protocol: HTTP, port: 80}, {name: admin, protocol: TCP, port: 7448}";
+        let spec = format!("{{spec: {{gatewayClassName: tombolo, listeners: [{listeners}], {rest}}}}}");
+        self.put(GATEWAY, "shop/door", &spec);
+    }
+
+    fn built(&self) -> (Objects, Built) {
+        let mut objects = Objects::default();
+        for kind in kinds::watched(true) {
+            let of_kind = self.stored.iter().filter(|(id, _)| id.kind == kind);
+            let all = of_kind
+                .map(|(_, value)| Object::read(kind, value.clone()))
+                .collect();
+            objects.apply(Change::Listed(kind, Some("v1"), all), &BTreeSet::new());
+        }
+        let wanted = Built::new(&objects, &self.template.config).wanted;
+        for (name, version) in objects.outdated(&wanted) {
+            let value = self.stored.get(&Id::fetched(&name)).cloned();
+            objects.set_content(
+                name.clone(),
+                version,
+                edge::Document::read("v1", name.kind, || value),
+            );
+        }
+        let built = Built::new(&objects, &self.template.config);
+        (objects, built)
+    }
+
+    /// Writes until nothing is left to write.
+    fn settle(&mut self) {
+        for second in 0..5 {
+            let ((objects, built), now) = (self.built(), jiff::Timestamp::from_second(second).unwrap());
+            let writes = Plan::new(&built, &objects, &self.template, &Failures::new(), now).writes;
+            if writes.is_empty() {
+                return;
+            }
+            for write in writes {
+                match write {
+                    Write::Class(name) => self.put(
+                        CLASS,
+                        &format!("/{name}"),
+                        "{spec: {controllerName: tombolo.io/edge}}",
+                    ),
+                    Write::Apply(_, all) => {
+                        self.stored.extend(all.into_iter().map(|one| (one.id, one.value)))
+                    }
+                    Write::Delete(id, _) => drop(self.stored.remove(&id)),
+                    Write::Status(status) => {
+                        self.stored.get_mut(&status.id).unwrap()["status"] = status.fields
+                    }
+                }
+            }
+        }
+        panic!("the writes do not end");
+    }
+
+    fn get(&self, kind: &'static Kind, name: &str) -> Option<&Value> {
+        let (namespace, name) = name.split_once('/').unwrap();
+        self.stored.get(&Id::new(kind, namespace, name))
+    }
+}
+
+#[test]
+fn the_pods_of_a_gateway_have_no_way_to_the_api_server_and_their_number_is_left_to_autoscalers() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    cluster.settle();
+    let spec = &cluster.get(DEPLOYMENT, "shop/door-tombolo").unwrap()["spec"];
+    assert_eq!(spec.get("replicas"), None);
+    let pod = &spec["template"]["spec"];
+    assert_eq!(pod["automountServiceAccountToken"], false);
+    let sources = pod["volumes"][0]["projected"]["sources"].as_array().unwrap();
+    let audiences = sources.iter().filter_map(|one| one.get("serviceAccountToken"));
+    let audiences: Vec<&Value> = audiences.map(|token| &token["audience"]).collect();
+    assert_eq!(audiences, ["mesh.tombolo.io", "edge.tombolo.io"]);
+    let ports = &cluster.get(SERVICE, "shop/door-tombolo").unwrap()["spec"]["ports"];
+    assert_eq!(
+        *ports,
+        json!([{ "name": "tcp-80", "protocol": "TCP", "port": 80, "targetPort": 80 }])
+    );
+}
+
+#[test]
+fn a_mistake_in_the_parameters_keeps_the_address_but_another_class_ends_the_pods() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    cluster.settle();
+    cluster.put(
+        kinds::CONFIG_MAP,
+        "shop/settings",
+        "{data: {parameters: 'replica: 3'}}",
+    );
+    cluster.gateway("infrastructure: {parametersRef: {group: '', kind: ConfigMap, name: settings}}");
+    cluster.settle();
+    let accepted = &cluster.get(GATEWAY, "shop/door").unwrap()["status"]["conditions"][0];
+    assert!(
+        accepted["message"]
+            .as_str()
+            .unwrap()
+            .contains("unknown field `replica`"),
+        "{accepted}"
+    );
+    assert!(cluster.get(SERVICE, "shop/door-tombolo").is_some());
+
+    cluster.put(GATEWAY, "shop/door", "{spec: {gatewayClassName: other}}");
+    cluster.settle();
+    assert!(!cluster.stored.keys().any(|id| id.name == "door-tombolo"));
+}
+
+#[test]
+fn pods_get_only_the_secrets_that_their_gateway_may_use() {
+    let mut cluster = Cluster::new();
+    for name in ["shop/own", "shop/unnamed", "bank/granted", "bank/private"] {
+        cluster.put(kinds::SECRET, name, "{data: {tls.crt: '', password: c2VjcmV0}}");
+    }
+    let from = "[{group: gateway.networking.k8s.io, kind: Gateway, namespace: shop}]";
+    let grant = format!("{{spec: {{from: {from}, to: [{{group: '', kind: Secret, name: granted}}]}}}}");
+    cluster.put(kinds::GRANT, "bank/grant", &grant);
+    let named = "[{name: own}, {namespace: bank, name: granted}, {namespace: bank, name: private}]";
+    let listener = format!("{{name: tls, protocol: HTTPS, port: 443, tls: {{certificateRefs: {named}}}}}");
+    cluster.put(
+        GATEWAY,
+        "shop/door",
+        &format!("{{spec: {{gatewayClassName: tombolo, listeners: [{listener}]}}}}"),
+    );
+    assert!(
+        cluster.built().1.feeds.is_empty(),
+        "the account is not the controller's yet"
+    );
+    cluster.settle();
+    let feeds = cluster.built().1.feeds;
+    let documents = &feeds[&("shop".to_owned(), "door-tombolo".to_owned())].documents;
+    let secrets: Vec<_> = documents.iter().filter(|one| one.kind == "Secret").collect();
+    assert_eq!(format!("{secrets:?}"), "[Secret/bank/granted, Secret/shop/own]");
+    assert!(!json!(documents).to_string().contains("password"));
+}
+
+#[test]
+fn a_route_keeps_the_entries_of_other_controllers_and_loses_its_own_with_its_parent() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    let route = "{spec: {parentRefs: [{name: door}], rules: [{backendRefs: [{name: web, port: 80}]}]}, \
+                 status: {parents: [{controllerName: other, parentRef: {name: door}}]}}";
+    cluster.put(ROUTES[0], "shop/route", route);
+    cluster.settle();
+    let parents =
+        |cluster: &Cluster| cluster.get(ROUTES[0], "shop/route").unwrap()["status"]["parents"].clone();
+    assert_eq!(parents(&cluster)[1]["conditions"][1]["reason"], "BackendNotFound");
+    cluster.stored.retain(|id, _| id.kind != GATEWAY);
+    cluster.settle();
+    assert_eq!(
+        parents(&cluster),
+        json!([{ "controllerName": "other", "parentRef": { "name": "door" } }])
+    );
+}

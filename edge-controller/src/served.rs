@@ -1,0 +1,186 @@
+//! The Gateways that the controller serves, and what their pods get.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_ADMIN_PORT};
+use tombolo_traffic::edge::feed::Feed;
+use tombolo_traffic::edge::review::{Fault, Review};
+use tombolo_traffic::edge::{self, CONTROLLER, Document, GATEWAY_API, Gateway, Name, reviewed, short_name};
+
+use crate::config::Config;
+use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
+use crate::objects::Objects;
+use crate::parameters::Parameters;
+
+/// Access rules name Istio's ingress gateway by this account.
+const ISTIO_ACCOUNT: &str = "istio-ingressgateway-service-account";
+
+/// The feed for the pods of each namespace and account.
+pub(crate) type Feeds = BTreeMap<(String, String), Arc<Feed>>;
+
+/// All that follows from the documents.
+#[derive(Debug, Default)]
+pub(crate) struct Built {
+    /// The oldest comes first.
+    pub(crate) served: Vec<Served>,
+    /// The parameters of Tombolo's classes.
+    pub(crate) classes: BTreeMap<String, Result<Parameters, Fault>>,
+    /// The Secrets and ConfigMaps that it depends on.
+    pub(crate) wanted: BTreeSet<Name>,
+    /// Empty until the agent has written the settings of sidecars.
+    pub(crate) feeds: Arc<Feeds>,
+}
+
+/// One Gateway.
+#[derive(Debug)]
+pub(crate) struct Served {
+    pub(crate) gateway: Gateway,
+    pub(crate) review: Review,
+    pub(crate) class: String,
+    /// The name of its Service, Deployment and budget (GEP-1762).
+    pub(crate) name: String,
+    pub(crate) account: String,
+    /// Its parameters and the addresses that it asks for, or why it is not accepted.
+    pub(crate) settings: Result<(Parameters, Vec<IpAddr>), Fault>,
+}
+
+impl Built {
+    pub(crate) fn new(objects: &Objects, config: &Config) -> Self {
+        let mut built = Self::default();
+        for class in objects.of(CLASS).filter_map(|(_, class)| class.document.as_ref()) {
+            let spec = &class.value()["spec"];
+            if spec["controllerName"] == CONTROLLER {
+                let parameters = Parameters::read(&spec["parametersRef"], None, objects, &mut built.wanted);
+                built.classes.insert(class.name.clone(), parameters);
+            }
+        }
+        let is_foreign =
+            |one: &Document| one.is(GATEWAY_API, "Gateway") && !built.classes.contains_key(class(one));
+        let documents: Vec<Document> = objects
+            .documents()
+            .filter(|one| !is_foreign(one))
+            .cloned()
+            .collect();
+        let mut gateways = reviewed(&documents);
+        gateways.sort_by_cached_key(|(_, review)| {
+            let own = review.document.as_ref()?;
+            Some(
+                objects
+                    .get(GATEWAY, own.namespace.as_str(), &own.name)?
+                    .created
+                    .clone(),
+            )
+        });
+        let settings = Name::new("", "ConfigMap", config.namespace.as_str(), SETTINGS_CONFIG_MAP);
+        let mesh = settings
+            .as_ref()
+            .and_then(|name| objects.content(name)?.value()["data"][SETTINGS_KEY].as_str());
+        built.wanted.extend(settings);
+        let mut feeds = Feeds::new();
+        for (gateway, review) in gateways {
+            let mut served = built.serve(gateway, review, objects);
+            let namespace = served.namespace().to_owned();
+            let documents = std::mem::take(&mut served.review.documents);
+            // An account of somebody else must not get the keys.
+            if let Some(mesh) = mesh.filter(|_| objects.get(ACCOUNT, &namespace, &served.account).is_some()) {
+                let mesh = mesh.to_owned();
+                let feed = feeds.entry((namespace, served.account.clone()));
+                feed.or_insert_with(|| Arc::new(Feed { mesh, documents }));
+            }
+            built.served.push(served);
+        }
+        built.feeds = Arc::new(feeds);
+        built
+    }
+
+    fn serve(&mut self, gateway: Gateway, mut review: Review, objects: &Objects) -> Served {
+        self.wanted.append(&mut review.wanted);
+        let admin = Some((Transport::Tcp, SIDECAR_ADMIN_PORT));
+        for listener in review.listeners.iter_mut().filter(|one| one.port == admin) {
+            let fault = Fault::new("PortUnavailable", "the edge has its admin server at this port");
+            (listener.refusal, listener.works) = (Some(fault), false);
+        }
+        let document = review.document.as_ref();
+        let spec = document.map_or(&Value::Null, |own| &own.value()["spec"]);
+        let class = document.map_or(edge::CLASS, class).to_owned();
+        let (name, account) = match document.and_then(|own| short_name(&format!("{}-{class}", own.name))) {
+            Some(name) => (name.to_string(), name.to_string()),
+            None => (gateway.name.name.to_string(), ISTIO_ACCOUNT.to_owned()),
+        };
+        let namespace = gateway.name.namespace.as_str();
+        let parameters = match &spec["infrastructure"]["parametersRef"] {
+            Value::Null => self
+                .classes
+                .get(&class)
+                .cloned()
+                .unwrap_or_else(|| Ok(Parameters::default())),
+            own => Parameters::read(own, Some(namespace), objects, &mut self.wanted),
+        };
+        let mut older = self.served.iter();
+        let taken =
+            older.find(|one| one.namespace() == namespace && (one.name == name || one.account == account));
+        let taken = taken.map(|older| {
+            let text = format!(
+                "its pods would have the name of those of {}; rename it",
+                older.gateway.name
+            );
+            Fault::new("Invalid", text)
+        });
+        let settings = match taken.or_else(|| review.refusal.clone()) {
+            Some(fault) => Err(fault),
+            None => parameters.and_then(|parameters| Ok((parameters, addresses(&spec["addresses"])?))),
+        };
+        Served {
+            gateway,
+            review,
+            class,
+            name,
+            account,
+            settings,
+        }
+    }
+}
+
+impl Served {
+    pub(crate) fn namespace(&self) -> &str {
+        self.gateway.name.namespace.as_str()
+    }
+
+    /// The ports of its Service. A listener keeps its port while it lacks a certificate, because a change can move the address of a balancer.
+    pub(crate) fn ports(&self) -> BTreeSet<(Transport, u16)> {
+        let all = self.gateway.listeners.iter();
+        let all = all.map(|listener| (listener.protocol.transport(), listener.port));
+        all.filter(|port| *port != (Transport::Tcp, SIDECAR_ADMIN_PORT))
+            .collect()
+    }
+}
+
+fn class(gateway: &Document) -> &str {
+    gateway.value()["spec"]["gatewayClassName"]
+        .as_str()
+        .unwrap_or_default()
+}
+
+/// An entry without a value asks for any address.
+fn addresses(written: &Value) -> Result<Vec<IpAddr>, Fault> {
+    let unsupported = || {
+        Fault::new(
+            "UnsupportedAddress",
+            "spec.addresses may have only addresses of the type IPAddress",
+        )
+    };
+    let all = written.as_array().into_iter().flatten();
+    let read =
+        all.filter_map(
+            |one| match (one["type"].as_str(), one["value"].as_str().unwrap_or_default()) {
+                (None | Some("IPAddress"), "") => None,
+                (None | Some("IPAddress"), text) => Some(text.parse().map_err(|_| unsupported())),
+                _ => Some(Err(unsupported())),
+            },
+        );
+    read.collect()
+}

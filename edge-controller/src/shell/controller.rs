@@ -1,0 +1,118 @@
+//! Builds the Gateways from the changes that the watches deliver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use kube::Client;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tombolo_daemon::ready::Blocker;
+use tombolo_daemon::supervise::{TaskError, TaskResult};
+use tombolo_traffic::edge::{Document, Name};
+
+use super::QUEUE_MAX;
+use super::api::{self, REQUESTS_MAX};
+use crate::config::Config;
+use crate::kinds;
+use crate::objects::{Change, Id, Objects};
+use crate::served::Built;
+
+/// The delay after a Secret or ConfigMap could not be read.
+const FETCH_RETRY: Duration = Duration::from_secs(1);
+
+/// The objects, and what was built from their documents. None until all are known, so that no edge gets a part of its routes.
+pub(super) type Newest = watch::Receiver<Option<(Objects, Arc<Built>)>>;
+
+pub(super) struct Controller {
+    client: Client,
+    config: Arc<Config>,
+    objects: Objects,
+    built: Arc<Built>,
+    published: watch::Sender<Option<(Objects, Arc<Built>)>>,
+    is_ready: Blocker,
+}
+
+impl Controller {
+    pub(super) fn new(
+        client: Client,
+        config: Config,
+        published: watch::Sender<Option<(Objects, Arc<Built>)>>,
+        is_ready: Blocker,
+    ) -> Self {
+        Self {
+            client,
+            config: Arc::new(config),
+            objects: Objects::default(),
+            built: Arc::default(),
+            published,
+            is_ready,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut changes: mpsc::Receiver<Change>) -> TaskResult {
+        let (kinds, mut batch, mut is_outdated) = (kinds::watched(self.config.istio_kinds), Vec::new(), true);
+        while changes.recv_many(&mut batch, QUEUE_MAX).await > 0 {
+            for change in batch.drain(..) {
+                is_outdated |= self.objects.apply(change, &self.built.wanted);
+            }
+            if let Some(kind) = self.objects.unlisted(&kinds) {
+                self.is_ready
+                    .mark_unready(format!("the {} are not listed yet", kind.plural));
+                continue;
+            }
+            if std::mem::take(&mut is_outdated) {
+                self.build().await?;
+            }
+            self.published
+                .send_replace(Some((self.objects.clone(), Arc::clone(&self.built))));
+            self.is_ready.mark_ready();
+        }
+        Err("the watches have ended".into())
+    }
+
+    /// Builds the Gateways, and again once the Secrets and ConfigMaps that they name are there.
+    async fn build(&mut self) -> TaskResult {
+        loop {
+            let (objects, config) = (self.objects.clone(), Arc::clone(&self.config));
+            self.built = spawn_blocking(move || Arc::new(Built::new(&objects, &config))).await?;
+            let outdated = self.objects.outdated(&self.built.wanted);
+            if outdated.is_empty() {
+                self.objects.keep_content(&self.built.wanted);
+                return Ok(());
+            }
+            let client = self.client.clone();
+            let fetches =
+                stream::iter(outdated).map(move |(name, version)| fetch(client.clone(), name, version));
+            match fetches
+                .buffer_unordered(REQUESTS_MAX)
+                .try_collect::<Vec<_>>()
+                .await
+            {
+                Ok(all) => {
+                    for (name, version, document) in all {
+                        self.objects.set_content(name, version, document);
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read a Secret or ConfigMap; the Gateways stay as they are");
+                    sleep(FETCH_RETRY).await;
+                }
+            }
+        }
+    }
+}
+
+async fn fetch(
+    client: Client,
+    name: Name,
+    version: String,
+) -> Result<(Name, String, Option<Document>), TaskError> {
+    let id = Id::fetched(&name);
+    let found = api::of(&client, &id, "v1").get_opt(&id.name).await;
+    let found = found.map_err(|error| format!("{id}: {}", api::reason(&error)))?;
+    let value = found.map(serde_json::to_value).transpose()?;
+    let document = Document::read("v1", name.kind, || value);
+    Ok((name, version, document))
+}

@@ -1,0 +1,77 @@
+//! The status of routes and BackendTLSPolicies: one entry for each Gateway, beside those of other controllers.
+
+use serde_json::{Value, json};
+use tombolo_traffic::edge::review::{Fault, PolicyReview, RouteReview};
+use tombolo_traffic::edge::{CONTROLLER, Document, GATEWAY_API};
+use tombolo_traffic::model::BackendKind;
+
+use super::conditions::{ACCEPTED, Condition, RESOLVED, Stamp, items};
+use crate::kinds::{IMPORT, SERVICE};
+use crate::objects::{Object, Objects};
+
+/// Most entries of a route and of a policy (Gateway API).
+const PARENTS_MAX: usize = 32;
+const ANCESTORS_MAX: usize = 16;
+
+pub(super) fn of_route(route: &Object, reviews: &[&RouteReview], objects: &Objects, stamp: Stamp) -> Value {
+    let own = reviews.iter().map(|review| {
+        let unresolved = review.unresolved.clone().or_else(|| missing(review, objects));
+        let conditions = [
+            Condition::unless(ACCEPTED, review.refusal.as_ref()),
+            Condition::unless(RESOLVED, unresolved.as_ref()),
+        ];
+        (route.spec["parentRefs"][review.parent].clone(), conditions)
+    });
+    let mut parents = merged(&route.status["parents"], "parentRef", own.collect(), stamp);
+    parents.truncate(PARENTS_MAX);
+    json!({ "parents": parents })
+}
+
+/// Each review comes with its Gateway.
+pub(super) fn of_policy(policy: &Object, reviews: &[(&Document, &PolicyReview)], stamp: Stamp) -> Value {
+    let own = reviews.iter().map(|(gateway, review)| {
+        let conditions = [
+            Condition::unless(ACCEPTED, review.refusal.as_ref()),
+            Condition::unless(RESOLVED, review.unresolved.as_ref()),
+        ];
+        let ancestor = json!({ "group": GATEWAY_API, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name });
+        (ancestor, conditions)
+    });
+    let mut ancestors = merged(&policy.status["ancestors"], "ancestorRef", own.collect(), stamp);
+    ancestors.truncate(ANCESTORS_MAX);
+    json!({ "ancestors": ancestors })
+}
+
+/// The first backend of a route that does not exist.
+pub(crate) fn missing(review: &RouteReview, objects: &Objects) -> Option<Fault> {
+    review.backends.iter().find_map(|(kind, service)| {
+        let kind = if *kind == BackendKind::Import {
+            IMPORT
+        } else {
+            SERVICE
+        };
+        let text = match objects.get(kind, service.namespace.as_str(), service.name.as_str()) {
+            None => format!("there is no {} {service}", kind.name),
+            Some(found) if found.spec["type"] == "ExternalName" => {
+                format!("{service} is an ExternalName, which the edge does not call")
+            }
+            Some(_) => return None,
+        };
+        Some(Fault::new("BackendNotFound", text))
+    })
+}
+
+/// The entries of all controllers. Each keeps its place, so that no two controllers reorder them in turn.
+fn merged(before: &Value, field: &str, mut own: Vec<(Value, [Condition; 2])>, stamp: Stamp) -> Vec<Value> {
+    let entry = |before: &Value, (reference, conditions)| json!({ field: reference, "controllerName": CONTROLLER, "conditions": stamp.conditions(before, conditions) });
+    let mut all = Vec::new();
+    for old in items(before) {
+        if old["controllerName"] != CONTROLLER {
+            all.push(old.clone());
+        } else if let Some(at) = own.iter().position(|(reference, _)| *reference == old[field]) {
+            all.push(entry(old, own.remove(at)));
+        }
+    }
+    all.extend(own.into_iter().map(|new| entry(&Value::Null, new)));
+    all
+}

@@ -1,0 +1,230 @@
+//! The objects that run a Gateway: Service, ServiceAccount, Deployment and PodDisruptionBudget.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_ADMIN_PORT, SIDECAR_UID};
+use tombolo_injection::parts::{identity_sources, pod_variables, security};
+use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_MANAGER};
+use tombolo_traffic::edge::feed::{AUDIENCE, LAUNCH_VARIABLE, Launch, PORT, TOKEN_FILE};
+use tombolo_traffic::edge::{GATEWAY_API, fingerprint};
+
+use crate::config::Config;
+use crate::kinds::{ACCOUNT, BUDGET, DEPLOYMENT, GATEWAY, Kind, SERVICE};
+use crate::objects::{APPLIED, Id, MANAGED_BY, Objects};
+use crate::parameters::{Parameters, ServiceType};
+use crate::served::Served;
+
+/// The label that selects the pods of one Gateway.
+const SELECTOR: &str = "tombolo.io/edge";
+
+/// Longest value of a label.
+const LABEL_MAX: usize = 63;
+
+/// A stopping pod serves so long, until balancers have noticed. kube-proxy fails their health checks at once.
+const LAMEDUCK_SECONDS: u32 = 15;
+
+/// That time, and the drain of 25 s with some reserve.
+const GRACE_SECONDS: u32 = 45;
+
+/// What all edge pods have in common.
+#[derive(Debug, Clone)]
+pub(crate) struct Template {
+    pub(crate) config: Config,
+    /// The certificate of the controller, as PEM.
+    pub(crate) certificate: String,
+}
+
+/// An object as it should be.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Desired {
+    pub(crate) id: Id,
+    pub(crate) value: Value,
+    /// Its annotation [`APPLIED`].
+    pub(crate) fingerprint: String,
+}
+
+/// The objects in the order of their creation.
+pub(crate) fn objects(
+    served: &Served,
+    (parameters, addresses): &(Parameters, Vec<IpAddr>),
+    template: &Template,
+    objects: &Objects,
+) -> Vec<Desired> {
+    let metadata = metadata(served);
+    let owner = served.review.document.as_ref().and_then(|own| {
+        let uid = &objects.get(GATEWAY, served.namespace(), &own.name)?.uid;
+        Some(json!([{ "apiVersion": format!("{GATEWAY_API}/v1"), "kind": "Gateway", "name": own.name, "uid": uid }]))
+    });
+    let desired = |kind: &'static Kind, name: &str, mut value: Value| {
+        value["apiVersion"] = kind.api_version("v1").into();
+        value["kind"] = kind.name.into();
+        let own = &mut value["metadata"];
+        *own = metadata.clone();
+        (own["name"], own["namespace"]) = (name.into(), served.namespace().into());
+        own["ownerReferences"] = json!(owner);
+        for (key, text) in parameters.service.annotations.iter().filter(|_| kind == SERVICE) {
+            own["annotations"][key] = json!(text);
+        }
+        remove_nulls(&mut value);
+        let fingerprint = format!("{:016x}", fingerprint(&value.to_string()));
+        value["metadata"]["annotations"][APPLIED] = json!(fingerprint);
+        let id = Id::new(kind, served.namespace(), name);
+        Desired {
+            id,
+            value,
+            fingerprint,
+        }
+    };
+    let selector = json!({ "matchLabels": { SELECTOR: served.name } });
+    let deployment = json!({
+        "replicas": parameters.replicas,
+        "selector": selector,
+        "strategy": { "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": 0 } },
+        "template": { "metadata": metadata, "spec": pod(served, parameters, template, &selector) },
+    });
+    let budget =
+        json!({ "selector": selector, "maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow" });
+    vec![
+        desired(
+            SERVICE,
+            &served.name,
+            json!({ "spec": service(served, parameters, addresses) }),
+        ),
+        desired(
+            ACCOUNT,
+            &served.account,
+            json!({ "automountServiceAccountToken": false }),
+        ),
+        desired(DEPLOYMENT, &served.name, json!({ "spec": deployment })),
+        desired(BUDGET, &served.name, json!({ "spec": budget })),
+    ]
+}
+
+/// Labels and annotations. Those of `spec.infrastructure` cannot replace those of the controller.
+fn metadata(served: &Served) -> Value {
+    let document = served.review.document.as_ref();
+    let of_user = |field: &str| {
+        let written = document.map(|own| &own.value()["spec"]["infrastructure"][field]);
+        let read = written.and_then(|written| BTreeMap::<String, String>::deserialize(written).ok());
+        read.unwrap_or_default()
+    };
+    let mut labels = of_user("labels");
+    let names = match document {
+        Some(own) => [
+            ("gateway.networking.k8s.io/gateway-name", own.name.as_str()),
+            ("gateway.networking.k8s.io/gateway-class-name", &served.class),
+        ],
+        None => [("istio", "ingressgateway"), ("app", &served.name)],
+    };
+    let own = [
+        (SELECTOR, served.name.as_str()),
+        (MANAGED_BY, EDGE_MANAGER),
+        (MESH_LABEL, DISABLED),
+        ("sidecar.istio.io/inject", "false"),
+    ];
+    let all = names
+        .into_iter()
+        .chain(own)
+        .filter(|(_, value)| value.len() <= LABEL_MAX);
+    labels.extend(all.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    json!({ "labels": labels, "annotations": of_user("annotations") })
+}
+
+fn service(served: &Served, parameters: &Parameters, addresses: &[IpAddr]) -> Value {
+    let ports = served.ports().into_iter().map(|(transport, port)| {
+        let name = format!("{}-{port}", transport.as_str().to_ascii_lowercase());
+        json!({ "name": name, "protocol": transport.as_str(), "port": port, "targetPort": port })
+    });
+    let own = &parameters.service;
+    let mut spec = json!({
+        "type": own.kind,
+        "selector": { SELECTOR: served.name },
+        "ports": ports.collect::<Vec<_>>(),
+        "ipFamilyPolicy": "PreferDualStack",
+        "externalTrafficPolicy": (own.kind != ServiceType::ClusterIp).then_some(own.external_traffic_policy),
+    });
+    if own.kind == ServiceType::LoadBalancer {
+        spec["loadBalancerIP"] = json!(addresses.first());
+        spec["loadBalancerClass"] = json!(own.load_balancer_class);
+        spec["loadBalancerSourceRanges"] = json!(own.load_balancer_source_ranges);
+    }
+    spec
+}
+
+/// It meets the pod security profile `restricted`. Listeners and certificates do not appear in it, so they change no pod.
+fn pod(served: &Served, parameters: &Parameters, template: &Template, selector: &Value) -> Value {
+    let config = &template.config;
+    let launch = Launch {
+        controller: format!("{EDGE_CONTROLLER}.{}.svc:{PORT}", config.namespace),
+        certificate: template.certificate.clone(),
+        trusted_proxies: parameters.trusted_proxies.clone(),
+    };
+    let mut env = pod_variables();
+    env.push(json!({ "name": LAUNCH_VARIABLE, "value": json!(launch).to_string() }));
+    let probe = |path: &str, period: u32, failures: u32| {
+        json!({
+            "httpGet": { "path": path, "port": SIDECAR_ADMIN_PORT },
+            "periodSeconds": period, "timeoutSeconds": 3, "failureThreshold": failures,
+        })
+    };
+    let requests = json!({ "requests": { "cpu": "50m", "memory": "64Mi" } });
+    let container = json!({
+        "name": "edge",
+        "image": config.image,
+        "imagePullPolicy": config.image_pull_policy,
+        "args": ["edge", "--pod"],
+        "env": env,
+        "ports": [{ "name": "edge-admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP" }],
+        "resources": parameters.resources.as_ref().map_or(requests, |own| json!(own)),
+        "startupProbe": probe("/readyz", 1, 300),
+        "readinessProbe": probe("/readyz", 5, 3),
+        "livenessProbe": probe("/livez", 10, 3),
+        "lifecycle": { "preStop": { "sleep": { "seconds": LAMEDUCK_SECONDS } } },
+        "securityContext": security(SIDECAR_UID, &[]),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "volumeMounts": [
+            { "name": "tokens", "mountPath": "/var/run/secrets/tombolo.io", "readOnly": true },
+            { "name": "state", "mountPath": "/var/lib/tombolo" },
+        ],
+    });
+    let mut sources = identity_sources();
+    sources.push(json!({ "serviceAccountToken": { "path": TOKEN_FILE, "audience": AUDIENCE, "expirationSeconds": 3600 } }));
+    let spread = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"].map(|key| {
+        json!({
+            "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": selector, "matchLabelKeys": ["pod-template-hash"],
+        })
+    });
+    let secrets = config
+        .image_pull_secrets
+        .iter()
+        .map(|name| json!({ "name": name }));
+    json!({
+        "serviceAccountName": served.account,
+        "automountServiceAccountToken": false,
+        "enableServiceLinks": false,
+        "imagePullSecrets": secrets.collect::<Vec<_>>(),
+        "securityContext": { "sysctls": [{ "name": "net.ipv4.ip_unprivileged_port_start", "value": "0" }] },
+        "terminationGracePeriodSeconds": GRACE_SECONDS,
+        "nodeSelector": parameters.node_selector,
+        "tolerations": parameters.tolerations,
+        "topologySpreadConstraints": spread,
+        "containers": [container],
+        "volumes": [
+            { "name": "tokens", "projected": { "sources": sources } },
+            // In memory, because it has keys.
+            { "name": "state", "emptyDir": { "medium": "Memory", "sizeLimit": "160Mi" } },
+        ],
+    })
+}
+
+/// A field that is null would still belong to the controller.
+fn remove_nulls(value: &mut Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+        fields.values_mut().for_each(remove_nulls);
+    }
+}

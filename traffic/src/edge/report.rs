@@ -1,0 +1,64 @@
+//! Gateways as `tombolo get gateways` shows them.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Gateway, Listener};
+
+/// Where the admin servers of edge and controller list their Gateways, as [`GatewayReport`]s.
+pub const GATEWAYS_PATH: &str = "/gateways";
+
+/// A Gateway as `tombolo get gateways` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayReport {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its listeners.
+    pub listeners: Vec<ListenerReport>,
+    /// What is wrong with it or with its routes.
+    pub problems: Vec<String>,
+}
+
+/// A listener as `tombolo get gateways` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListenerReport {
+    /// Its name.
+    pub name: String,
+    /// `HTTP`, `HTTPS`, `TLS`, `TCP` or `UDP`.
+    pub protocol: String,
+    /// The port in the Gateway.
+    pub port: u16,
+    /// The hosts that it serves. `*`: all.
+    pub hostname: String,
+    /// Where to call it: `IP:PORT`, or `HOST:PORT` for a balancer with a name. None if the Gateway has no address.
+    pub address: Option<String>,
+    /// Number of attached routes.
+    pub routes: usize,
+    /// Why it serves nothing.
+    pub problem: Option<String>,
+}
+
+impl GatewayReport {
+    /// `place` gives the address of a listener, and why it cannot be reached there.
+    pub fn new(gateway: &Gateway, place: impl Fn(&Listener) -> (Option<String>, Option<String>)) -> Self {
+        let listeners = gateway.listeners.iter().map(|listener| {
+            let (address, failure) = place(listener);
+            ListenerReport {
+                name: listener.name.clone(),
+                protocol: listener.protocol.as_str().to_owned(),
+                port: listener.port,
+                hostname: listener.hostname.to_string(),
+                address,
+                routes: listener.routes,
+                problem: listener.problem.clone().or(failure),
+            }
+        });
+        Self {
+            namespace: gateway.name.namespace.to_string(),
+            name: gateway.name.name.to_string(),
+            listeners: listeners.collect(),
+            problems: gateway.problems.clone(),
+        }
+    }
+}
