@@ -16,10 +16,10 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_discovery::platform::View;
 
 use crate::api::well_known::FIELD_MANAGER;
-use crate::leader::{Election, LEASE_DURATION, LeaseRecord, LeaseWrite, RETRY_PERIOD};
+use crate::leader::{Election, LEASE_DURATION, LeaseRecord, LeaseWrite, RENEW_DEADLINE, RETRY_PERIOD};
 
 /// Timeout for reading and writing the Lease. It is shorter than the retry period, so that a slow API server does not make
-/// the leader miss its renew deadline.
+/// the leader miss its renew deadline. After a slow round, see [`round_limit`].
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The result of the election for this replica.
@@ -81,6 +81,8 @@ pub(super) struct Candidate {
     /// The agent's view. None until the agent runs.
     view: Option<watch::Receiver<Option<Arc<View>>>>,
     failing: bool,
+    /// Whether the last round has taken [`REQUEST_TIMEOUT`] or longer.
+    was_slow: bool,
 }
 
 impl Candidate {
@@ -102,6 +104,7 @@ impl Candidate {
             status,
             view: None,
             failing: false,
+            was_slow: false,
         };
         (candidate, receiver)
     }
@@ -150,7 +153,11 @@ impl Candidate {
     }
 
     async fn read_and_renew(&mut self) {
-        let result = timeout(REQUEST_TIMEOUT, self.try_read_and_renew()).await;
+        let begin = self.seams.clock.now();
+        let rest =
+            (self.election.leads_until()).and_then(|until| until.checked_duration_since(begin.into_std()));
+        let result = timeout(round_limit(self.was_slow, rest), self.try_read_and_renew()).await;
+        self.was_slow = result.is_err() || self.seams.clock.now() - begin >= REQUEST_TIMEOUT;
         let error = match result {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
@@ -295,6 +302,15 @@ impl Candidate {
     }
 }
 
+/// The time limit of a round. `rest` is how long this replica still leads. If the limit stayed short, nobody would lead while the API
+/// server is busy.
+fn round_limit(was_slow: bool, rest: Option<Duration>) -> Duration {
+    match was_slow {
+        true => rest.unwrap_or(RENEW_DEADLINE).max(REQUEST_TIMEOUT),
+        false => REQUEST_TIMEOUT,
+    }
+}
+
 fn record(lease: &Lease) -> LeaseRecord {
     let spec = lease.spec.as_ref();
     LeaseRecord {
@@ -303,5 +319,62 @@ fn record(lease: &Lease) -> LeaseRecord {
             .unwrap_or_default(),
         resource_version: lease.metadata.resource_version.clone().unwrap_or_default(),
         transitions: spec.and_then(|spec| spec.lease_transitions).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use hyper::{Method, Request, Response};
+    use kube::client::Body;
+    use parking_lot::Mutex;
+    use serde_json::{Value, json};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// An API server with one Lease, which answers each request after `delay`.
+    fn server(delay: Duration) -> Client {
+        let stored = Arc::new(Mutex::new((0, None::<Value>)));
+        let answer = move |request: Request<Body>| {
+            let stored = Arc::clone(&stored);
+            async move {
+                sleep(delay).await;
+                if request.method() != Method::GET {
+                    let mut lease: Value =
+                        serde_json::from_slice(&request.into_body().collect_bytes().await.unwrap()).unwrap();
+                    let version = stored.lock().0 + 1;
+                    lease["metadata"]["resourceVersion"] = version.to_string().into();
+                    *stored.lock() = (version, Some(lease));
+                }
+                let missing = json!({ "status": "Failure", "reason": "NotFound", "code": 404 });
+                let (code, body) = stored
+                    .lock()
+                    .1
+                    .clone()
+                    .map_or((404, missing), |lease| (200, lease));
+                let body = Body::from(body.to_string().into_bytes());
+                Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
+            }
+        };
+        Client::new(tower::service_fn(answer), "system")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_leads_although_the_api_server_is_slow() {
+        let (client, namespace) = (
+            server(Duration::from_millis(600)),
+            Namespace::parse("system").unwrap(),
+        );
+        let shutdown = Shutdown::new(Duration::ZERO);
+        let (mut leadership, election) =
+            elect(client, (&namespace, "lease"), "pod", &Seams::host(), shutdown);
+        tokio::spawn(election);
+        timeout(LEASE_DURATION, leadership.differs_from(false))
+            .await
+            .unwrap();
+        let lost = timeout(LEASE_DURATION * 10, leadership.differs_from(true)).await;
+        assert!(lost.is_err(), "it keeps the Lease");
     }
 }
