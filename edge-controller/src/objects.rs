@@ -157,9 +157,9 @@ impl Objects {
         has_changed
     }
 
-    /// The first of `kinds` whose objects are not known yet.
-    pub(crate) fn unlisted(&self, kinds: &[&'static Kind]) -> Option<&'static Kind> {
-        kinds.iter().copied().find(|kind| !self.listed.contains_key(kind))
+    /// Whether the objects of all `kinds` have been listed.
+    pub(crate) fn knows(&self, kinds: &[&'static Kind]) -> bool {
+        kinds.iter().all(|kind| self.listed.contains_key(kind))
     }
 
     /// The version that the cluster has of `kind`. None if it lacks the kind.

@@ -7,18 +7,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_ADMIN_PORT, SIDECAR_UID};
 use tombolo_injection::parts::{identity_sources, pod_variables, security};
-use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_MANAGER};
+use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_LABEL, EDGE_MANAGER};
 use tombolo_traffic::edge::feed::{AUDIENCE, LAUNCH_VARIABLE, Launch, PORT, TOKEN_FILE};
-use tombolo_traffic::edge::{GATEWAY_API, fingerprint};
+use tombolo_traffic::edge::{GATEWAY_API, GATEWAY_LABEL, fingerprint};
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, BUDGET, DEPLOYMENT, GATEWAY, Kind, SERVICE};
 use crate::objects::{APPLIED, Id, MANAGED_BY, Objects};
 use crate::parameters::{Parameters, ServiceType};
 use crate::served::Served;
-
-/// The label that selects the pods of one Gateway.
-const SELECTOR: &str = "tombolo.io/edge";
 
 /// Longest value of a label.
 const LABEL_MAX: usize = 63;
@@ -78,7 +75,7 @@ pub(crate) fn objects(
             fingerprint,
         }
     };
-    let selector = json!({ "matchLabels": { SELECTOR: served.name } });
+    let selector = json!({ "matchLabels": { EDGE_LABEL: served.name } });
     let deployment = json!({
         "replicas": parameters.replicas,
         "selector": selector,
@@ -114,14 +111,15 @@ fn metadata(served: &Served) -> Value {
     let mut labels = of_user("labels");
     let names = match document {
         Some(own) => [
-            ("gateway.networking.k8s.io/gateway-name", own.name.as_str()),
+            (GATEWAY_LABEL, own.name.as_str()),
             ("gateway.networking.k8s.io/gateway-class-name", &served.class),
         ],
         None => [("istio", "ingressgateway"), ("app", &served.name)],
     };
     let own = [
-        (SELECTOR, served.name.as_str()),
+        (EDGE_LABEL, served.name.as_str()),
         (MANAGED_BY, EDGE_MANAGER),
+        ("app.kubernetes.io/part-of", "tombolo"),
         (MESH_LABEL, DISABLED),
         ("sidecar.istio.io/inject", "false"),
     ];
@@ -141,7 +139,7 @@ fn service(served: &Served, parameters: &Parameters, addresses: &[IpAddr]) -> Va
     let own = &parameters.service;
     let mut spec = json!({
         "type": own.kind,
-        "selector": { SELECTOR: served.name },
+        "selector": { EDGE_LABEL: served.name },
         "ports": ports.collect::<Vec<_>>(),
         "ipFamilyPolicy": "PreferDualStack",
         "externalTrafficPolicy": (own.kind != ServiceType::ClusterIp).then_some(own.external_traffic_policy),

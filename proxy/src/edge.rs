@@ -6,6 +6,7 @@
 //! ```
 
 mod admission;
+mod any_client;
 mod backends;
 mod forwarding;
 mod requests;

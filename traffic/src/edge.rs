@@ -38,6 +38,7 @@ pub use self::secret::{Authorities, KeyPair};
 pub use self::strays::strays;
 use crate::decide::{Availability, drawn};
 use crate::kinds::Entry;
+pub use crate::kinds::selection::GATEWAY_LABEL;
 use crate::model::Backend;
 use crate::mtls::Workload;
 use crate::path::normalized;
@@ -84,8 +85,17 @@ pub struct Gateway {
 pub struct ListenerTls {
     /// Its certificates.
     pub keys: Vec<KeyPair>,
-    /// Each client needs a certificate from one of these.
-    pub clients: Option<Authorities>,
+    /// None: it asks clients for no certificate.
+    pub clients: Option<ClientCheck>,
+}
+
+/// Which certificates clients need.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ClientCheck {
+    /// One of them must have signed it.
+    pub authorities: Authorities,
+    /// Whether clients without such a certificate get in too.
+    pub accepts_any: bool,
 }
 
 /// What a listener speaks.

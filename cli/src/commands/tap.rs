@@ -10,7 +10,9 @@ use tokio::sync::mpsc;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::shortened_list;
 use tombolo_install::shell::workloads::{ServingPod, pods};
+use tombolo_kubernetes::api::well_known::EDGE_LABEL;
 use tombolo_observability::tap::{self, Filter, TapEvent};
+use tombolo_traffic::edge::GATEWAY_LABEL;
 
 use crate::args::{Format, Tap, Target};
 use crate::interrupt::interrupted;
@@ -106,7 +108,11 @@ async fn sidecars(cluster: &ClusterAccess, args: &Tap) -> Result<Vec<Process>> {
         args.callers.is_some() || pod.services.iter().any(|(service, _)| *service == args.service)
     };
     let mut pods = pods(cluster, Some(namespace)).await?;
-    pods.retain(|pod| pod.facts.sidecar.is_some() && is_wanted(pod));
+    let is_wanted_edge = |pod: &ServingPod| {
+        let names = [GATEWAY_LABEL, EDGE_LABEL].map(|label| pod.facts.labels.get(label).map(String::as_str));
+        names[1].is_some() && (args.callers.is_some() || names.contains(&Some(args.service.name.as_str())))
+    };
+    pods.retain(|pod| pod.facts.sidecar.is_some() && is_wanted(pod) || is_wanted_edge(pod));
     if pods.len() > SIDECARS_MAX {
         warn(&format!(
             "only {SIDECARS_MAX} of {} pods in {} are tapped",

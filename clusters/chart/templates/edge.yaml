@@ -33,7 +33,7 @@ spec:
       message: The Services of the edge controller may lead only to edge pods.
     - expression: >-
         object == null || request.kind.kind != 'Deployment' || [object.spec.template.spec].all(pod,
-        pod.serviceAccountName in [object.metadata.name, 'istio-ingressgateway-service-account'] &&
+        pod.serviceAccountName in [string(object.metadata.name), 'istio-ingressgateway-service-account'] &&
         !pod.automountServiceAccountToken && !has(pod.initContainers) &&
         !has(pod.hostNetwork) && !has(pod.hostPID) && !has(pod.hostIPC) &&
         pod.containers.all(one, one.image == {{ .Values.image | quote }} && !has(one.command) &&

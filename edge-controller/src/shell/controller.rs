@@ -57,9 +57,7 @@ impl Controller {
             for change in batch.drain(..) {
                 is_outdated |= self.objects.apply(change, &self.built.wanted);
             }
-            if let Some(kind) = self.objects.unlisted(&kinds) {
-                self.is_ready
-                    .mark_unready(format!("the {} are not listed yet", kind.plural));
+            if !self.objects.knows(&kinds) {
                 continue;
             }
             if std::mem::take(&mut is_outdated) {

@@ -19,6 +19,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::edge::{Listener, ListenerTls, Protocol};
 use tombolo_tunnel::ReadAhead;
 
+use super::any_client::AnyClient;
 use crate::codec::Version;
 use crate::stream::of_tls;
 
@@ -72,14 +73,19 @@ fn index(listener: &Listener) -> usize {
 fn config(listener: &Listener) -> Result<Arc<ServerConfig>, Error> {
     let provider = Arc::new(default_provider());
     let clients = match &listener.tls.clients {
-        Some(authorities) => {
+        Some(check) => {
             let builder = WebPkiClientVerifier::builder_with_provider(
-                authorities.roots().into(),
+                check.authorities.roots().into(),
                 Arc::clone(&provider),
             );
-            builder
+            let strict = builder
                 .build()
-                .map_err(|error| Error::General(error.to_string()))?
+                .map_err(|error| Error::General(error.to_string()))?;
+            if check.accepts_any {
+                Arc::new(AnyClient(strict))
+            } else {
+                strict
+            }
         }
         None => WebPkiClientVerifier::no_client_auth(),
     };

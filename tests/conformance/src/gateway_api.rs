@@ -124,7 +124,7 @@ impl GatewayApiSuite {
             &format!("--usable-address={usable}"),
             "--unusable-address=192.0.2.1",
             // The cluster has 16 addresses for Gateways.
-            "-test.parallel=2",
+            "--disable-parallel-tests",
         ];
         Ok(evaluate(
             &self.run(kubeconfig, &arguments, version, folder)?,

@@ -11,7 +11,7 @@ use super::document::{Document, ISTIO};
 use super::references::{Index, References};
 use super::review::Review;
 use super::route::translate;
-use super::{Authorities, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
+use super::{Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
 use crate::kinds::Routes;
 use crate::object::Kind;
 
@@ -245,7 +245,10 @@ impl Server {
             is_mutual.then(|| Authorities::read(&[find(&format!("{name}-cacert")).unwrap_or(secret)]));
         Ok(ListenerTls {
             keys: vec![KeyPair::read(secret)?],
-            clients: clients.transpose()?,
+            clients: clients.transpose()?.map(|authorities| ClientCheck {
+                authorities,
+                accepts_any: false,
+            }),
         })
     }
 }

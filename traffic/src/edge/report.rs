@@ -40,6 +40,19 @@ pub struct ListenerReport {
 }
 
 impl GatewayReport {
+    /// Its problems after those of its listeners, each as a sentence.
+    pub fn all_problems(&self) -> impl Iterator<Item = String> {
+        let of_listeners = self.listeners.iter();
+        let of_listeners = of_listeners.filter_map(|one| {
+            Some(format!(
+                "the listener {} does not work: {}",
+                one.name,
+                one.problem.as_ref()?
+            ))
+        });
+        of_listeners.chain(self.problems.iter().cloned())
+    }
+
     /// `place` gives the address of a listener, and why it cannot be reached there.
     pub fn new(gateway: &Gateway, place: impl Fn(&Listener) -> (Option<String>, Option<String>)) -> Self {
         let listeners = gateway.listeners.iter().map(|listener| {

@@ -11,7 +11,7 @@ use crate::mtls::Covers;
 use crate::schema::{Field, Shape, applied};
 
 /// The label by which policies select the edge of one Gateway (GEP-1762).
-pub(crate) const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
+pub const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 
 pub(super) const SELECTOR: Shape = Shape::One(&[applied("matchLabels", Shape::Map)]);
 

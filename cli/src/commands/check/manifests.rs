@@ -9,6 +9,7 @@ use tombolo_discovery::manifest::{Manifests, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
 use tombolo_install::meshed::coverage::{self, Backend};
 use tombolo_traffic::Object;
+use tombolo_traffic::edge::report::GatewayReport;
 use tombolo_traffic::edge::{Document, gateways, strays};
 
 use super::{Findings, policies};
@@ -120,14 +121,7 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
         );
     }
     for gateway in gateways(&documents) {
-        let of_listeners = gateway.listeners.iter().filter_map(|listener| {
-            Some(format!(
-                "the listener {} does not work: {}",
-                listener.name,
-                listener.problem.as_ref()?
-            ))
-        });
-        for problem in of_listeners.chain(gateway.problems.iter().cloned()) {
+        for problem in GatewayReport::new(&gateway, |_| (None, None)).all_problems() {
             let advice = "correct it; `tombolo get gateways` shows what a running edge serves";
             findings.problem(
                 described(folder),

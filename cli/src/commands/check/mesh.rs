@@ -7,6 +7,7 @@ use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
+use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
 use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
@@ -70,6 +71,7 @@ pub(super) async fn check(
             node_agent::advice(cluster, system_namespace.as_str()),
         );
     }
+    check_gateways((cluster, system_namespace), namespace, findings).await;
     findings.record_check(format!("network plugin of {context}"));
     if let Some(finding) = cilium(cluster).await {
         findings.warning(context, finding.detail, finding.remedy);
@@ -89,6 +91,39 @@ pub(super) async fn check(
         ),
     }
     Ok(())
+}
+
+async fn check_gateways(
+    (cluster, system): (&Cluster, &Namespace),
+    only: Option<&Namespace>,
+    findings: &mut Findings,
+) {
+    let context = cluster.context();
+    let gateways = match crate::commands::get::gateways::of_controller(cluster, system).await {
+        Ok(Some((_, gateways))) => gateways,
+        Ok(None) => return,
+        Err(error) => {
+            return findings.warning(
+                context,
+                format!("{error:#}"),
+                "check the pods of the edge controller",
+            );
+        }
+    };
+    findings.record_check(format!("Gateways of {context}"));
+    for gateway in gateways
+        .iter()
+        .filter(|one| only.is_none_or(|only| only.as_str() == one.namespace))
+    {
+        for problem in gateway.all_problems() {
+            let place = format!("Gateway {}/{} in {context}", gateway.namespace, gateway.name);
+            findings.problem(
+                place,
+                problem,
+                "correct it; `tombolo get gateways` shows what the edge serves",
+            );
+        }
+    }
 }
 
 /// What is to say about a pod, and whether it is a problem.

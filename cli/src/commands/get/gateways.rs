@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_install::shell::admin::{EDGE_CONTROLLER_PORT, edge_controllers};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_traffic::edge::report::{GATEWAYS_PATH, GatewayReport};
@@ -46,15 +46,29 @@ pub(crate) async fn run(target: &Target, only: Option<&ClusterId>, clusters: &Cl
     print(target.output, "gateways", &Listing { items }, text)
 }
 
-/// Asks the edge controller. The leader also knows why objects could not be written.
 async fn of_context(context: &str, args: &Clusters) -> Result<Vec<GatewayItem>> {
     let (cluster, system) = (
         Cluster::connect(context, args.kubeconfig.as_deref()).await?,
         &args.tombolo_namespace,
     );
+    let (cluster, gateways) = of_controller(&cluster, system).await?.with_context(|| {
+        format!("no edge controller is ready in {system} of {context}; `tombolo upgrade --context {context} --edge` installs it")
+    })?;
+    let item = |gateway| GatewayItem {
+        cluster: cluster.clone(),
+        gateway,
+    };
+    Ok(gateways.into_iter().map(item).collect())
+}
+
+/// The id of the cluster and its Gateways. None without an edge controller. The leader also knows why objects could not be written.
+pub(crate) async fn of_controller(
+    cluster: &Cluster,
+    system: &Namespace,
+) -> Result<Option<(String, Vec<GatewayReport>)>> {
     let mut best = None;
-    for pod in edge_controllers(&cluster, system).await? {
-        let admin = Admin::pod(&cluster, system, &pod, EDGE_CONTROLLER_PORT);
+    for pod in edge_controllers(cluster, system).await? {
+        let admin = Admin::pod(cluster, system, &pod, EDGE_CONTROLLER_PORT);
         let state: State = admin
             .json("/state")
             .await
@@ -63,15 +77,10 @@ async fn of_context(context: &str, args: &Clusters) -> Result<Vec<GatewayItem>> 
             best = Some((state.cluster, admin));
         }
     }
-    let (cluster, admin) = best.with_context(|| {
-        format!("no edge controller is ready in {system} of {context}; `tombolo upgrade --context {context} --edge` installs it")
-    })?;
-    let gateways: Vec<GatewayReport> = admin.json(GATEWAYS_PATH).await?;
-    let item = |gateway| GatewayItem {
-        cluster: cluster.clone(),
-        gateway,
-    };
-    Ok(gateways.into_iter().map(item).collect())
+    match best {
+        Some((cluster, admin)) => Ok(Some((cluster, admin.json(GATEWAYS_PATH).await?))),
+        None => Ok(None),
+    }
 }
 
 async fn of_this_machine(target: &Target, only: Option<&ClusterId>) -> Result<Vec<GatewayItem>> {
@@ -112,7 +121,6 @@ fn text(listing: &Listing) -> String {
     let (mut rows, mut problems) = (Vec::new(), Vec::new());
     for GatewayItem { cluster, gateway } in &listing.items {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
-        let mut note = |text: String| problems.push([cluster.clone(), name.clone(), text]);
         for listener in &gateway.listeners {
             let address = listener.address.clone().filter(|_| listener.problem.is_none());
             rows.push([
@@ -124,11 +132,12 @@ fn text(listing: &Listing) -> String {
                 address.unwrap_or_else(|| "-".to_owned()),
                 listener.routes.to_string(),
             ]);
-            if let Some(problem) = &listener.problem {
-                note(format!("the listener {} does not work: {problem}", listener.name));
-            }
         }
-        gateway.problems.iter().cloned().for_each(note);
+        problems.extend(
+            gateway
+                .all_problems()
+                .map(|text| [cluster.clone(), name.clone(), text]),
+        );
     }
     let listeners = table(
         [

@@ -68,6 +68,9 @@ pub const LEASE: &str = "tombolo-agent";
 /// The name of the edge controller's Deployment, Service, account, Secret and Lease.
 pub const EDGE_CONTROLLER: &str = "tombolo-edge";
 
+/// The label that selects the pods of one Gateway. Its value is the name of their Deployment.
+pub const EDGE_LABEL: &str = "tombolo.io/edge";
+
 /// The label `app.kubernetes.io/managed-by` of the objects that it creates, and its field manager.
 pub const EDGE_MANAGER: &str = "edge.tombolo.io";
 /// The ConfigMap with released gateway ports that are in quarantine.

@@ -146,11 +146,11 @@ impl GatewayTask {
         self.missing.clear();
         for gateway in gateways {
             let mut report = self.placement.report(gateway, failure);
-            let of_listeners = report.listeners.iter();
-            let of_listeners = of_listeners
-                .filter_map(|one| Some(format!("listener {}: {}", one.name, one.problem.as_ref()?)));
-            let all = report.problems.iter().cloned().chain(of_listeners);
-            problems.extend(all.map(|problem| (gateway.name.clone(), problem)));
+            problems.extend(
+                report
+                    .all_problems()
+                    .map(|problem| (gateway.name.clone(), problem)),
+            );
             let missing = self.edge.missing_backends(gateway);
             report.problems.extend(missing.iter().cloned());
             self.missing.insert(gateway.name.clone(), missing);

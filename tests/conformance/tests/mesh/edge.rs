@@ -48,6 +48,25 @@ fn a_client_outside_keeps_its_service() {
     await_rollout(one, &[EDGE, DOOR]);
     assert_eq!(replicas(one), 2);
 
+    let tombolo = |words: &[&str]| {
+        let mut command = installation.tombolo();
+        command
+            .args(words)
+            .arg("--context=c1")
+            .env("KUBECONFIG", testbed.kubeconfig());
+        let output = command.output().expect("the binary runs");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let checked = tombolo(&["check", "-o=json"]);
+    assert!(
+        checked.contains("Gateways of c1") && !checked.contains("door"),
+        "{checked}"
+    );
+    failures_during(&address, || {
+        let tapped = tombolo(&["tap", "shop/web", "--callers=door", "--count=1"]);
+        assert!(tapped.contains("POST"), "{tapped}");
+    });
+
     println!("the pods of the edge are replaced");
     let failed = failures_during(&address, || {
         run(one, &["rollout", "restart", EDGE, DOOR]);

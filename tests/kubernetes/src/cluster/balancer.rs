@@ -120,7 +120,9 @@ impl Client {
             let Ok(event) = event else { break };
             if let Some(grant) = claims.decide(&event) {
                 // The Service may be gone already.
-                if let Err(error) = self.write(&grant) {
+                if let Err(error) = self.write(&grant)
+                    && !error.to_string().contains("NotFound")
+                {
                     eprintln!("load balancers: {error:#}");
                 }
             }

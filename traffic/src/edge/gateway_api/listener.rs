@@ -10,7 +10,7 @@ use super::allowed::AttachmentRule;
 use crate::edge::document::Document;
 use crate::edge::references::{Reference, References};
 use crate::edge::review::{Fault, ListenerReview};
-use crate::edge::{Authorities, Gateway, Hostname, KeyPair, Listener, Protocol};
+use crate::edge::{ClientCheck, Gateway, Hostname, KeyPair, Listener, Protocol};
 
 /// Where a listener comes from, and which routes it takes.
 pub(super) struct Section {
@@ -53,7 +53,7 @@ impl Section {
     pub(super) fn add(
         gateway: &mut Gateway,
         (owner, written): (&Document, &Value),
-        clients: impl Fn(u16) -> Result<Option<Authorities>, Fault>,
+        clients: impl Fn(u16) -> Result<Option<ClientCheck>, Fault>,
         references: &References<'_>,
     ) -> Self {
         let mut review = ListenerReview {

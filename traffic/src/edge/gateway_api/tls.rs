@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use crate::edge::ClientCheck;
 use crate::edge::document::Document;
 use crate::edge::references::{Reference, References};
 use crate::edge::review::Fault;
@@ -57,20 +58,23 @@ struct Backend {
 }
 
 impl GatewayTls {
-    /// The authorities of which clients at `port` need a certificate. None: they need none.
+    /// The check of clients at `port`.
     pub(super) fn clients(
         &self,
         port: u16,
         gateway: &Document,
         references: &References<'_>,
-    ) -> Result<Option<Authorities>, Fault> {
+    ) -> Result<Option<ClientCheck>, Fault> {
         let own = self.frontend.per_port.iter().find(|one| one.port == port);
         let Some(validation) = &own.map_or(&self.frontend.default, |own| &own.tls).validation else {
             return Ok(None);
         };
         let named = &validation.ca_certificate_refs;
         let authorities = Authorities::resolve(gateway, named, references, "InvalidCACertificateKind")?;
-        Ok((validation.mode == Mode::AllowValidOnly).then_some(authorities))
+        Ok(Some(ClientCheck {
+            authorities,
+            accepts_any: validation.mode == Mode::AllowInsecureFallback,
+        }))
     }
 
     pub(super) fn accepts_any_client(&self) -> bool {
