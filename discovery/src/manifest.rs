@@ -8,6 +8,7 @@ mod documents;
 mod endpoints;
 mod export;
 mod policy;
+mod remembered;
 mod scalar;
 mod service;
 mod slice;
@@ -26,6 +27,7 @@ use tombolo_traffic::foreign::Loss;
 
 pub use export::ExportManifest;
 pub use policy::PolicyManifest;
+pub use remembered::RememberedPolicies;
 pub use service::{DEFAULT_AFFINITY_SECONDS, DEFAULT_INTERNAL_TRAFFIC_POLICY, ServiceKind, ServiceManifest};
 pub use slice::{SERVICE_LABEL, SliceManifest};
 use tree::Problem;

@@ -10,6 +10,9 @@ use crate::output::{Tone, paint};
 use crate::site::Site;
 use crate::up::Layout;
 
+/// Most errors of one cluster that `up` prints.
+const ERRORS_SHOWN: usize = 20;
+
 /// The tables of clusters, exports, imports and links.
 pub(crate) async fn text(_layout: &Layout, sites: &[Site]) -> Result<String> {
     let observed = observe_sites(sites)
@@ -56,6 +59,23 @@ pub(crate) async fn missing_links(sites: &[Site]) -> Vec<String> {
         }
     }
     missing
+}
+
+/// The errors in the manifests, each with its cluster and file.
+pub(crate) async fn manifest_errors(sites: &[Site]) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for observed in observe_sites(sites).await {
+        let ObservedCluster { cluster, inspect, .. } = observed?;
+        for error in inspect.manifest_errors.iter().take(ERRORS_SHOWN) {
+            let line = if error.line == 0 { String::new() } else { format!(":{}", error.line) };
+            let text = format!("{cluster}: {}{line}: {}", error.file, error.reason);
+            lines.push(text.replace(char::is_control, " "));
+        }
+        if inspect.manifest_errors.len() > ERRORS_SHOWN {
+            lines.push(format!("{cluster}: `tombolo check` lists further errors"));
+        }
+    }
+    Ok(lines)
 }
 
 async fn observe_sites(sites: &[Site]) -> Vec<Result<ObservedCluster>> {

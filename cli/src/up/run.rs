@@ -272,7 +272,15 @@ async fn start(
     supervisor.wait_ready(READY_DEADLINE).await?;
     wait_for_links(sites, supervisor).await?;
     let seconds = progress.started.elapsed().as_secs_f64();
-    progress.step(&paint(Tone::Good, &format!("ready after {seconds:.1} s")));
+    let errors = overview::manifest_errors(sites).await?;
+    for error in &errors {
+        progress.step(&format!("{} {error}", paint(Tone::Warn, "warning:")));
+    }
+    let ready = format!("ready after {seconds:.1} s");
+    progress.step(&match errors.is_empty() {
+        true => paint(Tone::Good, &ready),
+        false => paint(Tone::Warn, &format!("{ready}, but manifests have errors; a policy that was never valid may not apply")),
+    });
     print_line("")?;
     print_line(&overview::text(layout, sites).await?)?;
     print_line(&suggestions::text(target, sites).await)?;

@@ -1,9 +1,10 @@
 //! The manifest directory. It is read at startup, after each change, and every [`RESCAN`] in case a notification is lost.
 
 mod listing;
+mod policy_file;
 mod watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -21,9 +22,11 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::supervise::TaskResult;
 
 use self::listing::{Listing, list};
+pub use self::policy_file::POLICIES_FILE;
+use self::policy_file::PolicyFile;
 use self::watcher::DirectoryWatcher;
 use super::platform::{Attachment, Platform};
-use crate::manifest::{MAX_FILE_BYTES, ManifestError, ManifestFile, Manifests, read};
+use crate::manifest::{MAX_FILE_BYTES, ManifestError, ManifestFile, Manifests, RememberedPolicies, read};
 use crate::platform::PlatformEvent;
 
 /// Interval of scans without a notification. The watcher can lose events when its queue overflows, and gets none on network file
@@ -51,7 +54,12 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// A directory of manifests as a platform. It assigns no addresses, and its agent is always the leader.
 #[derive(Debug)]
-pub struct Directory(pub PathBuf);
+pub struct Directory {
+    /// The directory.
+    pub manifests: PathBuf,
+    /// The file in which the policies survive a restart.
+    pub policies: PathBuf,
+}
 
 impl Platform for Directory {
     fn start(
@@ -68,9 +76,10 @@ impl Platform for Directory {
         } = attachment;
         Box::pin(async move {
             leadership.begin();
+            let stored = PolicyFile::open(self.policies, seams.clone()).await;
             tokio::select! {
                 () = shutdown.drain() => {}
-                () = follow(self.0, events, seams) => {}
+                () = follow_and_store(self.manifests, Some(stored), events, seams) => {}
             }
             Ok(())
         })
@@ -79,17 +88,28 @@ impl Platform for Directory {
 
 /// Reads `directory` and sends its manifests after each change, until the receiver is closed.
 pub async fn follow(directory: PathBuf, events: mpsc::Sender<PlatformEvent>, seams: Seams) {
+    follow_and_store(directory, None, events, seams).await;
+}
+
+async fn follow_and_store(directory: PathBuf, mut stored: Option<PolicyFile>, events: mpsc::Sender<PlatformEvent>, seams: Seams) {
     let changed = Arc::new(Notify::new());
     let mut rng = seams.entropy.rng();
     let mut backoff = Backoff::full(RETRY_BASE, RETRY_MAX);
     let mut scanner = Scanner::default();
     loop {
+        if let (None, Some(stored)) = (&scanner.known, &stored) {
+            scanner.remembered = stored.policies();
+        }
         let (scanned, next) = scan(directory.clone(), scanner, Arc::clone(&changed)).await;
         scanner = next;
         let (event, wait) = match scanned {
             Ok(None) => (None, RESCAN),
-            Ok(Some(manifests)) => {
+            Ok(Some(mut manifests)) => {
                 backoff.reset();
+                // A policy is stored before it applies.
+                if let Some(stored) = &mut stored {
+                    stored.store(&mut manifests).await;
+                }
                 (Some(PlatformEvent::Manifests(manifests)), RESCAN)
             }
             Err(reason) => (Some(PlatformEvent::Unreadable { reason }), backoff.next(&mut rng)),
@@ -140,6 +160,8 @@ struct Scanner {
     watcher: Option<DirectoryWatcher>,
     /// None before the first scan.
     known: Option<ScanState>,
+    /// What an earlier process used of the files that have had errors ever since.
+    remembered: RememberedPolicies,
 }
 
 /// The entries of the directory as of the last scan.
@@ -182,9 +204,9 @@ impl KnownFile {
 
     /// Whether the file was truncated. Many programs truncate a file before they write it. To withdraw its objects, delete the
     /// file.
-    fn is_emptied(&self) -> bool {
+    fn is_emptied(&self, had_policies: bool) -> bool {
         let is_empty = |file: &ManifestFile| matches!(&file.content, Ok(content) if content.is_empty());
-        is_empty(&self.file) && !self.previous.iter().all(is_empty)
+        is_empty(&self.file) && (had_policies || !self.previous.iter().all(is_empty))
     }
 }
 
@@ -253,7 +275,7 @@ impl Scanner {
         changed |= !old_files.is_empty();
         let manifests = changed.then(|| Manifests {
             skipped: skipped.clone(),
-            ..parse_files(&mut now)
+            ..parse_files(&mut now, &mut self.remembered)
         });
         self.known = Some(ScanState { files: now, skipped });
         Ok(manifests)
@@ -261,18 +283,23 @@ impl Scanner {
 }
 
 /// Parses all files. For a file with errors, also uses its previous versions.
-fn parse_files(files: &mut BTreeMap<String, KnownFile>) -> Manifests {
+fn parse_files(files: &mut BTreeMap<String, KnownFile>, remembered: &mut RememberedPolicies) -> Manifests {
     let all: Vec<ManifestFile> = files.values().map(|known| known.file.clone()).collect();
     let mut manifests = read(&all);
+    let mut invalid = BTreeSet::new();
     for (name, known) in files {
-        if known.is_emptied() || manifests.has_errors(name) {
-            for version in &known.previous {
-                manifests.keep(name, read(std::slice::from_ref(version)));
+        let before_start = remembered.version_of(name);
+        if known.is_emptied(before_start.is_some()) || manifests.has_errors(name) {
+            let versions = known.previous.iter().map(|version| read(std::slice::from_ref(version)));
+            for version in versions.chain(before_start) {
+                manifests.keep(name, version);
             }
+            invalid.insert(name.as_str());
         } else {
             known.previous.clear();
         }
     }
+    remembered.retain(|name| invalid.contains(name));
     manifests
 }
 

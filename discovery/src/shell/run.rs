@@ -25,7 +25,7 @@ use super::agent::{Agent, Blockers};
 use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
 };
-use super::directory::Directory;
+use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
 use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher};
@@ -345,7 +345,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     );
     let (platform, addresses): (Box<dyn Platform>, _) = match source {
         Source::Directory { manifests, ranges } => (
-            Box::new(Directory(manifests)),
+            Box::new(Directory { manifests, policies: data_dir.join(POLICIES_FILE) }),
             Addresses::from(restore_vips(&data_dir, ranges, seams).await?),
         ),
         Source::Platform(platform) => (platform, Addresses::from_platform()),

@@ -1,6 +1,7 @@
 //! End-to-end tests in one binary. They use fixed loopback addresses, so `make e2e` runs them one at a time.
 
 mod access;
+mod broken_files;
 mod brokers;
 mod ca;
 mod client;

@@ -242,3 +242,36 @@ fn only_a_readable_file_has_a_stamp() {
     let (stamp, content) = read_consistent(&path);
     assert!(stamp.is_none() && content.is_err());
 }
+
+#[tokio::test]
+async fn policies_of_an_invalid_file_survive_restarts_until_it_is_valid_or_deleted() {
+    const DENY: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: a}, spec: {action: Deny, rules: [{}]}}";
+    let (directory, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, broken) = (directory.path().join("a.yaml"), DENY.replace("]}}", ""));
+    let table = [
+        (Some(DENY), 1),
+        (Some(&broken), 1),
+        (Some(&broken), 1),
+        (Some(""), 1),
+        (Some("# nothing"), 0),
+        (Some(&broken), 0),
+        (Some(DENY), 1),
+        (None, 0),
+        (Some(&broken), 0),
+    ];
+    for (step, (content, policies)) in table.into_iter().enumerate() {
+        match content {
+            Some(content) => fs::write(&path, content).unwrap(),
+            None => fs::remove_file(&path).unwrap(),
+        }
+        let stored = PolicyFile::open(data.path().join(POLICIES_FILE), Seams::host()).await;
+        let (sender, mut events) = mpsc::channel(1);
+        let process = tokio::spawn(follow_and_store(directory.path().to_owned(), Some(stored), sender, Seams::host()));
+        let Some(PlatformEvent::Manifests(manifests)) = events.recv().await else {
+            panic!("the directory is readable");
+        };
+        assert_eq!(manifests.policies.len(), policies, "step {step}: {:?}", manifests.errors);
+        drop(events);
+        process.await.unwrap();
+    }
+}
