@@ -243,6 +243,14 @@ pub(crate) enum GetCommand {
     Meshed(Meshed),
     /// List who calls whom, with status, mTLS and the access rule that decided, as sidecars have seen it
     Access(Counted),
+    /// List the servers outside the clusterset that workloads have called while a policy sets `egress`
+    Egress {
+        #[command(flatten)]
+        counted: Counted,
+        /// Print ServiceEntries for the calls that no entry lists
+        #[arg(long)]
+        service_entries: bool,
+    },
     /// List the CPU and memory of sidecars beside their workloads, and the bytes between clusters and zones
     Costs(Counted),
     /// List the Gateways of the clusters on this machine, with the address of each listener and their problems

@@ -57,6 +57,12 @@ spec:
                   timeout:
                     type: string
                 type: object
+              egress:
+                enum:
+                - Any
+                - Audit
+                - Registered
+                type: string
               mtls:
                 enum:
                 - EndToEnd

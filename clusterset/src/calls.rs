@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::egress::EgressCount;
 use crate::name::{Namespace, ServiceKey};
 
 /// Calls that are counted together. There are no paths and no headers.
@@ -72,6 +73,8 @@ pub struct CallsAnswer {
     pub uncounted: u64,
     /// The table.
     pub calls: Vec<CallCount>,
+    /// The calls to servers outside the clusterset.
+    pub egress: Vec<EgressCount>,
 }
 
 /// Counted calls, with a limit.

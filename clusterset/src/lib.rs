@@ -23,6 +23,7 @@ pub mod dispatch;
 pub mod drain;
 pub mod drill;
 pub mod edges;
+pub mod egress;
 pub mod endpoint;
 pub mod explain;
 pub mod export;

@@ -190,15 +190,14 @@ fn services_at(snapshot: &Snapshot) -> HashMap<IpAddr, Vec<ServiceKey>> {
         for ip in &service.ips {
             add(*ip, service);
         }
-        for (id, cluster) in &service.clusters {
+        for cluster in service.clusters.values() {
             for stand_in in cluster.stand_ins.values() {
                 add(*stand_in, service);
             }
-            let own = cluster.slices.iter().filter(|_| *id == snapshot.cluster);
-            for pod in own.flat_map(|slice| &slice.endpoints) {
-                add(pod.address, service);
-            }
         }
+        snapshot
+            .direct_endpoints(service)
+            .for_each(|pod| add(pod, service));
     }
     for service in snapshot.services.values() {
         service.external_ips().for_each(|ip| add(ip, service));

@@ -13,6 +13,7 @@
 
 pub mod call;
 pub mod calls;
+pub mod egress;
 pub mod entry;
 #[cfg(test)]
 mod fixtures;

@@ -13,6 +13,7 @@ use tombolo_traffic::telemetry::AccessLog;
 
 use crate::call::{Details, Direction, Labels, Measurements};
 use crate::calls::CallLog;
+use crate::egress::EgressLog;
 use crate::entry::Entry;
 use crate::istio::IstioMetrics;
 use crate::log::{Log, LogEntry};
@@ -40,6 +41,8 @@ pub struct Observer {
     edges: Mutex<Edges>,
     /// Who calls the workloads behind this process.
     pub calls: CallLog,
+    /// Which servers outside the clusterset the workload calls.
+    pub egress: EgressLog,
     /// Lines that wait to be written.
     pub log: Log,
     /// Spans that wait to be exported.
@@ -73,6 +76,7 @@ impl Observer {
             series: Table::new(max),
             edges: Mutex::new(Edges::new(max)),
             calls: CallLog::default(),
+            egress: EgressLog::default(),
             log: Log::default(),
             spans: Spans::default(),
             taps: Taps::default(),
@@ -83,6 +87,7 @@ impl Observer {
     pub fn register(self: &Arc<Self>, registry: &mut Registry) {
         registry.register_collector(Box::new(IstioMetrics(Arc::clone(self))));
         let own = registry.sub_registry_with_prefix("tombolo_sidecar");
+        own.register_collector(Box::new(self.egress.clone()));
         let help = "Lines of the access log that could not be written in time";
         own.register("access_log_dropped", help, self.log.dropped.clone());
         own.register(
@@ -112,6 +117,7 @@ impl Observer {
         CallsAnswer {
             trust_domain: self.trust_domain.get().cloned().unwrap_or_default(),
             uncounted: self.calls.uncounted(),
+            egress: self.egress.rows(callee.as_deref().unwrap_or_default()),
             calls: self.calls.rows(&callee.unwrap_or_default()),
         }
     }

@@ -1,11 +1,12 @@
 //! The calls of the workload behind a sidecar.
 //!
 //! ```text
-//! limit ─▶ detect ─┬─▶ HTTP: for each request, routing ─▶ exchange
-//!                  └─▶ other: route ─▶ connect ─▶ copy
+//! limit ─▶ egress ─▶ detect ─┬─▶ HTTP: for each request, routing ─▶ exchange
+//!                            └─▶ other: route ─▶ connect ─▶ copy
 //! ```
 
 mod connections;
+mod egress;
 mod mirror;
 pub(crate) mod own;
 pub(crate) mod requests;
@@ -27,6 +28,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
 use tombolo_wire::local::RunningDrill;
 
+use self::egress::{EgressCheck, Passage};
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
@@ -39,7 +41,7 @@ use crate::telemetry::{Direction, End, FlowError, FlowRecord};
 use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
-use crate::upstream::{Attempt, BackendConnection, NoRoute, Peer, Route, Settings, Upstream, View};
+use crate::upstream::{Attempt, Backend, BackendConnection, NoRoute, Peer, Route, Settings, Upstream, View};
 
 /// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -131,7 +133,15 @@ impl Outbound {
         };
         let _permit = Permit::new(process, &self.connections, address.ip())?;
         let mut protocol = Protocol::Other;
-        if let Some(expectation) = self.expectation(destination) {
+        if let Destination::Address(to, None) = destination {
+            match Box::pin(self.leave(stream, *to, record)).await? {
+                Continue(unconnected) => (stream, protocol) = unconnected,
+                Break(relay) => return Ok(flow::relay(relay.0, relay.1, record).await),
+            }
+        }
+        if protocol == Protocol::Other
+            && let Some(expectation) = self.expectation(destination)
+        {
             // A client of a port that is declared as HTTP certainly speaks first.
             let silence = (!expectation.expects_http).then_some(SILENCE);
             (stream, protocol) = Box::pin(detect::protocol(process, stream, expectation, silence)).await?;
@@ -157,6 +167,33 @@ impl Outbound {
             Arc::default(),
         );
         Ok(Box::pin(http::serve(requests, stream)).await)
+    }
+
+    /// Applies the egress mode to a connection to `to`. It continues, unless it is connected to the servers of a listed name.
+    async fn leave(
+        &self,
+        stream: Stream,
+        to: SocketAddr,
+        record: &mut FlowRecord<'_>,
+    ) -> Result<ControlFlow<Box<(Stream, Backend)>, (Stream, Protocol)>, FlowError> {
+        let (upstream, compiled) = (&self.upstream, self.upstream.process.policies());
+        let egress = compiled.as_ref().and_then(|compiled| compiled.policies.egress());
+        let Some(check) = egress.and_then(|egress| EgressCheck::new(upstream, egress, to)) else {
+            return Ok(Continue((stream, Protocol::Other)));
+        };
+        match check.connection(stream).await? {
+            (stream, Passage::Unchanged) => Ok(Continue((stream, Protocol::Other))),
+            (stream, Passage::Requests(version)) => Ok(Continue((stream, Protocol::Http(version)))),
+            (stream, Passage::Servers(attempts)) => {
+                let route = Route::new(record.info.callee.clone(), record.info.client, attempts);
+                let connected = upstream.connect(&route).await?;
+                record.connected(
+                    connected.attempt.labels(&upstream.process.cluster),
+                    connected.attempts,
+                );
+                Ok(Break(Box::new((stream, connected.backend))))
+            }
+        }
     }
 
     /// Connects a flow without HTTP. It continues if a client that was silent at first sends a request after all.

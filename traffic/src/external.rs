@@ -386,9 +386,9 @@ mod tests {
                 ),
             ),
             (
-                json!({ "hosts": ["a.example"], "ports": ports("HTTPS") }),
+                json!({ "hosts": ["a.example"], "ports": ports("UDP") }),
                 Some(
-                    "warning: spec.ports[0].protocol is HTTPS, so the port has no effect: TLS of the application passes unchanged",
+                    "warning: spec.ports[0].protocol is UDP, so the port has no effect: datagrams do not pass the sidecar",
                 ),
             ),
             (

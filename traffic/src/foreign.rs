@@ -41,16 +41,6 @@ pub fn loss(api_version: &str, kind: &str, spec: &Value) -> Option<Loss> {
             "sidecars only route calls between services",
             "keep the ingress that reads it",
         ),
-        ("networking.istio.io", "Sidecar") if spec["outboundTrafficPolicy"]["mode"] == "REGISTRY_ONLY" => {
-            restriction(
-                "its pods can call every host, although it has REGISTRY_ONLY",
-                "restrict their egress with a NetworkPolicy",
-            )
-        }
-        ("networking.istio.io", "Sidecar") => behaviour(
-            "its pods can call every service",
-            "use access rules to restrict callers",
-        ),
         ("networking.istio.io", "EnvoyFilter") => envoy_filter(&spec["configPatches"].to_string()),
         ("extensions.istio.io", _) if matches!(spec["phase"].as_str(), Some("AUTHN" | "AUTHZ")) => {
             restriction(
@@ -75,7 +65,7 @@ pub fn loss(api_version: &str, kind: &str, spec: &Value) -> Option<Loss> {
         }
         ("policy.linkerd.io", "EgressNetwork") if spec["trafficPolicy"] == "Deny" => restriction(
             "pods can call every host",
-            "restrict their egress with a NetworkPolicy",
+            "use an AccessPolicy with `egress: Registered`",
         ),
         ("policy.linkerd.io", "HTTPLocalRateLimitPolicy") => {
             behaviour("its rate limit is lost", "use `rateLimits` of a TrafficPolicy")
@@ -136,12 +126,9 @@ mod tests {
     #[test]
     fn a_lost_restriction_differs_from_lost_behaviour() {
         let filter = |name: &str| json!({ "configPatches": [{ "patch": { "value": { "name": name } } }] });
-        let closed = json!({ "outboundTrafficPolicy": { "mode": "REGISTRY_ONLY" } });
         let istio = "networking.istio.io/v1";
         let table = [
             (istio, "Gateway", json!({}), false, "ingress"),
-            (istio, "Sidecar", json!({}), false, "access rules"),
-            (istio, "Sidecar", closed, true, "NetworkPolicy"),
             (
                 istio,
                 "EnvoyFilter",

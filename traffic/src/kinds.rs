@@ -5,6 +5,7 @@ pub(crate) mod access_policy;
 pub(crate) mod authorization_policy;
 pub(crate) mod callers;
 pub(crate) mod destination_rule;
+pub(crate) mod egress;
 pub(crate) mod gateway_api;
 pub(crate) mod grpc_route;
 pub(crate) mod http_route;
@@ -142,6 +143,7 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
         Kind::TrafficPolicy
         | Kind::DestinationRule
         | Kind::ServiceEntry
+        | Kind::Sidecar
         | Kind::AccessPolicy
         | Kind::TelemetryPolicy
         | Kind::Telemetry
@@ -176,7 +178,9 @@ pub(crate) fn check(object: &Object, findings: &mut Findings) {
         Kind::Telemetry => drop(telemetry::parts(object, findings)),
         Kind::DestinationRule => drop(destination_rule::settings(object, findings)),
         Kind::ServiceEntry => drop(service_entry::entry(object, findings)),
+        Kind::Sidecar => drop(egress::rule(object, findings)),
         Kind::AccessPolicy => {
+            drop(egress::rule(object, findings));
             drop(access_policy::access(object, findings));
             drop(access_policy::authorizer(object, findings));
             drop(tokens::read(object, findings));

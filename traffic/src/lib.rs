@@ -21,6 +21,7 @@ pub mod convert;
 pub mod decide;
 pub mod duration;
 pub mod edge;
+pub mod egress;
 pub mod external;
 pub mod finding;
 pub mod foreign;

@@ -27,6 +27,9 @@ const RELEASE_3: &str = "+0.3";
 /// Marks an encoded AccessPolicy whose `mtls: Strict` means `EndToEnd`. Sidecars before release 0.3 then still refuse plain connections.
 const END_TO_END_MARK: &str = "mesh.tombolo.io/end-to-end";
 
+/// Holds `egress` of an encoded AccessPolicy, as JSON. Earlier sidecars would deny all calls because of a field that they do not know.
+const EGRESS_MARK: &str = "mesh.tombolo.io/egress";
+
 /// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
 
@@ -151,7 +154,7 @@ impl Object {
     /// An access policy with a note of its problems. Sidecars allow nothing because of the parts that have them. None for other kinds.
     #[must_use]
     pub fn with_problems(&self, findings: &[Finding]) -> Option<Self> {
-        let mut object = self.name.kind.restricts_access().then(|| self.clone())?;
+        let mut object = self.name.kind.counts_with_problems().then(|| self.clone())?;
         let problems = findings
             .iter()
             .filter(|finding| finding.severity == Severity::Problem);
@@ -180,7 +183,7 @@ impl Object {
             annotations: BTreeMap::from([(PROBLEMS_ANNOTATION.to_owned(), "spec".to_owned())]),
             spec: json!({}),
         };
-        kind.restricts_access().then_some(object)
+        kind.counts_with_problems().then_some(object)
     }
 
     /// The labels by which the object selects endpoints: those of subsets, and of the selector of a PeerAuthentication.
@@ -220,6 +223,15 @@ impl Object {
             document["spec"]["mtls"] = "Strict".into();
             document["metadata"]["annotations"][END_TO_END_MARK] = "true".into();
         }
+        if *kind == Kind::AccessPolicy {
+            let egress = document["spec"]
+                .as_object_mut()
+                .and_then(|spec| spec.remove("egress"));
+            if let Some(annotations) = document["metadata"]["annotations"].as_object_mut() {
+                annotations.remove(EGRESS_MARK);
+                annotations.extend(egress.map(|mode| (EGRESS_MARK.to_owned(), mode.to_string().into())));
+            }
+        }
         document.to_string()
     }
 
@@ -237,6 +249,16 @@ impl Object {
             .filter(|mode| is_marked && **mode == "Strict")
         {
             *mode = "EndToEnd".into();
+        }
+        if document["kind"] == Kind::AccessPolicy.as_str()
+            && let Some(annotations) = document.pointer_mut("/metadata/annotations")
+            && let Some(egress) = annotations.as_object_mut()?.remove(EGRESS_MARK)
+        {
+            let mode = serde_json::from_str(egress.as_str()?).ok()?;
+            document
+                .get_mut("spec")?
+                .as_object_mut()?
+                .insert("egress".to_owned(), mode);
         }
         let text = |name: &str| document.get(name).and_then(Value::as_str);
         let kind = Kind::of(text("apiVersion")?.trim_end_matches(RELEASE_3), text("kind")?).ok()??;

@@ -5,6 +5,7 @@
 
 mod audience;
 mod connections;
+mod egress;
 mod index;
 mod modes;
 mod routes;
@@ -22,6 +23,7 @@ pub use self::routes::{Frontend, RouteTable};
 pub(crate) use self::settings::{Overrides, Settings, SubsetRule};
 pub use self::settings::{ServiceSettings, SubsetSettings};
 use crate::access::{Policy, Rules};
+use crate::egress::Egress;
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
@@ -40,7 +42,11 @@ pub struct Policies {
     caller: Namespace,
     /// The labels of the calling pod.
     labels: BTreeMap<String, String>,
+    /// The ServiceEntries that are exported to the callers, in the order of their precedence.
+    entries: Arc<[service_entry::Entry]>,
     externals: Arc<Externals>,
+    egress_rules: List<kinds::egress::EgressRule>,
+    egress: Option<Arc<Egress>>,
     routes: Index<Routes>,
     settings: Index<Settings>,
     modes: List<ModeRule>,
@@ -75,8 +81,12 @@ impl Policies {
     #[must_use]
     pub fn new<'a>(objects: impl IntoIterator<Item = &'a Object>, caller: Namespace) -> Self {
         let mut objects: Vec<&Object> = objects.into_iter().collect();
+        let entries = entries(&objects, &caller);
         let mut policies = Self {
-            externals: Arc::new(externals(&objects, &caller)),
+            externals: Arc::new(Externals::new(entries.iter().cloned())),
+            entries,
+            egress_rules: List::default(),
+            egress: None,
             caller,
             labels: BTreeMap::new(),
             routes: Index::default(),
@@ -103,8 +113,8 @@ impl Policies {
     #[must_use]
     pub fn replaced(mut self, old: Option<&Object>, new: Option<&Object>) -> Option<Self> {
         let is_linked = |object: &Object| {
-            object.name.kind == Kind::ServiceEntry
-                || ["authorizer", "provider"]
+            matches!(object.name.kind, Kind::ServiceEntry | Kind::Sidecar)
+                || ["authorizer", "provider", "egress"]
                     .iter()
                     .any(|field| object.spec.get(field).is_some())
         };
@@ -141,6 +151,11 @@ impl Policies {
             origin,
             telemetry::parts(&[object]).into_iter().map(|(_, parts)| parts),
         );
+        insert(
+            &mut self.egress_rules,
+            origin,
+            kinds::egress::rule(object, &mut Findings::default()),
+        );
         let mut findings = Findings::default();
         let routes = kinds::routes(object, &self.externals, &mut findings);
         let settings = match object.name.kind {
@@ -161,10 +176,10 @@ impl Policies {
         }
     }
 
-    /// The policies for a pod with these labels. Without them, rules for selected callers do not count.
+    /// The policies for a pod with these labels. Without them, rules for selected callers and the egress mode do not count.
     #[must_use]
     pub fn for_pod(self, labels: BTreeMap<String, String>) -> Self {
-        Self { labels, ..self }
+        Self { labels, ..self }.with_egress()
     }
 
     /// A port of the pod of [`Self::for_pod`]. It gets the labels of that pod if no Service has supplied them.
@@ -341,7 +356,7 @@ fn remove<T: Clone>(list: &mut List<T>, origin: &Origin) {
 }
 
 /// The hosts outside the clusterset. Entries of the caller's namespace come first, then the oldest.
-fn externals(objects: &[&Object], caller: &Namespace) -> Externals {
+fn entries(objects: &[&Object], caller: &Namespace) -> Arc<[service_entry::Entry]> {
     let objects = objects
         .iter()
         .filter(|object| object.name.kind == Kind::ServiceEntry);
@@ -356,7 +371,7 @@ fn externals(objects: &[&Object], caller: &Namespace) -> Externals {
     });
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-    Externals::new(entries.into_iter().map(|(_, entry)| entry))
+    entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
 fn conflicts(service: &ServiceKey, winner: &Origin, losers: &[&Origin]) -> Vec<Conflict> {

@@ -6,6 +6,7 @@
 pub(crate) mod access;
 mod clusters;
 pub(crate) mod costs;
+pub(crate) mod egress;
 mod endpoints;
 mod exports;
 pub(crate) mod gateways;

@@ -162,6 +162,14 @@ async fn get(target: &Target, args: Get) -> Result<()> {
             ..
         } => get::access::run(target, args).await,
         Get {
+            command:
+                Some(GetCommand::Egress {
+                    counted,
+                    service_entries,
+                }),
+            ..
+        } => get::egress::run(target, counted, service_entries).await,
+        Get {
             command: Some(GetCommand::Costs(args)),
             ..
         } => get::costs::run(target, args).await,

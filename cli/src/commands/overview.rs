@@ -67,7 +67,11 @@ pub(crate) async fn manifest_errors(sites: &[Site]) -> Result<Vec<String>> {
     for observed in observe_sites(sites).await {
         let ObservedCluster { cluster, inspect, .. } = observed?;
         for error in inspect.manifest_errors.iter().take(ERRORS_SHOWN) {
-            let line = if error.line == 0 { String::new() } else { format!(":{}", error.line) };
+            let line = if error.line == 0 {
+                String::new()
+            } else {
+                format!(":{}", error.line)
+            };
             let text = format!("{cluster}: {}{line}: {}", error.file, error.reason);
             lines.push(text.replace(char::is_control, " "));
         }

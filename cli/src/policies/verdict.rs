@@ -46,6 +46,33 @@ pub(crate) struct ExplainedRequest {
 }
 
 impl ExplainedRequest {
+    /// A request to a host that no ServiceEntry describes for HTTP.
+    fn unlisted(policies: &Policies, request: &RequestDescription) -> Self {
+        let Some(egress) = policies.egress().filter(|egress| egress.is_enforced) else {
+            return Self::unchanged();
+        };
+        let decided_by = vec![egress.object.to_string()];
+        // The sidecar also sees the address and the name in a TLS handshake.
+        let (verdict, status, reason) = match egress.has_port(request.port) {
+            true => (
+                "depends",
+                None,
+                "the call is refused, unless an entry has its address, or its host for TLS",
+            ),
+            false => ("denied", Some(403), "no entry that counts has this port"),
+        };
+        Self {
+            verdict,
+            status,
+            conflicts: vec![format!(
+                "{} allows only registered hosts: {reason}",
+                egress.object
+            )],
+            decided_by,
+            ..Self::unchanged()
+        }
+    }
+
     /// A request that no sidecar reads.
     fn unchanged() -> Self {
         Self {
@@ -92,7 +119,7 @@ pub(crate) fn explain(
     request: &RequestDescription,
 ) -> ExplainedRequest {
     let Some(service) = request.service(policies) else {
-        return ExplainedRequest::unchanged();
+        return ExplainedRequest::unlisted(policies, request);
     };
     let called = frontend(&service, known, files, request);
     if called.port_name.is_none() && known.is_none() && policies.needs_port_name(&service) {

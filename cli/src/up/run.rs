@@ -279,7 +279,10 @@ async fn start(
     let ready = format!("ready after {seconds:.1} s");
     progress.step(&match errors.is_empty() {
         true => paint(Tone::Good, &ready),
-        false => paint(Tone::Warn, &format!("{ready}, but manifests have errors; a policy that was never valid may not apply")),
+        false => paint(
+            Tone::Warn,
+            &format!("{ready}, but manifests have errors; a policy that was never valid may not apply"),
+        ),
     });
     print_line("")?;
     print_line(&overview::text(layout, sites).await?)?;

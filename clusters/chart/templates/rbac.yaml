@@ -127,6 +127,7 @@ rules:
   - virtualservices
   - destinationrules
   - serviceentries
+  - sidecars
   verbs:
   - list
   - watch

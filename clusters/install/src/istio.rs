@@ -42,10 +42,11 @@ pub const EXCLUSIONS: [(&str, PodSetting); 3] = [
 ];
 
 /// The kinds, each with its short names for kubectl.
-const KINDS: [(Kind, &[&str]); 7] = [
+const KINDS: [(Kind, &[&str]); 8] = [
     (Kind::VirtualService, &["vs"]),
     (Kind::DestinationRule, &["dr"]),
     (Kind::ServiceEntry, &["se"]),
+    (Kind::Sidecar, &[]),
     (Kind::PeerAuthentication, &["pa"]),
     (Kind::AuthorizationPolicy, &["ap"]),
     (Kind::RequestAuthentication, &["ra"]),

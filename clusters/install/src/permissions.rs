@@ -128,7 +128,12 @@ pub const AGENT: &[Permission] = &[
     Permission {
         scope: Scope::Cluster,
         group: "networking.istio.io",
-        resources: &["virtualservices", "destinationrules", "serviceentries"],
+        resources: &[
+            "virtualservices",
+            "destinationrules",
+            "serviceentries",
+            "sidecars",
+        ],
         names: &[],
         verbs: &["list", "watch"],
         why: "reads traffic policies of Istio, if `istio_kinds` is set",

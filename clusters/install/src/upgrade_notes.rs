@@ -50,7 +50,7 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 3, 0),
         needs_mesh: true,
-        change: "restarted sidecars answer 503 if a DestinationRule asks for TLS that they cannot give, such as `MUTUAL` or a private authority",
+        change: "restarted sidecars answer 503 if a DestinationRule asks for TLS that they cannot give, such as from a Secret or from a file that they lack",
         remedy: "`tombolo check` names these rules; to keep sending such requests as before, remove the fields that it names",
     },
     Note {
@@ -79,6 +79,12 @@ const NOTES: &[Note] = &[
         change: "restarted sidecars apply `tcp` and `tls` routes of VirtualServices, and `localityLbSetting`, `warmup`, `h2UpgradePolicy` and \
                  `maxRequestsPerConnection` of DestinationRules",
         remedy: "to keep the old behaviour, remove these fields",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars refuse calls to unlisted outside servers if a Sidecar of Istio has `REGISTRY_ONLY` or a mistake",
+        remedy: "`tombolo get egress` lists these calls; to keep the old behaviour, set `ALLOW_ANY`",
     },
 ];
 

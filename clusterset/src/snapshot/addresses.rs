@@ -1,10 +1,11 @@
 //! What a sidecar knows about every address of the mesh before it asks for details.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::{Import, SharedMap, Snapshot};
+use crate::export::ServiceType;
 use crate::mesh::SIDECAR_LABEL;
 use crate::name::{ClusterId, Namespace};
 
@@ -51,6 +52,38 @@ pub fn known_addresses(
     addresses
 }
 
+impl Snapshot {
+    /// The endpoints of `service` that a pod of this cluster can call by their address: those of this cluster, and for a headless service
+    /// those of clusters in the same network.
+    pub fn direct_endpoints<'s>(&'s self, service: &'s Import) -> impl Iterator<Item = IpAddr> + 's {
+        let network = |id: &ClusterId| self.clusters.get(id).map(|view| &view.network);
+        let is_headless = service.spec.service_type == ServiceType::Headless;
+        let near = service.clusters.iter().filter(move |(id, _)| {
+            **id == self.cluster
+                || (is_headless && network(id).is_some_and(|other| Some(other) == network(&self.cluster)))
+        });
+        let slices = near.flat_map(|(_, cluster)| &cluster.slices);
+        slices.flat_map(|slice| &slice.endpoints).map(|pod| pod.address)
+    }
+
+    /// Whether `to` belongs to a Service, an import or one of their endpoints. An external IP counts only with the ports of its Service.
+    #[must_use]
+    pub fn has_address(&self, to: SocketAddr) -> bool {
+        let mut is_external_ip = false;
+        for service in self.services.values().chain(self.imports.values()) {
+            let is_external = service.external_ips().any(|ip| ip == to.ip());
+            is_external_ip |= is_external;
+            if (is_external && service.spec.ports.iter().any(|port| port.port == to.port()))
+                || service.ips.contains(&to.ip())
+                || self.direct_endpoints(service).any(|ip| ip == to.ip())
+            {
+                return true;
+            }
+        }
+        !is_external_ip && self.addresses.contains_key(&to.ip())
+    }
+}
+
 fn add_service(own: &ClusterId, service: &Import, found: &mut BTreeMap<IpAddr, KnownAddress>) {
     let mut add = |address: IpAddr, has_sidecar: bool| {
         let known = found.entry(address).or_insert_with(|| KnownAddress {
@@ -83,6 +116,43 @@ fn add_service(own: &ClusterId, service: &Import, found: &mut BTreeMap<IpAddr, K
 mod tests {
     use super::*;
     use crate::fixtures::{World, endpoint};
+
+    #[test]
+    fn an_address_belongs_to_the_clusterset_if_a_pod_can_reach_an_endpoint_there() {
+        let world = World::new().serves("home", vec![endpoint("10.1.0.1", "")]);
+        let mut snapshot = world.whole();
+        let mut service = world
+            .import
+            .clone()
+            .with_external_ips(&["192.0.2.1".parse().unwrap()]);
+        let port = service.spec.ports[0].port;
+        for (id, network, address) in [("near", None, "10.2.0.1"), ("far", Some("other"), "10.3.0.1")] {
+            let id: ClusterId = id.parse().unwrap();
+            let mut view = snapshot.clusters[&snapshot.cluster].clone();
+            view.network = network.map_or(view.network, |name| name.parse().unwrap());
+            snapshot.clusters.insert(id.clone(), view);
+            let mut remote = service.clusters[&snapshot.cluster].clone();
+            remote.slices[0].endpoints = vec![endpoint(address, "")];
+            service.clusters.insert(id, remote);
+        }
+        service.spec.service_type = ServiceType::Headless;
+        snapshot.services.insert(service.key.clone(), Arc::new(service));
+        snapshot.addresses = known_addresses(&snapshot, &SharedMap::new());
+        for (ip, port, expected) in [
+            ("10.1.0.1", 1, true),
+            ("10.2.0.1", 1, true),
+            ("10.3.0.1", 1, false),
+            ("192.0.2.1", port, true),
+            ("192.0.2.1", port + 1, false),
+            ("192.0.2.2", port, false),
+        ] {
+            assert_eq!(
+                snapshot.has_address(SocketAddr::new(ip.parse().unwrap(), port)),
+                expected,
+                "{ip}:{port}"
+            );
+        }
+    }
 
     #[test]
     fn services_and_pods_with_a_sidecar_are_known() {

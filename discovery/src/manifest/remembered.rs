@@ -119,7 +119,10 @@ mod tests {
         assert!(!String::from_utf8_lossy(&bytes).contains("hidden"));
         let restored = RememberedPolicies::decode(&bytes).unwrap();
         assert_eq!(manifests.policies.len(), 1);
-        assert_eq!(restored.version_of("a.yaml").unwrap().policies, manifests.policies);
+        assert_eq!(
+            restored.version_of("a.yaml").unwrap().policies,
+            manifests.policies
+        );
         assert_eq!(restored.version_of("b.yaml"), None);
         let newer = RememberedPolicies::decode(br#"{"version": 2, "files": {}}"#);
         assert!(newer.unwrap_err().contains("format 2"));

@@ -91,7 +91,12 @@ pub async fn follow(directory: PathBuf, events: mpsc::Sender<PlatformEvent>, sea
     follow_and_store(directory, None, events, seams).await;
 }
 
-async fn follow_and_store(directory: PathBuf, mut stored: Option<PolicyFile>, events: mpsc::Sender<PlatformEvent>, seams: Seams) {
+async fn follow_and_store(
+    directory: PathBuf,
+    mut stored: Option<PolicyFile>,
+    events: mpsc::Sender<PlatformEvent>,
+    seams: Seams,
+) {
     let changed = Arc::new(Notify::new());
     let mut rng = seams.entropy.rng();
     let mut backoff = Backoff::full(RETRY_BASE, RETRY_MAX);
@@ -290,7 +295,10 @@ fn parse_files(files: &mut BTreeMap<String, KnownFile>, remembered: &mut Remembe
     for (name, known) in files {
         let before_start = remembered.version_of(name);
         if known.is_emptied(before_start.is_some()) || manifests.has_errors(name) {
-            let versions = known.previous.iter().map(|version| read(std::slice::from_ref(version)));
+            let versions = known
+                .previous
+                .iter()
+                .map(|version| read(std::slice::from_ref(version)));
             for version in versions.chain(before_start) {
                 manifests.keep(name, version);
             }

@@ -345,7 +345,10 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     );
     let (platform, addresses): (Box<dyn Platform>, _) = match source {
         Source::Directory { manifests, ranges } => (
-            Box::new(Directory { manifests, policies: data_dir.join(POLICIES_FILE) }),
+            Box::new(Directory {
+                manifests,
+                policies: data_dir.join(POLICIES_FILE),
+            }),
             Addresses::from(restore_vips(&data_dir, ranges, seams).await?),
         ),
         Source::Platform(platform) => (platform, Addresses::from_platform()),

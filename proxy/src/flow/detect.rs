@@ -30,7 +30,7 @@ pub(crate) const SILENCE: Duration = Duration::from_millis(10);
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
 /// How long the client of a TLS port may take to begin its handshake.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of the read for the first words of a server.
 const GREETING_MAX: usize = 4096;
@@ -49,6 +49,34 @@ pub(crate) async fn protocol(
         rewound(first.head, stream),
         protocol.map_err(|_| FlowError::abandoned())?,
     ))
+}
+
+/// How a client begins.
+#[derive(Debug)]
+pub(crate) struct Opening {
+    /// It still has all bytes.
+    pub(crate) stream: Stream,
+    pub(crate) protocol: Protocol,
+    pub(crate) is_tls: bool,
+    pub(crate) server_name: Option<Box<str>>,
+}
+
+/// Like [`protocol`], but also reads the name in a TLS handshake.
+pub(crate) async fn opening(
+    process: &Process,
+    mut stream: Stream,
+    silence: Duration,
+) -> Result<Opening, FlowError> {
+    let mut first = FirstBytes::new(Expectation::default());
+    let protocol = first
+        .read(&mut stream, at(Some(process.seams.clock.now() + silence)))
+        .await;
+    Ok(Opening {
+        protocol: protocol.map_err(|_| FlowError::abandoned())?,
+        is_tls: matches!(guess(&first.head, false), Some(Guess::Tls | Guess::Mtls)),
+        server_name: guess::server_name(&first.head),
+        stream: rewound(first.head, stream),
+    })
 }
 
 /// Reads the name that a client of a TLS port asks for. None if it speaks something else, or names no server.

@@ -12,6 +12,7 @@ use tombolo_traffic::path::normalized;
 use tombolo_traffic::policies::RouteTable;
 use tombolo_traffic::{Request, Verdict, decide};
 
+use super::egress::{EgressCheck, count_routed};
 use crate::callee::{Callee, PortId};
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
@@ -53,31 +54,48 @@ impl<'r> Router<'r> {
         follows_routes: bool,
         record: &mut Record<'_>,
     ) -> Routing {
+        let (upstream, egress) = (&self.session.upstream, self.policies.policies.egress());
         let target = match self.callee {
-            Callee::Service(id) if follows_routes => self.routed(head, (id, None), record)?,
+            Callee::Service(id) if follows_routes => {
+                let target = self.routed(head, (id, None), record)?;
+                let PortId { service, port, .. } = &target.port.id;
+                if let Some(egress) = egress.filter(|_| service.name.host().is_some()) {
+                    count_routed(upstream, egress, &service.name, *port);
+                }
+                target
+            }
             Callee::Service(id) => {
                 let port = self.port(id, None).map_err(|error| unavailable(head, &error))?;
                 Target::new(self.session, head, None, port, None)
             }
             // The host of each request tells which policies apply.
             Callee::Address(to) | Callee::Application(to) => {
+                let mut called = Some(*to);
+                if let Some(check) = egress
+                    .filter(|_| follows_routes)
+                    .and_then(|egress| EgressCheck::new(upstream, egress, *to))
+                {
+                    match Box::pin(check.request(head)).await {
+                        Ok(goes_to_host) => called = called.filter(|_| !goes_to_host),
+                        Err(reason) => return Err(answer::error(head, 403, &reason).into()),
+                    }
+                }
                 let externals = self.policies.policies.externals();
                 match externals.called(head.authority(), *to).filter(|_| follows_routes) {
                     Some((entry, host)) => {
                         record.labels.service = Some(entry.service.clone());
                         self.routed(
                             head,
-                            (&PortId::tcp(Scope::Cluster, host, to.port()), Some(*to)),
+                            (&PortId::tcp(Scope::Cluster, host, to.port()), called),
                             record,
                         )?
                     }
-                    None => Target::new(
-                        self.session,
-                        head,
-                        None,
-                        self.session.upstream.unlisted_port(*to),
-                        None,
-                    ),
+                    None => {
+                        let unknown =
+                            || unavailable(head, &NoRoute::UnknownHost(head.authority().to_owned()));
+                        let port = upstream.unlisted_port(called.ok_or_else(unknown)?);
+                        Target::new(self.session, head, None, port, None)
+                    }
                 }
             }
         };

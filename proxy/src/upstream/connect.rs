@@ -7,6 +7,7 @@ mod direct;
 mod endpoint;
 mod error;
 mod own;
+mod private_tls;
 mod shared;
 mod tls;
 mod tunnel;
@@ -33,6 +34,7 @@ use self::error::ConnectError;
 pub use self::error::NoTunnel;
 pub(crate) use self::own::OwnConnection;
 pub use self::own::OwnConnections;
+use self::private_tls::PrivateConfigs;
 use self::shared::SharedConnections;
 use self::tls::Authorities;
 pub use self::tunnel::Tunnels;
@@ -52,6 +54,7 @@ pub(super) struct Connector {
     tunnels: Arc<dyn Tunnels>,
     own: Option<OwnConnections>,
     authorities: Authorities,
+    private: PrivateConfigs,
     shared: SharedConnections,
     detours: Detours,
     /// The handshakes with each sidecar.
@@ -64,6 +67,7 @@ impl Connector {
             tunnels,
             own,
             authorities: Authorities::default(),
+            private: PrivateConfigs::default(),
             shared: SharedConnections::default(),
             detours: Detours::default(),
             handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),

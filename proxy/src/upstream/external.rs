@@ -1,6 +1,7 @@
 //! Hosts outside the clusterset, which ServiceEntries describe, as HTTP requests see them.
 //!
-//! Applications resolve such a host themselves. Requests go to the address that was called, unless the ServiceEntry has endpoints.
+//! Applications resolve such a host themselves. Requests go to the address that was called, unless the ServiceEntry has endpoints, or
+//! the egress mode is `Registered`.
 
 mod names;
 
@@ -14,6 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, ServiceName};
 use tombolo_traffic::external::{Address, ExternalPort};
+use tombolo_traffic::model::HostTrust;
 
 use self::names::Names;
 use super::Upstream;
@@ -151,6 +153,16 @@ impl Upstream {
         )
     }
 
+    /// The addresses of the host `name`. Empty if the resolver knows none.
+    pub(crate) async fn addresses_of(&self, name: &Arc<str>) -> Arc<[IpAddr]> {
+        let (names, clock) = (&self.external.names, &self.process.seams.clock);
+        if let Some(known) = names.get(name, clock) {
+            return known;
+        }
+        names.learn(name, clock).await;
+        names.get(name, clock).unwrap_or_default()
+    }
+
     /// The port after its addresses were resolved.
     pub(crate) async fn resolve(&self, lookup: &Lookup) -> Result<Arc<Port>, NoRoute> {
         for name in &lookup.names {
@@ -241,7 +253,8 @@ fn peer(compiled: &PolicySet, id: &PortId) -> Result<Peer, NoRoute> {
     let name = tls.name.as_deref().unwrap_or(id.service.name.as_str());
     ServerName::try_from(name).map_err(|_| NoRoute::NoServerName(name.to_owned()))?;
     Ok(match tls.spiffe_ids.is_empty() {
-        true => Peer::Host(name.into()),
+        true if *tls.trust == HostTrust::default() => Peer::Host(name.into()),
+        true => Peer::PrivateHost(name.into(), Arc::clone(&tls.trust)),
         false => Peer::Foreign(name.into(), Arc::clone(&tls.spiffe_ids)),
     })
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
+use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
 
 use crate::callee::Callee;
@@ -77,6 +78,8 @@ pub enum Peer {
     Workload(Namespace),
     /// A host outside the clusterset, over TLS.
     Host(Arc<str>),
+    /// The same, with an authority, a client certificate or names of the user.
+    PrivateHost(Arc<str>, Arc<HostTrust>),
     /// A host with one of these ids of other trust domains, over mTLS.
     Foreign(Arc<str>, Arc<[ForeignId]>),
 }

@@ -3,7 +3,7 @@
 mod agent;
 mod confirmations;
 mod inbound;
-mod outbound;
+pub(super) mod outbound;
 mod reports;
 
 use std::collections::BTreeMap;

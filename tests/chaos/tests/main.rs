@@ -9,6 +9,7 @@ mod domains;
 mod drains;
 mod drills;
 mod edge;
+mod egress;
 mod end_to_end;
 mod first_use;
 mod manifests;

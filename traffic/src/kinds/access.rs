@@ -68,7 +68,11 @@ fn rules(object: &Object) -> Option<Policy> {
     let policy = translate(object, &mut findings);
     let mut problems = problems(object, &findings);
     // These parts deny calls by themselves if they have a problem.
-    problems.retain(|problem| !is_of(problem, "spec.tokens") && !is_of(problem, "spec.authorizer"));
+    problems.retain(|problem| {
+        !["spec.tokens", "spec.authorizer", "spec.egress"]
+            .iter()
+            .any(|field| is_of(problem, field))
+    });
     let rules: Option<Vec<usize>> = problems.iter().map(|problem| rule_of(problem)).collect();
     match (policy, rules) {
         (policy, Some(rules)) if rules.is_empty() => policy,

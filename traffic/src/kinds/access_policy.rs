@@ -41,6 +41,7 @@ pub(crate) const FIELDS: &[Field] = &[
         Shape::Word(&["EndToEnd", "Strict", "Permissive", "Disabled"]),
     )
     .not(&["mode"]),
+    applied("egress", Shape::Word(&["Any", "Audit", "Registered"])),
     applied("action", Shape::Word(&["Allow", "Deny", "Ask"])),
     applied(
         "authorizer",
@@ -128,7 +129,8 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
 pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy> {
     let spec = spec::<Spec>(object, findings)?;
     let Some(rules) = &spec.rules else {
-        if spec.mtls.is_none() && spec.tokens.is_none() && spec.authorizer.is_none() {
+        let has_egress = object.spec.get("egress").is_some();
+        if spec.mtls.is_none() && spec.tokens.is_none() && spec.authorizer.is_none() && !has_egress {
             let text = "has neither `mtls` nor `rules` nor `tokens`, so the policy has no effect";
             findings.warning("spec", text);
         }

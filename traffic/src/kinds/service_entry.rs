@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::Deserialize;
-use tombolo_clusterset::{ServiceKey, ServiceName};
+use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 use super::callers::Callers;
 use super::spec;
+use crate::egress::ListedPort;
 use crate::external::{Address, Endpoint, ExternalPort};
 use crate::finding::Findings;
 use crate::hosts::external_name;
@@ -20,6 +22,9 @@ use crate::schema::{Field, Shape, applied, ignored, instead, refused};
 const PROTOCOLS: &[&str] = &[
     "HTTP", "HTTP2", "GRPC", "GRPC-WEB", "HTTPS", "TLS", "TCP", "UDP", "MONGO", "MYSQL", "REDIS",
 ];
+
+/// Most `subjectAltNames`. A handshake checks the certificate once for each.
+const NAMES_MAX: usize = 32;
 
 /// The fields of `spec`.
 pub(crate) const FIELDS: &[Field] = &[
@@ -89,17 +94,20 @@ struct EndpointSpec {
 /// A ServiceEntry.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
+    pub(crate) namespace: Namespace,
+    /// What it allows if egress is restricted.
+    pub(crate) listed: Vec<ListedPort>,
     /// Each host with each port that carries HTTP requests.
     pub(crate) ports: Vec<ExternalPort>,
     /// Addresses that mean the first host.
-    pub(crate) addresses: Vec<IpNet>,
+    pub(crate) addresses: Arc<[IpNet]>,
     pub(crate) callers: Callers,
 }
 
 /// The hosts of the object. None if it cannot be read.
 pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
     let spec: Spec = spec(object, findings)?;
-    let hosts = hosts(&spec.hosts, findings);
+    let hosts: Arc<[ServiceName]> = hosts(&spec.hosts, findings).into();
     if spec.location.as_deref() == Some("MESH_INTERNAL") {
         let text = "is MESH_INTERNAL, which has no effect: only pods with a sidecar are called with mTLS";
         findings.warning("spec.location", text);
@@ -134,23 +142,19 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         };
         network.map_err(invalid).ok()
     });
-    let addresses = addresses.collect();
+    let addresses: Arc<[IpNet]> = addresses.collect();
     if spec.ports.is_empty() {
         findings.problem("spec.ports", "is empty; name the ports that applications call");
     }
     let subject_alt_names: Arc<[String]> = spec.subject_alt_names.into();
-    if let Some(host) = hosts
-        .iter()
-        .find(|host| !accepts_name(&subject_alt_names, host.as_str()))
-    {
-        let text = format!(
-            "does not contain {host}, and sidecars check only that name or `tls.sni`; requests with `tls.mode: SIMPLE` fail unless `sni` is in the list"
-        );
+    if !can_check(&subject_alt_names) {
+        let text =
+            "needs 1 to 32 names of hosts or IP addresses; requests with `tls.mode: SIMPLE` or `MUTUAL` fail";
         findings.unmet("spec.subjectAltNames", text);
     }
-    let mut ports = Vec::new();
+    let (mut ports, mut listed) = (Vec::new(), Vec::new());
     for (at, port) in spec.ports.iter().enumerate() {
-        if !port.carries_requests(&format!("spec.ports[{at}]"), findings) {
+        if !port.is_tcp(&format!("spec.ports[{at}]"), findings) {
             continue;
         }
         let target = port.target_port.unwrap_or(port.number);
@@ -160,6 +164,18 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             labels: endpoint.labels.clone(),
         });
         let endpoints: Arc<[Endpoint]> = endpoints.collect();
+        let protocol = port.egress_protocol();
+        listed.push(ListedPort {
+            hosts: Arc::clone(&hosts),
+            addresses: Arc::clone(&addresses),
+            number: port.number,
+            target,
+            protocol,
+            endpoints: Arc::clone(&endpoints),
+        });
+        if protocol.is_some_and(|protocol| protocol != EgressProtocol::Http) {
+            continue;
+        }
         ports.extend(hosts.iter().map(|host| ExternalPort {
             object: object.name.clone(),
             service: ServiceKey::new(object.name.namespace.clone(), host.clone()),
@@ -170,18 +186,24 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         }));
     }
     Some(Entry {
+        namespace: object.name.namespace.clone(),
+        listed,
         ports,
         addresses,
         callers: Callers::exported_to(&spec.export_to, &object.name.namespace, findings),
     })
 }
 
-/// Whether a certificate for `name` fulfils `subjectAltNames`.
-pub(crate) fn accepts_name(subject_alt_names: &[String], name: &str) -> bool {
+/// Whether a certificate can fulfil `subjectAltNames`. Sidecars compare only names of hosts and IP addresses.
+pub(crate) fn can_check(subject_alt_names: &[String]) -> bool {
+    let is_known = |name: &String| {
+        name.parse::<IpAddr>().is_ok()
+            || name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    };
     subject_alt_names.is_empty()
-        || subject_alt_names
-            .iter()
-            .any(|wanted| wanted.eq_ignore_ascii_case(name))
+        || (subject_alt_names.len() <= NAMES_MAX && subject_alt_names.iter().any(is_known))
 }
 
 fn hosts(hosts: &[String], findings: &mut Findings) -> Vec<ServiceName> {
@@ -223,8 +245,18 @@ impl EndpointSpec {
 }
 
 impl PortSpec {
-    /// Whether sidecars read what clients send to this port.
-    fn carries_requests(&self, path: &str, findings: &mut Findings) -> bool {
+    /// What a valid TCP port carries. None if it does not say.
+    fn egress_protocol(&self) -> Option<EgressProtocol> {
+        match self.protocol.to_ascii_uppercase().as_str() {
+            "" => None,
+            "HTTP" | "HTTP2" | "GRPC" | "GRPC-WEB" => Some(EgressProtocol::Http),
+            "HTTPS" | "TLS" => Some(EgressProtocol::Tls),
+            _ => Some(EgressProtocol::Tcp),
+        }
+    }
+
+    /// Whether it is a valid port whose connections reach the sidecar.
+    fn is_tcp(&self, path: &str, findings: &mut Findings) -> bool {
         if self.number == 0 || self.target_port == Some(0) {
             findings.problem(path, "needs a `number` from 1 to 65535");
             return false;
@@ -232,15 +264,11 @@ impl PortSpec {
         let protocol = self.protocol.to_ascii_uppercase();
         let path = format!("{path}.protocol");
         match protocol.as_str() {
-            "" | "HTTP" | "HTTP2" | "GRPC" | "GRPC-WEB" => return true,
-            "HTTPS" | "TLS" => findings.warning(
+            "UDP" => findings.warning(
                 &path,
-                format!("is {protocol}, so the port has no effect: TLS of the application passes unchanged"),
+                "is UDP, so the port has no effect: datagrams do not pass the sidecar",
             ),
-            known if PROTOCOLS.contains(&known) => findings.warning(
-                &path,
-                format!("is {protocol}, so the port has no effect: only HTTP requests are routed"),
-            ),
+            known if known.is_empty() || PROTOCOLS.contains(&known) => return true,
             _ => findings.problem(
                 &path,
                 format!(

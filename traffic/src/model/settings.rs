@@ -47,9 +47,27 @@ pub struct ServicePolicy {
 pub struct Tls {
     /// The name of the server. None: that of the host.
     pub name: Option<Arc<str>>,
-    /// The ids of other trust domains of which the server must prove one; the sidecar proves its own. Empty: the server needs a
-    /// certificate for its name from a public authority.
+    /// The ids of other trust domains of which the server must prove one; the sidecar proves its own. Empty: `trust` counts.
     pub spiffe_ids: Arc<[tombolo_clusterset::foreign::ForeignId]>,
+    /// Whom the sidecar trusts, and how it proves itself.
+    pub trust: Arc<HostTrust>,
+}
+
+/// The certificates of a TLS connection to a host. By default, the server needs one for its name from a public authority.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostTrust {
+    /// The file with the authorities that replace the public ones.
+    pub authorities: Option<Arc<str>>,
+    /// The files with the certificate chain and the private key of the client.
+    pub client: Option<(Arc<str>, Arc<str>)>,
+    /// The certificate of the server must be valid for one of these, instead of its name.
+    pub names: Arc<[String]>,
+}
+
+impl HostTrust {
+    pub(crate) fn has_files(&self) -> bool {
+        self.authorities.is_some() || self.client.is_some()
+    }
 }
 
 /// When an endpoint is left alone for a while.

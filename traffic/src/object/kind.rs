@@ -15,7 +15,6 @@ const OTHER_KINDS: [(&str, &[&str]); 2] = [
             "EnvoyFilter",
             "Gateway",
             "ProxyConfig",
-            "Sidecar",
             "WorkloadEntry",
             "WorkloadGroup",
         ],
@@ -56,6 +55,8 @@ pub enum Kind {
     DestinationRule,
     /// `networking.istio.io` ServiceEntry.
     ServiceEntry,
+    /// `networking.istio.io` Sidecar.
+    Sidecar,
     /// `security.istio.io` PeerAuthentication.
     PeerAuthentication,
     /// `security.istio.io` AuthorizationPolicy.
@@ -68,7 +69,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::HttpRoute,
         Self::GrpcRoute,
         Self::TrafficPolicy,
@@ -77,6 +78,7 @@ impl Kind {
         Self::VirtualService,
         Self::DestinationRule,
         Self::ServiceEntry,
+        Self::Sidecar,
         Self::PeerAuthentication,
         Self::AuthorizationPolicy,
         Self::RequestAuthentication,
@@ -95,6 +97,7 @@ impl Kind {
             Self::VirtualService => "VirtualService",
             Self::DestinationRule => "DestinationRule",
             Self::ServiceEntry => "ServiceEntry",
+            Self::Sidecar => "Sidecar",
             Self::PeerAuthentication => "PeerAuthentication",
             Self::AuthorizationPolicy => "AuthorizationPolicy",
             Self::RequestAuthentication => "RequestAuthentication",
@@ -108,7 +111,9 @@ impl Kind {
         match self {
             Self::HttpRoute | Self::GrpcRoute => "gateway.networking.k8s.io",
             Self::TrafficPolicy | Self::AccessPolicy | Self::TelemetryPolicy => "mesh.tombolo.io",
-            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry => "networking.istio.io",
+            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry | Self::Sidecar => {
+                "networking.istio.io"
+            }
             Self::PeerAuthentication | Self::AuthorizationPolicy | Self::RequestAuthentication => {
                 "security.istio.io"
             }
@@ -126,7 +131,7 @@ impl Kind {
             Self::PeerAuthentication | Self::AuthorizationPolicy | Self::RequestAuthentication => {
                 &["v1", "v1beta1"]
             }
-            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry => {
+            Self::VirtualService | Self::DestinationRule | Self::ServiceEntry | Self::Sidecar => {
                 &["v1", "v1beta1", "v1alpha3"]
             }
             Self::Telemetry => &["v1", "v1alpha1"],
@@ -145,6 +150,7 @@ impl Kind {
             Self::VirtualService => kinds::virtual_service::FIELDS,
             Self::DestinationRule => kinds::destination_rule::FIELDS,
             Self::ServiceEntry => kinds::service_entry::FIELDS,
+            Self::Sidecar => kinds::egress::SIDECAR_FIELDS,
             Self::PeerAuthentication => kinds::peer_authentication::FIELDS,
             Self::AuthorizationPolicy => kinds::authorization_policy::FIELDS,
             Self::RequestAuthentication => kinds::tokens::FIELDS,
@@ -152,13 +158,18 @@ impl Kind {
         }
     }
 
-    /// Whether the objects restrict who may call. They count even if they have a problem: see [`crate::Object::with_problems`].
+    /// Whether the objects restrict who may call.
     #[must_use]
     pub fn restricts_access(self) -> bool {
         matches!(
             self,
             Self::AccessPolicy | Self::AuthorizationPolicy | Self::RequestAuthentication
         )
+    }
+
+    /// Whether the objects count even if they have a problem: see [`crate::Object::with_problems`].
+    pub(super) fn counts_with_problems(self) -> bool {
+        self.restricts_access() || self == Self::Sidecar
     }
 
     /// The misspelt fields in a document that a user has applied. An API server stores the object without them.
@@ -289,7 +300,7 @@ mod tests {
             ("v1", "Service", Ok(None)),
             ("example.com/v1", "HTTPRoute", Ok(None)),
             ("policy.linkerd.io/v1alpha1", "AuthorizationPolicy", Ok(None)),
-            ("networking.istio.io/v1", "Sidecar", Ok(None)),
+            ("networking.istio.io/v1", "EnvoyFilter", Ok(None)),
             (
                 "gateway.networking.k8s.io/v2",
                 "HTTPRoute",

@@ -45,6 +45,7 @@ impl Policies {
         let with_modes: BTreeSet<&Origin> = self.modes.iter().map(|(origin, _)| origin).collect();
         let local = self.access.iter().map(|(origin, _)| origin);
         let local = (local.chain(self.tokens.iter().map(|(origin, _)| origin)))
+            .chain(self.egress_rules.iter().map(|(origin, _)| origin))
             .chain(self.telemetry.iter().map(|(origin, _)| origin));
         let local = local.filter(|origin| !is_root(&origin.name.namespace) && !with_modes.contains(origin));
         let local = local.map(|origin| {

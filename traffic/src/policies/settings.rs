@@ -9,8 +9,9 @@ use tombolo_clusterset::ServiceKey;
 
 use super::{Conflict, Origin, Policies, conflicts};
 use crate::hosts::Host;
+use crate::kinds::access::is_root;
 use crate::kinds::callers::Callers;
-use crate::kinds::service_entry::accepts_name;
+use crate::kinds::service_entry::can_check;
 use crate::model::{ServicePolicy, Subset};
 use crate::object::Kind;
 
@@ -101,6 +102,12 @@ impl Policies {
                 port,
             );
         }
+        // As in Istio, the names of the rule replace those of the entry.
+        if let Some(tls) = policy.tls.as_mut().filter(|tls| tls.trust.names.is_empty())
+            && let Some((entry, _)) = self.externals.find(service.name.as_str(), port)
+        {
+            Arc::make_mut(&mut tls.trust).names = Arc::clone(&entry.subject_alt_names);
+        }
         let mut subsets = BTreeMap::new();
         for rule in all.iter().flat_map(|(.., settings)| &settings.subsets) {
             subsets
@@ -160,10 +167,15 @@ impl Policies {
                 .into(),
             );
         };
+        // Otherwise another team could make a pod prove itself with any key that its sidecar can read.
+        let namespace = &origin.name.namespace;
+        if tls.trust.has_files() && *namespace != self.caller && !is_root(namespace) {
+            let text = "names files, which only a rule of the caller's namespace or of the whole mesh may do";
+            return Some(format!("{} {text}", origin.name).into());
+        }
         let (entry, _) = self.externals.find(host, port)?;
-        // As in Istio, the ids of the rule replace the names of the entry.
-        let is_accepted = !tls.spiffe_ids.is_empty()
-            || accepts_name(&entry.subject_alt_names, tls.name.as_deref().unwrap_or(host));
+        let is_accepted =
+            !tls.spiffe_ids.is_empty() || !tls.trust.names.is_empty() || can_check(&entry.subject_alt_names);
         (!is_accepted).then(|| {
             format!(
                 "{} asks for subjectAltNames that sidecars cannot check",

@@ -64,7 +64,7 @@ fn valid_fields_of_istio_never_refuse_a_destination_rule() {
             "connectionPool.http.maxRetries",
         ),
         (
-            json!({ "tls": { "mode": "SIMPLE", "caCertificates": "/ca.pem" } }),
+            json!({ "tls": { "mode": "SIMPLE", "caCertificates": "ca.pem" } }),
             Unmet,
             "tls.caCertificates",
         ),

@@ -4,6 +4,7 @@
 mod balancing;
 mod connections;
 mod edge;
+mod egress;
 mod findings;
 mod gateway_api;
 mod settings;

@@ -176,9 +176,9 @@ fn requests_fail_without_the_trust_that_a_rule_asks_for() {
         (
             simple(json!({ "subjectAltNames": ["b.example"] })),
             json!([]),
-            true,
+            false,
         ),
-        (simple(json!({})), json!(["b.example"]), true),
+        (simple(json!({})), json!(["spiffe://b.example/a"]), true),
         (json!({ "mode": "MUTUAL" }), json!([]), true),
         (json!({ "mode": "ISTIO_MUTUAL" }), json!([]), true),
         (
@@ -218,5 +218,24 @@ fn requests_fail_without_the_trust_that_a_rule_asks_for() {
         let spec = json!({ "host": host, "trafficPolicy": { "tls": { "mode": mode } } });
         let settings = policies(&[rule("a", 1, &spec)], "pay").settings(&web(), PORT);
         assert_eq!(settings.policy.refusal.is_some(), fails, "{spec}");
+    }
+}
+
+#[test]
+fn only_a_rule_of_the_callers_namespace_can_name_files() {
+    const HOST: &str = "api.pay.example";
+    let entry = json!({ "hosts": [HOST], "ports": [{ "number": 80, "protocol": "HTTP" }], "subjectAltNames": ["b.example"] });
+    let tls = json!({ "mode": "MUTUAL", "clientCertificate": "/a.pem", "privateKey": "/a.key" });
+    let objects = [
+        object(Kind::ServiceEntry, "a", &entry),
+        rule("a", 1, &json!({ "host": HOST, "trafficPolicy": { "tls": tls } })),
+    ];
+    for (caller, fails) in [("shop", false), ("pay", true)] {
+        let policies = policies(&objects, caller);
+        let policy = policies
+            .settings(&policies.externals().find(HOST, 80).unwrap().1, 80)
+            .policy;
+        assert_eq!(policy.refusal.is_some(), fails, "{caller}");
+        assert_eq!(*policy.tls.as_ref().unwrap().trust.names, ["b.example"]);
     }
 }

@@ -166,9 +166,12 @@ mod tests {
         let service = document("v1", "Service", "{ports: [{name: http, port: 80}]}");
         let table = [
             (
-                istio("Sidecar", "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}}"),
+                istio(
+                    "Sidecar",
+                    "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}, egress: [{hosts: [./*]}]}",
+                ),
                 true,
-                "restrict their egress with a NetworkPolicy",
+                "the hosts of all entries that count",
             ),
             (
                 istio("EnvoyFilter", "{}"),
@@ -178,10 +181,10 @@ mod tests {
             (
                 istio(
                     "DestinationRule",
-                    "{host: api.pay.example, exportTo: [pay], trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /ca.pem}}}",
+                    "{host: api.pay.example, exportTo: [pay], trafficPolicy: {tls: {mode: SIMPLE, credentialName: own}}}",
                 ),
                 true,
-                "sidecars trust the public authorities of their image",
+                "`clientCertificate` and `privateKey`",
             ),
             (
                 istio("VirtualService", "{hosts: ['*'], gateways: [door]}"),

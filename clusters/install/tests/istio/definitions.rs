@@ -149,7 +149,7 @@ async fn join_creates_absent_definitions_and_leave_deletes_only_its_unused_ones(
     test_cluster.apply(&of_istio(VIRTUAL_SERVICES).to_string()).await;
     let virtual_services = content(&test_cluster, VIRTUAL_SERVICES).await;
     install(&cluster, ISTIO_KINDS, &progress).await.expect("joined");
-    assert_eq!(defined(&test_cluster, "istio.io").await.len(), 7);
+    assert_eq!(defined(&test_cluster, "istio.io").await.len(), 8);
     assert_eq!(test_cluster.kubectl(POLICIES).await.lines().count(), 8);
     test_cluster.apply(OBJECTS).await;
     let specs = test_cluster
@@ -172,7 +172,7 @@ async fn join_creates_absent_definitions_and_leave_deletes_only_its_unused_ones(
 
     install(&cluster, MESH, &progress).await.expect("changed");
     assert_eq!(test_cluster.kubectl(POLICIES).await.lines().count(), 6);
-    assert_eq!(defined(&test_cluster, "istio.io").await.len(), 7);
+    assert_eq!(defined(&test_cluster, "istio.io").await.len(), 8);
     assert_eq!(mtls(&administrator).await, Some(Mtls::Permissive));
 
     let planned = RecordedProgress::default();
@@ -225,7 +225,7 @@ async fn helm_creates_absent_definitions_and_deletes_none() {
             .args(["--namespace", DEFAULT_NAMESPACE, "--kubeconfig"])
             .arg(test_cluster.plane.kubeconfig());
         blocking(move || tombolo_bed::run(&mut helm)).await.expect(words);
-        assert_eq!(defined(&test_cluster, "istio.io").await.len(), 7, "{words}");
+        assert_eq!(defined(&test_cluster, "istio.io").await.len(), 8, "{words}");
         assert_eq!(content(&test_cluster, VIRTUAL_SERVICES).await, before, "{words}");
     }
     let cluster = test_cluster

@@ -15,7 +15,7 @@ impl Cache {
     /// None if `object` protects no pods.
     #[must_use]
     pub fn enforcement(&self, object: &Object) -> Option<Enforcement> {
-        let protects = ["rules", "mtls", "tokens"]
+        let protects = ["rules", "mtls", "tokens", "egress"]
             .iter()
             .any(|field| object.spec.get(field).is_some());
         if object.name.kind != Kind::AccessPolicy || !protects {

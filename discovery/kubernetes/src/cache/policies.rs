@@ -47,6 +47,7 @@ pub fn policy_kinds(istio_kinds: bool) -> impl Iterator<Item = Kind> {
         Kind::VirtualService
         | Kind::DestinationRule
         | Kind::ServiceEntry
+        | Kind::Sidecar
         | Kind::PeerAuthentication
         | Kind::AuthorizationPolicy
         | Kind::RequestAuthentication
@@ -67,6 +68,7 @@ pub fn plural(kind: Kind) -> &'static str {
         Kind::VirtualService => "virtualservices",
         Kind::DestinationRule => "destinationrules",
         Kind::ServiceEntry => "serviceentries",
+        Kind::Sidecar => "sidecars",
         Kind::PeerAuthentication => "peerauthentications",
         Kind::AuthorizationPolicy => "authorizationpolicies",
         Kind::RequestAuthentication => "requestauthentications",

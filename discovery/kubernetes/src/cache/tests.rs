@@ -597,6 +597,7 @@ fn policies_of_istio_are_an_option() {
             "virtualservices",
             "destinationrules",
             "serviceentries",
+            "sidecars",
             "peerauthentications",
             "authorizationpolicies",
             "requestauthentications",

@@ -52,7 +52,9 @@ impl PolicyFile {
             Err(error) => manifests.errors.push(ManifestError {
                 file: POLICIES_FILE.to_owned(),
                 line: 0,
-                reason: format!("cannot be written: {error}; after a restart, a manifest with errors loses its policies"),
+                reason: format!(
+                    "cannot be written: {error}; after a restart, a manifest with errors loses its policies"
+                ),
             }),
         }
     }

@@ -266,11 +266,21 @@ async fn policies_of_an_invalid_file_survive_restarts_until_it_is_valid_or_delet
         }
         let stored = PolicyFile::open(data.path().join(POLICIES_FILE), Seams::host()).await;
         let (sender, mut events) = mpsc::channel(1);
-        let process = tokio::spawn(follow_and_store(directory.path().to_owned(), Some(stored), sender, Seams::host()));
+        let process = tokio::spawn(follow_and_store(
+            directory.path().to_owned(),
+            Some(stored),
+            sender,
+            Seams::host(),
+        ));
         let Some(PlatformEvent::Manifests(manifests)) = events.recv().await else {
             panic!("the directory is readable");
         };
-        assert_eq!(manifests.policies.len(), policies, "step {step}: {:?}", manifests.errors);
+        assert_eq!(
+            manifests.policies.len(),
+            policies,
+            "step {step}: {:?}",
+            manifests.errors
+        );
         drop(events);
         process.await.unwrap();
     }

@@ -120,6 +120,18 @@ pub(super) async fn tcp(
             .connect(stream, name, is_http2)
             .await;
         stream = encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
+    } else if let Peer::PrivateHost(name, trust) = peer {
+        let encrypted = Box::pin(async {
+            let configs = upstream
+                .connector
+                .private
+                .of(trust, upstream.process.now())
+                .await?;
+            configs.connect(stream, name, is_http2).await
+        });
+        stream = encrypted
+            .await
+            .map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
     }
     Ok((Backend::Connection(stream, own), is_nested))
 }

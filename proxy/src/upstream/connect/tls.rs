@@ -22,8 +22,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Authorities(OnceCell<Configs>);
 
+/// A configuration for each version of HTTP.
 #[derive(Debug)]
-struct Configs {
+pub(super) struct Configs {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
 }
@@ -31,9 +32,19 @@ struct Configs {
 impl Authorities {
     /// Connects to a server that must prove `name`. There is no fallback to plain text.
     pub(super) async fn connect(&self, stream: Stream, name: &str, http2: bool) -> io::Result<Stream> {
+        self.0
+            .get_or_try_init(read)
+            .await?
+            .connect(stream, name, http2)
+            .await
+    }
+}
+
+impl Configs {
+    /// Runs the handshake with the server `name`.
+    pub(super) async fn connect(&self, stream: Stream, name: &str, http2: bool) -> io::Result<Stream> {
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        let configs = self.0.get_or_try_init(read).await?;
-        let config = if http2 { &configs.http2 } else { &configs.http1 };
+        let config = if http2 { &self.http2 } else { &self.http1 };
         let handshake = TlsConnector::from(Arc::clone(config)).connect(name, ReadAhead::new(stream));
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
@@ -43,10 +54,36 @@ impl Authorities {
         }
         Ok(of_tls(stream))
     }
+
+    fn new(roots: RootCertStore) -> io::Result<Self> {
+        let config = ClientConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Self::of(&config))
+    }
+
+    pub(super) fn of(config: &ClientConfig) -> Self {
+        let speaking = |protocol: &[u8]| {
+            let mut config = config.clone();
+            config.alpn_protocols = vec![protocol.to_vec()];
+            Arc::new(config)
+        };
+        Self {
+            http1: speaking(b"http/1.1"),
+            http2: speaking(b"h2"),
+        }
+    }
 }
 
 async fn read() -> io::Result<Configs> {
-    let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?;
+    Configs::new(tokio::task::spawn_blocking(public_roots).await??)
+}
+
+/// Reads the authorities that the image trusts. It blocks.
+pub(super) fn public_roots() -> io::Result<RootCertStore> {
+    let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(found.certs);
     if added == 0 {
@@ -55,26 +92,7 @@ async fn read() -> io::Result<Configs> {
             "the image has no certificates of authorities {reason}"
         )));
     }
-    Configs::new(roots)
-}
-
-impl Configs {
-    fn new(roots: RootCertStore) -> io::Result<Self> {
-        let config = ClientConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let speaking = |protocol: &[u8]| {
-            let mut config = config.clone();
-            config.alpn_protocols = vec![protocol.to_vec()];
-            Arc::new(config)
-        };
-        Ok(Self {
-            http1: speaking(b"http/1.1"),
-            http2: speaking(b"h2"),
-        })
-    }
+    Ok(roots)
 }
 
 #[cfg(test)]

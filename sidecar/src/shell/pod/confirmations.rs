@@ -70,11 +70,43 @@ fn access_policies(snapshot: Option<&Snapshot>, namespace: &Namespace) -> Vec<(S
 /// None for a document that the sidecar cannot read, and so does not enforce.
 fn fingerprint_of((name, policy): &(String, Arc<PolicyObject>)) -> Option<u64> {
     let mut document: Value = serde_json::from_str(&policy.document).ok()?;
-    // The document says `Strict` for `EndToEnd`, because earlier sidecars read it too.
-    if Object::decode(&policy.document, policy.created_ms)
-        .is_some_and(|object| object.spec["mtls"] == "EndToEnd")
-    {
-        document["spec"]["mtls"] = "EndToEnd".into();
+    // The document has these fields in another form, because earlier sidecars read it too.
+    if let Some(object) = Object::decode(&policy.document, policy.created_ms) {
+        for field in ["mtls", "egress"] {
+            if let Some(value) = object.spec.get(field) {
+                document["spec"][field] = value.clone();
+            }
+        }
     }
     Some(fingerprint(name, &document["spec"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tombolo_traffic::Kind;
+
+    use super::*;
+
+    #[test]
+    fn the_fingerprint_is_the_one_that_the_agent_expects() {
+        let spec = json!({ "egress": "Registered", "mtls": "EndToEnd", "rules": [{}] });
+        let (object, _) = Object::read(
+            Kind::AccessPolicy,
+            json!({ "metadata": { "name": "a" }, "spec": spec }),
+        )
+        .unwrap();
+        let (name, document) = (object.name.to_string(), object.encode());
+        let expected = fingerprint(&name, &object.spec);
+        assert_eq!(
+            fingerprint_of(&(
+                name,
+                Arc::new(PolicyObject {
+                    created_ms: 0,
+                    document
+                })
+            )),
+            Some(expected)
+        );
+    }
 }

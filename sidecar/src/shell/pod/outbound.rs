@@ -1,4 +1,5 @@
-//! Outgoing connections of the pod. Those to a Service or an import get the whole path of the proxy. All others pass unchanged.
+//! Outgoing connections of the pod. Those to a Service or an import get the whole path of the proxy. All others pass unchanged, unless
+//! a policy sets `egress`.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -140,14 +141,14 @@ impl Index {
 
 /// Finds the destinations of outgoing connections.
 #[derive(Debug, Clone)]
-pub(super) struct Destinations {
+pub(in crate::shell) struct Destinations {
     snapshots: SnapshotFeed,
     own: OwnConnections,
     index: Arc<Mutex<Index>>,
 }
 
 impl Destinations {
-    pub(super) fn new(snapshots: SnapshotFeed, own: OwnConnections) -> Self {
+    pub(in crate::shell) fn new(snapshots: SnapshotFeed, own: OwnConnections) -> Self {
         let index = Arc::default();
         Self {
             snapshots,
@@ -160,7 +161,7 @@ impl Destinations {
     ///
     /// # Errors
     /// The reason to reset the connection.
-    pub(super) fn find(
+    pub(in crate::shell) fn find(
         &self,
         stream: &Stream,
         client: SocketAddr,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::edges::{Edge, Edges, Traffic};
+use tombolo_clusterset::egress::EgressCount;
 use tombolo_daemon::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_observability::Observer;
@@ -30,11 +31,17 @@ pub(super) async fn keep(observer: Arc<Observer>, mesh: AgentConnection, seams: 
 pub(super) async fn send(observer: &Observer, mesh: &AgentConnection, seams: &Seams) {
     let now = unix_ms(seams.clock.wall()) / 1_000;
     let (mut calls, mut edges) = (observer.calls.take(), observer.with_edges(now, Edges::take));
-    let sent = tokio::time::timeout(REPORT_TIMEOUT, send_all(&mut calls, &mut edges, mesh)).await;
+    let mut egress = observer.egress.take();
+    let sent = tokio::time::timeout(
+        REPORT_TIMEOUT,
+        send_all(&mut calls, &mut edges, &mut egress, mesh),
+    )
+    .await;
     if let Err(status) = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
         tracing::debug!(%status, "calls not reported");
     }
     observer.calls.put_back(calls);
+    observer.egress.put_back(egress);
     observer.with_edges(now, |table| {
         edges
             .into_iter()
@@ -46,13 +53,14 @@ pub(super) async fn send(observer: &Observer, mesh: &AgentConnection, seams: &Se
 async fn send_all(
     calls: &mut Vec<CallCount>,
     edges: &mut Vec<(Edge, Traffic)>,
+    egress: &mut Vec<EgressCount>,
     mesh: &AgentConnection,
 ) -> Result<(), Status> {
     while !calls.is_empty() {
         let first = calls.len().saturating_sub(CALLS_PER_REPORT);
         let report = CallReport {
             calls: calls[first..].iter().map(Into::into).collect(),
-            edges: Vec::new(),
+            ..CallReport::default()
         };
         mesh.mesh_client().report_calls(report).await?;
         calls.truncate(first);
@@ -60,11 +68,20 @@ async fn send_all(
     while !edges.is_empty() {
         let first = edges.len().saturating_sub(EDGES_PER_REPORT);
         let report = CallReport {
-            calls: Vec::new(),
             edges: edges[first..].iter().map(Into::into).collect(),
+            ..CallReport::default()
         };
         mesh.mesh_client().report_calls(report).await?;
         edges.truncate(first);
+    }
+    while !egress.is_empty() {
+        let first = egress.len().saturating_sub(CALLS_PER_REPORT);
+        let report = CallReport {
+            egress: egress[first..].iter().map(Into::into).collect(),
+            ..CallReport::default()
+        };
+        mesh.mesh_client().report_calls(report).await?;
+        egress.truncate(first);
     }
     Ok(())
 }

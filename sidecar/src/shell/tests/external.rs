@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tombolo_clusterset::mesh::OUTBOUND_PORT;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, Locality, Snapshot};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::outbound::Destination;
+use tombolo_proxy::upstream::OwnConnections;
 use tombolo_traffic::{Kind, Object};
 use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
@@ -24,39 +26,58 @@ use super::requests::{ask_host, server};
 use super::site::{World, ask_admin, backend, in_time, name_of, unused_address};
 use crate::pools::Topology;
 use crate::shell::core::{Core, Feeds, Setup};
+use crate::shell::pod::outbound::Destinations;
 use tombolo_test_support::fixtures::{self, cluster};
 
-const HOST: &str = "api.payments.example";
+pub(super) const HOST: &str = "api.payments.example";
 
 /// The sidecar of a pod whose application calls `called`.
-struct Pod {
+pub(super) struct Pod {
     /// Where the application's connections arrive.
     listen: SocketAddr,
-    admin: SocketAddr,
+    pub(super) admin: SocketAddr,
     _feeds: Box<dyn std::any::Any>,
 }
 
+/// A snapshot with policies in these namespaces.
+pub(super) fn snapshot_with(policies: &[(&str, Kind, Value)]) -> Snapshot {
+    let mut snapshot = Snapshot::empty(cluster("home"));
+    snapshot
+        .clusters
+        .insert(cluster("home"), fixtures::view("home", &[]));
+    for (number, (namespace, kind, spec)) in policies.iter().enumerate() {
+        let metadata = json!({ "name": format!("policy-{number}"), "namespace": namespace });
+        let document = json!({ "metadata": metadata, "spec": spec });
+        let (object, findings) = Object::read(*kind, document).unwrap();
+        assert!(!findings.has_problems(), "{findings:?}");
+        let policy = PolicyObject {
+            created_ms: 0,
+            document: object.encode(),
+        };
+        snapshot
+            .policies
+            .insert(object.name.to_string(), Arc::new(policy));
+    }
+    snapshot
+}
+
 impl Pod {
-    async fn start(called: SocketAddr, policies: &[(Kind, Value)]) -> Self {
+    pub(super) async fn start(called: SocketAddr, policies: &[(Kind, Value)]) -> Self {
+        let policies: Vec<_> = policies
+            .iter()
+            .map(|(kind, spec)| ("shop", *kind, spec.clone()))
+            .collect();
+        Self::serving(snapshot_with(&policies), Some(called)).await
+    }
+
+    /// A sidecar for the connections that nftables redirect.
+    pub(super) async fn capturing(snapshot: Snapshot) -> Self {
+        Self::serving(snapshot, None).await
+    }
+
+    async fn serving(snapshot: Snapshot, called: Option<SocketAddr>) -> Self {
         static PODS: AtomicU8 = AtomicU8::new(1);
         let number = PODS.fetch_add(1, Ordering::Relaxed);
-        let mut snapshot = Snapshot::empty(cluster("home"));
-        snapshot
-            .clusters
-            .insert(cluster("home"), fixtures::view("home", &[]));
-        for (number, (kind, spec)) in policies.iter().enumerate() {
-            let metadata = json!({ "name": format!("policy-{number}"), "namespace": "shop" });
-            let document = json!({ "metadata": metadata, "spec": spec });
-            let (object, findings) = Object::read(*kind, document).unwrap();
-            assert!(!findings.has_problems(), "{findings:?}");
-            let policy = PolicyObject {
-                created_ms: 0,
-                document: object.encode(),
-            };
-            snapshot
-                .policies
-                .insert(object.name.to_string(), Arc::new(policy));
-        }
         let (snapshots, newest) = watch::channel(Some(Arc::new(snapshot)));
         let (links, links_feed) = watch::channel(Arc::default());
         let (drills, drills_feed) = watch::channel(None);
@@ -65,6 +86,7 @@ impl Pod {
             links: LinksFeed::from_receiver(links_feed),
             drills: DrillFeed::from_receiver(drills_feed),
         };
+        let destinations = Destinations::new(feeds.snapshots.clone(), OwnConnections::default());
         let admin = SocketAddr::from(([127, 103, number, 1], 7442));
         let setup = Setup {
             workload: tombolo_observability::workload::Workload::of_account("client"),
@@ -92,13 +114,18 @@ impl Pod {
         has_snapshot.mark_ready();
         let listener = seams
             .network
-            .listen("127.0.0.1:0".parse().unwrap())
+            .listen(([127, 0, 0, 1], called.map_or(OUTBOUND_PORT, |_| 0)).into())
             .await
             .unwrap();
         let listen = listener.local_addr().unwrap();
         let proxy = Arc::clone(&core.proxy);
         core.accept(("outbound", listener), async {}, move |stream, client| {
-            Ok(Arc::clone(&proxy).serve(stream, client, Destination::Address(called, None)))
+            let destination = match called {
+                Some(called) => Box::pin(std::future::ready(Destination::Address(called, None))),
+                None => destinations.find(&stream, client)?,
+            };
+            let proxy = Arc::clone(&proxy);
+            Ok(async move { proxy.serve(stream, client, destination.await).await })
         });
         tokio::spawn(core.run());
         Self {
@@ -119,7 +146,7 @@ impl Pod {
 }
 
 /// A ServiceEntry for [`HOST`] at `port`.
-fn entry(port: u16, more: Value) -> (Kind, Value) {
+pub(super) fn entry(port: u16, more: Value) -> (Kind, Value) {
     let mut spec =
         json!({ "hosts": [HOST], "ports": [{ "number": port, "name": "http", "protocol": "HTTP" }] });
     spec.as_object_mut()
@@ -301,7 +328,7 @@ async fn a_rule_can_begin_tls_and_never_falls_back_to_plain_text() {
 }
 
 /// Sends a request for [`HOST`], and returns the whole response in lower case.
-async fn whole_response(pod: &Pod, head: &str) -> String {
+pub(super) async fn whole_response(pod: &Pod, head: &str) -> String {
     let mut stream = in_time(TcpStream::connect(pod.listen)).await.unwrap();
     let request = format!("{head}\r\nHost: {HOST}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();

@@ -3,6 +3,7 @@
 
 mod access;
 mod drills;
+mod egress;
 mod end_to_end;
 mod external;
 mod faults;
@@ -11,6 +12,7 @@ mod inbound;
 mod lifecycle;
 mod log;
 mod outbound;
+mod private_tls;
 mod readiness;
 mod refusals;
 mod requests;

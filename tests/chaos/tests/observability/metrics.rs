@@ -23,7 +23,7 @@ const PROCESSES: [&str; 8] = [
 ];
 
 /// Metrics that appear with an event that this test does not cause. Each has the file that registers it.
-const RARE: [(&str, &str, &str); 4] = [
+const RARE: [(&str, &str, &str); 5] = [
     ("tombolo_dns_", "forwards", "dns/src/shell/metrics.rs"),
     (
         "tombolo_gateway_",
@@ -36,6 +36,7 @@ const RARE: [(&str, &str, &str); 4] = [
         "tunnel/src/metrics.rs",
     ),
     ("tombolo_sidecar_", "request_retries", "sidecar/src/metrics.rs"),
+    ("tombolo_sidecar_", "egress_calls", "observability/src/egress.rs"),
 ];
 
 /// The prefixes of the processes that run only in Kubernetes. Their names are compared with the file that registers them.
@@ -176,7 +177,13 @@ fn emitted() -> Metrics {
 /// The names that a source file registers, without prefix and unit.
 fn registered(file: &str) -> BTreeSet<String> {
     let source: String = read(file).split_whitespace().collect();
-    let calls = ["register(\"", "register_with_unit(\"", "gauge(\""].into_iter();
+    let calls = [
+        "register(\"",
+        "register_with_unit(\"",
+        "gauge(\"",
+        "encode_descriptor(\"",
+    ]
+    .into_iter();
     let names = calls
         .flat_map(|call| source.split(call).skip(1))
         .filter_map(|rest| rest.split('"').next());

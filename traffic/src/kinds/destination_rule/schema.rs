@@ -160,8 +160,8 @@ const TLS: Field = applied(
         applied("caCrl", Shape::Text),
         applied("credentialName", Shape::Text),
         applied("caCertCredentialName", Shape::Text),
-        ignored("clientCertificate", "sidecars have their own certificates"),
-        ignored("privateKey", "sidecars have their own certificates"),
+        applied("clientCertificate", Shape::Text).mistakes_are(Warning),
+        applied("privateKey", Shape::Text).mistakes_are(Warning),
         ignored("insecureSkipVerify", "sidecars always check the certificate"),
     ]),
 );

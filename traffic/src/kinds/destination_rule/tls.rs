@@ -1,15 +1,20 @@
 //! The TLS settings of a DestinationRule. Requests fail if sidecars cannot give the trust that a rule asks for.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 use tombolo_clusterset::foreign::ForeignId;
 
 use crate::finding::Findings;
 use crate::hosts::{Host, external_name};
-use crate::kinds::service_entry::accepts_name;
-use crate::model::Tls as Origination;
+use crate::kinds::service_entry::can_check;
+use crate::model::{HostTrust, Tls as Origination};
 
 /// Values of `caCertificates` that mean the public authorities, which sidecars trust.
 const PUBLIC_AUTHORITIES: [&str; 3] = ["", "system", "/etc/ssl/certs/ca-certificates.crt"];
+
+/// Longest path of a file, as in Linux.
+const PATH_MAX: usize = 4096;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -18,6 +23,8 @@ pub(super) struct Tls {
     sni: Option<String>,
     subject_alt_names: Vec<String>,
     ca_certificates: String,
+    client_certificate: String,
+    private_key: String,
     ca_crl: String,
     credential_name: String,
     ca_cert_credential_name: String,
@@ -59,9 +66,17 @@ impl Tls {
     ) -> Result<Option<Origination>, String> {
         let mode = self.mode.as_deref().unwrap_or("DISABLE");
         let spiffe_ids = self.spiffe_ids(scope);
-        let begins_tls = mode == "SIMPLE" || !spiffe_ids.is_empty();
+        let begins_tls = matches!(mode, "SIMPLE" | "MUTUAL") || !spiffe_ids.is_empty();
         if !begins_tls && self.sni.is_some() {
             findings.warning(&format!("{path}.sni"), "has no effect without `mode: SIMPLE`");
+        }
+        for (field, file) in [
+            ("clientCertificate", &self.client_certificate),
+            ("privateKey", &self.private_key),
+        ] {
+            if mode != "MUTUAL" && !file.is_empty() {
+                findings.warning(&format!("{path}.{field}"), "has no effect without `mode: MUTUAL`");
+            }
         }
         if mode == "DISABLE" {
             if self.mode.is_some() && !matches!(scope, Scope::External(_)) {
@@ -82,9 +97,28 @@ impl Tls {
         match unmet.first() {
             Some((field, _)) => Err(format!("{path}.{field}")),
             None => Ok(begins_tls.then(|| Origination {
+                trust: Arc::new(self.trust(mode)),
                 spiffe_ids: spiffe_ids.into(),
                 name: self.sni.as_deref().map(Into::into),
             })),
+        }
+    }
+
+    /// With ISTIO_MUTUAL, Istio does not read the files.
+    fn trust(&self, mode: &str) -> HostTrust {
+        if mode == "ISTIO_MUTUAL" {
+            return HostTrust::default();
+        }
+        let authorities = self.ca_certificates.as_str();
+        HostTrust {
+            authorities: (!PUBLIC_AUTHORITIES.contains(&authorities)).then(|| authorities.into()),
+            client: (mode == "MUTUAL").then(|| {
+                (
+                    self.client_certificate.as_str().into(),
+                    self.private_key.as_str().into(),
+                )
+            }),
+            names: self.subject_alt_names.as_slice().into(),
         }
     }
 
@@ -104,47 +138,54 @@ impl Tls {
         let is_foreign = !self.spiffe_ids(scope).is_empty();
         let of_mode = match (mode, scope) {
             ("SIMPLE" | "MUTUAL", Scope::Service) => Some("services of a cluster need ISTIO_MUTUAL"),
-            ("SIMPLE", Scope::Subset) => Some("only `spec.trafficPolicy` can begin TLS"),
+            ("SIMPLE" | "MUTUAL", Scope::Subset) => Some("only `spec.trafficPolicy` can begin TLS"),
             ("ISTIO_MUTUAL", Scope::External(_)) if !is_foreign => {
                 Some("hosts outside the clusterset need SIMPLE, or their SPIFFE ids in `subjectAltNames`")
             }
-            ("MUTUAL", _) => Some("sidecars have no certificate for other hosts"),
+            ("MUTUAL", _) if self.client_certificate.is_empty() || self.private_key.is_empty() => {
+                Some("MUTUAL needs the files `clientCertificate` and `privateKey`")
+            }
             _ => None,
         };
-        let has_name = match (mode, scope) {
-            ("SIMPLE", Scope::External(host) | Scope::Either(host)) => {
-                accepts_name(&self.subject_alt_names, self.sni.as_deref().unwrap_or(host))
-            }
-            _ => is_foreign || self.subject_alt_names.is_empty(),
+        let is_own = mode != "ISTIO_MUTUAL";
+        let has_name = match is_own {
+            true => can_check(&self.subject_alt_names),
+            false => is_foreign || self.subject_alt_names.is_empty(),
         };
-        let has_invalid_sni = (mode == "SIMPLE" || is_foreign)
+        let has_invalid_sni = (is_own || is_foreign)
             && self
                 .sni
                 .as_deref()
                 .is_some_and(|name| external_name(name).is_none());
-        // With ISTIO_MUTUAL, Istio does not read the files and the secret.
-        let (is_own, public) = (
-            mode != "ISTIO_MUTUAL",
-            "sidecars trust the public authorities of their image",
-        );
+        let HostTrust {
+            authorities, client, ..
+        } = self.trust(mode);
+        let (chain, key) = client.unzip();
+        let of_file = |path: Option<Arc<str>>| {
+            let is_invalid =
+                |path: &str| !path.is_empty() && (!path.starts_with('/') || path.len() > PATH_MAX);
+            path.is_some_and(|path| is_invalid(&path))
+                .then_some("it is not the absolute path of a file")
+        };
+        let no_secrets =
+            "sidecars read no Secrets; name files in `caCertificates`, `clientCertificate` and `privateKey`";
         let all = [
             ("mode", of_mode),
             ("sni", has_invalid_sni.then_some("it is not the name of a host")),
             (
                 "subjectAltNames",
-                (!has_name).then_some("sidecars can only check the name of the host, or `sni`"),
+                (!has_name).then_some("sidecars can only check up to 32 names of hosts and IP addresses"),
             ),
-            (
-                "caCertificates",
-                (is_own && !PUBLIC_AUTHORITIES.contains(&self.ca_certificates.as_str())).then_some(public),
-            ),
+            ("caCertificates", of_file(authorities)),
+            ("clientCertificate", of_file(chain)),
+            ("privateKey", of_file(key)),
             (
                 "credentialName",
-                (is_own && !self.credential_name.is_empty()).then_some(public),
+                (is_own && !self.credential_name.is_empty()).then_some(no_secrets),
             ),
             (
                 "caCertCredentialName",
-                (is_own && !self.ca_cert_credential_name.is_empty()).then_some(public),
+                (is_own && !self.ca_cert_credential_name.is_empty()).then_some(no_secrets),
             ),
             (
                 "caCrl",

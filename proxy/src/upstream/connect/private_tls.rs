@@ -1,0 +1,216 @@
+//! TLS to hosts outside the clusterset with an authority, a client certificate or names that a DestinationRule gives.
+//!
+//! A file that cannot be used fails the connection. No other trust takes its place.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+use tombolo_traffic::model::HostTrust;
+
+use super::tls::{Configs, public_roots};
+
+/// How long the content of files is used. New connections then use a renewed certificate.
+const FRESH: Duration = Duration::from_secs(60);
+
+/// Most settings that are kept. With further ones, each connection reads its files.
+const KEPT_MAX: usize = 256;
+
+/// Largest file, bytes. The bundle of all public authorities has 220 KB.
+const FILE_MAX: u64 = 1 << 20;
+
+/// The configurations that were made from files.
+#[derive(Debug, Default)]
+pub(super) struct PrivateConfigs(Mutex<BTreeMap<Arc<HostTrust>, (Instant, Arc<Configs>)>>);
+
+impl PrivateConfigs {
+    pub(super) async fn of(&self, trust: &Arc<HostTrust>, now: Instant) -> io::Result<Arc<Configs>> {
+        let is_fresh = |read: &Instant| now.saturating_duration_since(*read) < FRESH;
+        if let Some((_, configs)) = self.0.lock().get(trust).filter(|(read, _)| is_fresh(read)) {
+            return Ok(Arc::clone(configs));
+        }
+        let wanted = Arc::clone(trust);
+        let configs = Arc::new(tokio::task::spawn_blocking(move || load(&wanted)).await??);
+        let mut kept = self.0.lock();
+        kept.retain(|_, (read, _)| is_fresh(read));
+        if kept.len() < KEPT_MAX {
+            kept.insert(Arc::clone(trust), (now, Arc::clone(&configs)));
+        }
+        Ok(configs)
+    }
+}
+
+fn load(trust: &HostTrust) -> io::Result<Configs> {
+    let roots = match &trust.authorities {
+        Some(path) => authorities(path)?,
+        None => public_roots()?,
+    };
+    let provider = Arc::new(default_provider());
+    let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+    let usual = usual.build().map_err(io::Error::other)?;
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    let builder = match trust.names.is_empty() {
+        true => builder.with_webpki_verifier(usual),
+        false => {
+            // No certificate has a name of another kind, such as a URI.
+            let names = trust
+                .names
+                .iter()
+                .filter_map(|name| ServerName::try_from(name.clone()).ok());
+            let verifier = AnyOfNames {
+                usual,
+                names: names.collect(),
+            };
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verifier))
+        }
+    };
+    let config = match &trust.client {
+        Some((chain, key)) => {
+            // The error of the parser can quote the file.
+            let private = PrivateKeyDer::from_pem_slice(&read(key)?)
+                .map_err(|_| unusable(key, "it has no private key in PEM"))?;
+            builder
+                .with_client_auth_cert(certificates(chain)?, private)
+                .map_err(|error| unusable(key, error))?
+        }
+        None => builder.with_no_client_auth(),
+    };
+    Ok(Configs::of(&config))
+}
+
+fn authorities(path: &str) -> io::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path)? {
+        roots.add(certificate).map_err(|error| unusable(path, error))?;
+    }
+    Ok(roots)
+}
+
+fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let found: Option<Vec<_>> = CertificateDer::pem_slice_iter(&read(path)?)
+        .map(Result::ok)
+        .collect();
+    found
+        .filter(|found| !found.is_empty())
+        .ok_or_else(|| unusable(path, "it has no certificates in PEM"))
+}
+
+fn read(path: &str) -> io::Result<Vec<u8>> {
+    // Opening a pipe would block.
+    let metadata = std::fs::metadata(path).map_err(|error| unusable(path, error))?;
+    if !metadata.is_file() || metadata.len() > FILE_MAX {
+        return Err(unusable(
+            path,
+            format!("it is not a regular file of at most {FILE_MAX} bytes"),
+        ));
+    }
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
+    read.map_err(|error| unusable(path, error))?;
+    Ok(bytes)
+}
+
+fn unusable(path: &str, reason: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!(
+        "the sidecar cannot use the file {}: {reason}",
+        path.escape_default()
+    ))
+}
+
+/// Checks everything that `usual` checks, but for one of `names` instead of the name in the handshake.
+#[derive(Debug)]
+struct AnyOfNames {
+    usual: Arc<WebPkiServerVerifier>,
+    names: Vec<ServerName<'static>>,
+}
+
+impl ServerCertVerifier for AnyOfNames {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut result = Err(CertificateError::NotValidForName.into());
+        for name in &self.names {
+            result = self
+                .usual
+                .verify_server_cert(leaf, intermediates, name, ocsp, now);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.usual.verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.usual.verify_tls13_signature(message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.usual.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn files_are_read_again_and_a_lost_file_is_not_replaced_by_its_old_content() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ca.pem");
+        let made = rcgen::generate_simple_self_signed(["api.example".to_owned()]).unwrap();
+        std::fs::write(&path, made.cert.pem()).unwrap();
+        let trust = Arc::new(HostTrust {
+            authorities: Some(path.to_str().unwrap().into()),
+            ..HostTrust::default()
+        });
+        let (configs, now) = (
+            PrivateConfigs::default(),
+            tombolo_daemon::Seams::host().clock.now().into_std(),
+        );
+        let first = configs.of(&trust, now).await.unwrap();
+        std::fs::write(&path, "a secret").unwrap();
+        assert!(Arc::ptr_eq(
+            &first,
+            &configs.of(&trust, now + FRESH / 2).await.unwrap()
+        ));
+        let error = configs.of(&trust, now + FRESH).await.unwrap_err().to_string();
+        assert!(
+            error.ends_with("ca.pem: it has no certificates in PEM"),
+            "{error}"
+        );
+    }
+}

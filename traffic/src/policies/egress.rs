@@ -1,0 +1,56 @@
+//! Which egress mode and which ServiceEntries count for a pod.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use super::Policies;
+use crate::egress::{Egress, EgressMode};
+use crate::external::Externals;
+use crate::kinds::access::is_root;
+use crate::kinds::access_policy::ROOT_NAMESPACE;
+use crate::kinds::service_entry::Entry;
+use crate::object::{Kind, ObjectName};
+
+impl Policies {
+    /// The egress of the pod of [`Self::for_pod`]. None: it may call everything.
+    #[must_use]
+    pub fn egress(&self) -> Option<&Egress> {
+        self.egress.as_deref()
+    }
+
+    /// Applies the mode. With `Registered`, the other entries do not exist for the pod, so that no route can lead to them either.
+    pub(super) fn with_egress(mut self) -> Self {
+        let Some((mode, object)) = self.egress_mode().filter(|(mode, _)| *mode != EgressMode::Any) else {
+            return self;
+        };
+        let counts = |entry: &&Entry| {
+            let namespace = &entry.namespace;
+            // Istio's Sidecar for the mesh stands for one in each namespace.
+            let of_istio = object.kind == Kind::Sidecar && (*namespace == self.caller || is_root(namespace));
+            *namespace == object.namespace || namespace.as_str() == ROOT_NAMESPACE || of_istio
+        };
+        let entries: Vec<Entry> = self.entries.iter().filter(counts).cloned().collect();
+        let is_enforced = mode == EgressMode::Registered;
+        self.egress = Some(Arc::new(Egress {
+            is_enforced,
+            object,
+            ports: entries.iter().flat_map(|entry| entry.listed.clone()).collect(),
+        }));
+        if is_enforced {
+            self.externals = Arc::new(Externals::new(entries));
+        }
+        self
+    }
+
+    /// A selector comes before a namespace, and that before the cluster. Among equally exact objects, the strictest counts, then the oldest.
+    fn egress_mode(&self) -> Option<(EgressMode, ObjectName)> {
+        let covering = self.egress_rules.iter().filter(|(origin, rule)| {
+            let mut labels = rule.labels.iter();
+            (rule.is_for_cluster || origin.name.namespace == self.caller)
+                && labels.all(|(name, value)| self.labels.get(name) == Some(value))
+        });
+        let (origin, rule) = covering
+            .min_by_key(|(_, rule)| (rule.is_for_cluster, rule.labels.is_empty(), Reverse(rule.mode)))?;
+        Some((rule.mode, origin.name.clone()))
+    }
+}
