@@ -32,7 +32,10 @@ const FILE_MAX: u64 = 1 << 20;
 
 /// The configurations that were made from files.
 #[derive(Debug, Default)]
-pub(super) struct PrivateConfigs(Mutex<BTreeMap<Arc<HostTrust>, (Instant, Arc<Configs>)>>);
+pub(super) struct PrivateConfigs(Mutex<BTreeMap<Arc<HostTrust>, Loaded>>);
+
+/// When the files were read, and the result.
+type Loaded = (Instant, Arc<Configs>);
 
 impl PrivateConfigs {
     pub(super) async fn of(&self, trust: &Arc<HostTrust>, now: Instant) -> io::Result<Arc<Configs>> {
