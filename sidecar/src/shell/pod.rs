@@ -4,7 +4,7 @@ mod agent;
 mod confirmations;
 mod inbound;
 pub(super) mod member;
-mod outbound;
+pub(super) mod outbound;
 mod reports;
 
 use std::future::ready;

@@ -1,6 +1,7 @@
 //! End-to-end tests in one binary. They use fixed loopback addresses, so `make e2e` runs them one at a time.
 
 mod access;
+mod broken_files;
 mod brokers;
 mod ca;
 mod client;
@@ -8,6 +9,7 @@ mod domains;
 mod drains;
 mod drills;
 mod edge;
+mod egress;
 mod end_to_end;
 mod first_use;
 mod manifests;
