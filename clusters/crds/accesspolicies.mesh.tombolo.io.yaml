@@ -54,6 +54,20 @@ spec:
                     - Deny
                     - Allow
                     type: string
+                  http:
+                    properties:
+                      backendHeaders:
+                        items:
+                          type: string
+                        type: array
+                      path:
+                        minLength: 1
+                        type: string
+                      responseHeaders:
+                        items:
+                          type: string
+                        type: array
+                    type: object
                   timeout:
                     type: string
                 type: object
@@ -67,6 +81,10 @@ spec:
               rules:
                 items:
                   properties:
+                    addresses:
+                      items:
+                        type: string
+                      type: array
                     claims:
                       items:
                         properties:
@@ -112,6 +130,10 @@ spec:
                       items:
                         type: string
                       type: array
+                    notAddresses:
+                      items:
+                        type: string
+                      type: array
                     paths:
                       items:
                         type: string
@@ -131,6 +153,10 @@ spec:
                     kind:
                       enum:
                       - Service
+                      - Gateway
+                      - HTTPRoute
+                      - GRPCRoute
+                      - VirtualService
                       type: string
                     name:
                       minLength: 1

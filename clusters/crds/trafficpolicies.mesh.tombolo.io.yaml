@@ -110,6 +110,10 @@ spec:
                             type: string
                         type: object
                       type: array
+                    exceptAddresses:
+                      items:
+                        type: string
+                      type: array
                     per:
                       type: string
                     requests:
@@ -172,6 +176,10 @@ spec:
                       enum:
                       - Service
                       - ServiceImport
+                      - Gateway
+                      - HTTPRoute
+                      - GRPCRoute
+                      - VirtualService
                       type: string
                     name:
                       minLength: 1

@@ -1,6 +1,7 @@
 //! HTTP/1 and HTTP/2 on the wire. Both versions meet in [`message`] and [`body`].
 
 pub(crate) mod body;
+pub(crate) mod gzip;
 pub(crate) mod h1;
 pub(crate) mod h2;
 pub(crate) mod message;

@@ -1,22 +1,26 @@
 //! Calls from outside the clusterset. The edge forwards them as a sidecar forwards the calls of its workload.
 //!
 //! ```text
-//! limit ─▶ TLS ─┬─▶ HTTP: for each request, forwarding headers ─▶ access ─▶ routing ─▶ exchange
-//!               └─▶ other: access ─▶ backend ─▶ connect ─▶ copy
+//! limit ─▶ PROXY ─▶ TLS ─┬─▶ HTTP: for each request, forwarding headers ─▶ admission ─▶ routing ─▶ exchange
+//!                        └─▶ other: admission ─▶ backend ─▶ connect ─▶ copy
 //! ```
 
 mod admission;
 mod forwarding;
+mod policy;
+pub mod proxy_header;
 mod requests;
+mod settings;
+mod stall;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
-use ipnet::IpNet;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
@@ -27,14 +31,17 @@ use tombolo_traffic::decide::Availability;
 use tombolo_traffic::edge::{Gateway, Listener, Protocol, is_trusted, requested_host};
 use tombolo_traffic::model::{Backend, BackendKind};
 
-use self::admission::Policies;
+use self::admission::Admitter;
+use self::policy::{Limiters, Policies};
 use self::requests::Requests;
+pub use self::settings::Settings;
 use self::tls::Certificates;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
+use crate::codec::gzip::Compressor;
 use crate::flow::detect::{self, Expectation};
 use crate::flow::{self, Client, Limit, Permit};
-use crate::http;
+use crate::http::{self, Public};
 use crate::listen::Listeners;
 use crate::outbound::Outbound;
 use crate::outbound::routing::edge_port;
@@ -48,13 +55,17 @@ const FLOWS_MAX: usize = 16_384;
 /// The same for one client that is not a trusted proxy. An office behind one address needs fewer.
 const FLOWS_OF_CLIENT_MAX: usize = 1_024;
 
+/// How long a proxy may take to begin its PROXY header at a listener for TCP. Without the header, the server may have to speak first.
+const HEADER_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The edge of a cluster.
 #[derive(Debug)]
 pub struct Edge {
     outbound: Arc<Outbound>,
     gateways: ArcSwap<BTreeMap<ServiceKey, Arc<GatewayState>>>,
-    /// Proxies whose forwarding headers are believed.
-    proxies: Vec<IpNet>,
+    settings: Settings,
+    public: Public,
+    limiters: Limiters,
     of_clients: Limit,
     of_proxies: Limit,
 }
@@ -82,11 +93,16 @@ struct Connection {
 impl Edge {
     /// An edge without Gateways. It reaches backends through `outbound`.
     #[must_use]
-    pub fn new(outbound: Arc<Outbound>, proxies: Vec<IpNet>) -> Arc<Self> {
+    pub fn new(outbound: Arc<Outbound>, settings: Settings) -> Arc<Self> {
         Arc::new(Self {
             outbound,
             gateways: ArcSwap::default(),
-            proxies,
+            public: Public {
+                stall_max: settings.send_timeout(),
+                compressor: settings.gzip.then(Compressor::new),
+            },
+            settings,
+            limiters: Limiters::default(),
             of_clients: ConnectionLimit::new(FLOWS_MAX, FLOWS_OF_CLIENT_MAX),
             of_proxies: ConnectionLimit::new(FLOWS_MAX, FLOWS_MAX),
         })
@@ -164,7 +180,7 @@ impl Edge {
             server_name: None,
         };
         let steps = async {
-            let limit = match is_trusted(address.ip(), &self.proxies) {
+            let limit = match self.is_proxy(address) {
                 true => &self.of_proxies,
                 false => &self.of_clients,
             };
@@ -196,12 +212,20 @@ impl Edge {
         let Client::Connection(mut stream) = client else {
             return self.flow(client, limit, (&served, listener), &connection).await;
         };
+        let _permit_of_client;
+        if self.settings.proxy_protocol && self.is_proxy(connection.client) {
+            (stream, _permit_of_client) =
+                Box::pin(self.behind_proxy(stream, listener, &mut connection)).await?;
+        }
         if listener.protocol.is_tls() {
             let named;
             (stream, named) = Box::pin(detect::server_name(stream)).await?;
             let name = requested_host(named.as_deref().unwrap_or_default()).into_owned();
             listener = served.gateway.listener(port, &name).ok_or_else(no_listener)?;
             connection.server_name = Some(name);
+        }
+        if matches!(listener.protocol, Protocol::Http | Protocol::Https) {
+            stream = stall::limited(stream, self.public.stall_max);
         }
         let mut version = None;
         if listener.protocol.ends_tls() {
@@ -231,6 +255,32 @@ impl Edge {
         }
     }
 
+    fn is_proxy(&self, address: SocketAddr) -> bool {
+        is_trusted(address.ip(), &self.settings.trusted_proxies)
+    }
+
+    /// Gives `connection` the client that a PROXY header names, and counts it against the limit of that client.
+    async fn behind_proxy(
+        &self,
+        stream: Stream,
+        listener: &Listener,
+        connection: &mut Connection,
+    ) -> Result<(Stream, Option<Permit>), FlowError> {
+        let may_be_silent = listener.protocol == Protocol::Tcp;
+        let silence = if may_be_silent {
+            HEADER_PATIENCE
+        } else {
+            http::HEAD_TIMEOUT
+        };
+        let taken = proxy_header::take(stream, silence, may_be_silent).await;
+        let (stream, client) = taken.map_err(|error| FlowError::new(ErrorKind::NoRoute, error))?;
+        connection.client = client.unwrap_or(connection.client);
+        let (process, source) = (&self.outbound.upstream.process, source_of(connection.client.ip()));
+        let permit =
+            (!self.is_proxy(connection.client)).then(|| Permit::new(process, &self.of_clients, source));
+        Ok((stream, permit.transpose()?))
+    }
+
     /// The version that a plain client speaks. Anything but HTTP/2 is answered in HTTP/1.
     async fn version(&self, stream: Stream) -> Result<(Stream, Version), FlowError> {
         let expectation = Expectation {
@@ -254,7 +304,7 @@ impl Edge {
         connection: &Connection,
     ) -> Result<(), FlowError> {
         let upstream = &self.outbound.upstream;
-        admission::connection(upstream, served, connection)?;
+        Box::pin(Admitter::new(self, served, connection, connection.client).connection()).await?;
         let route = self.route((served, listener), client.protocol(), connection)?;
         let callee = route.callee.clone();
         let mut record = FlowRecord::begin(

@@ -15,9 +15,9 @@ mod upgrade;
 
 use std::pin::Pin;
 
-pub(crate) use self::downstream::{Downstream, Session};
+pub(crate) use self::downstream::{Downstream, Public, Session};
 pub(crate) use self::exchange::{Exchange, NextStep};
-pub(crate) use self::reply::Reply;
+pub(crate) use self::reply::{KeptResponse, Reply};
 pub(crate) use self::server::{HEAD_TIMEOUT, Handler, serve};
 pub(crate) use self::target::{HeaderChange, Target};
 

@@ -6,11 +6,9 @@
 //! ```
 
 mod admission;
-mod authorizer;
 mod caller;
 mod grant;
 mod policy;
-mod rate;
 mod requests;
 mod shared;
 

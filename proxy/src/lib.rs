@@ -4,6 +4,7 @@
 //! drill                           sends the requests of drills
 //! edge                            takes calls from outside, and forwards them as `outbound` does
 //! inbound, outbound, gateway      one for each direction; each reads from top to bottom and owns its state
+//! admission                       tokens, authorizers and rate limits of `edge` and `inbound`; it asks through `outbound`
 //! listen                          accepts connections and datagrams
 //! http                            serves the requests of a connection, and tries each one until it has a response
 //! flow                            detects the protocol of a connection, and copies bytes and datagrams
@@ -23,6 +24,7 @@
 )]
 
 mod access;
+mod admission;
 mod callee;
 pub mod codec;
 pub mod drill;

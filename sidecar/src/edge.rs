@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,14 @@ pub struct Section {
     /// Proxies whose `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host` are believed. Default: none.
     #[serde(default)]
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether these proxies may send a header of the PROXY protocol. Default: false.
+    #[serde(default)]
+    pub proxy_protocol: bool,
+    /// Whether responses are compressed. Default: false.
+    #[serde(default)]
+    pub gzip: bool,
+    /// For so long, an HTTP client may accept no data. Default: 60.
+    pub send_timeout_seconds: Option<NonZeroU16>,
 }
 
 #[expect(clippy::expect_used, reason = "the text is a valid name")]

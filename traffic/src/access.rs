@@ -20,7 +20,7 @@ mod rule;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-pub use self::authorizer::Authorizer;
+pub use self::authorizer::{Authorizer, HttpCheck};
 use self::call::Facts;
 pub use self::call::{Call, Caller, Identity, Peer, Unknown};
 pub(crate) use self::condition::{Condition, On, Workload as WorkloadMatch};
@@ -30,7 +30,7 @@ pub(crate) use self::pattern::Pattern;
 use self::prefilter::{Prefilter, PrefilterInput};
 pub use self::preview::{Preview, preview, preview_after_authorizers};
 pub(crate) use self::rule::{Action, Policy, Rule};
-use crate::mtls::Workload;
+use crate::mtls::Covers;
 use crate::object::{Kind, ObjectName};
 
 /// The name to report when no policy allows a caller of another trust domain.
@@ -160,13 +160,13 @@ impl Verdict<'_> {
 }
 
 impl Rules {
-    /// The rules of `workload` among `policies`, which are sorted by age.
+    /// The rules among `policies`, which are sorted by age. `is_meant` tells whether a target of a policy is the one in question.
     pub(crate) fn of<'a>(
-        policies: impl Iterator<Item = &'a Arc<Policy>> + Clone,
-        workload: &Workload,
+        policies: impl Iterator<Item = &'a Arc<Policy>>,
+        is_meant: impl Fn(&Covers) -> Holds,
     ) -> Self {
         let covering = policies.filter_map(|policy| {
-            let covers = policy.covers(workload);
+            let covers = Holds::any(policy.covers.iter().map(&is_meant));
             (covers != Holds::No).then(|| WorkloadPolicy {
                 policy: Arc::clone(policy),
                 covers,

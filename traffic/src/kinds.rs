@@ -5,6 +5,7 @@ pub(crate) mod access_policy;
 pub(crate) mod authorization_policy;
 pub(crate) mod callers;
 pub(crate) mod destination_rule;
+pub(crate) mod edge_target;
 pub(crate) mod gateway_api;
 pub(crate) mod grpc_route;
 pub(crate) mod http_route;

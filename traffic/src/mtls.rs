@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use tombolo_clusterset::{Endpoint, EndpointSlice, Namespace, ServiceKey, Snapshot};
 
 use crate::access::Holds;
+use crate::kinds::edge_target::EdgeTarget;
 
 /// Which connections a workload accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -106,12 +107,15 @@ pub(crate) enum Covers {
     Service(ServiceKey, Option<String>),
     /// Pods with these labels, or only one of their ports. Without a namespace: those of all namespaces.
     Pods(Option<Namespace>, BTreeMap<String, String>, Option<u16>),
+    /// A part of the edge, and no pod.
+    Edge(EdgeTarget),
 }
 
 impl Covers {
     /// How exactly the rule names `workload`: a lower number is more exact. None if it is for others.
     pub(crate) fn exactness(&self, workload: &Workload) -> Option<u8> {
         match self {
+            Self::Edge(_) => None,
             Self::Mesh => Some(3),
             Self::Namespace(namespace) => (*namespace == workload.namespace).then_some(2),
             Self::Service(service, port) => {
@@ -160,7 +164,7 @@ impl Covers {
         } = workload;
         // What is not known may be what the rule wants.
         let is_unknown = match self {
-            Self::Mesh | Self::Namespace(_) => false,
+            Self::Mesh | Self::Namespace(_) | Self::Edge(_) => false,
             Self::Service(service, _) => {
                 !workload.is_listed && services.is_empty() && service.namespace == *namespace
             }

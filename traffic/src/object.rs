@@ -27,6 +27,10 @@ const RELEASE_3: &str = "+0.3";
 /// Marks an encoded AccessPolicy whose `mtls: Strict` means `EndToEnd`. Sidecars before release 0.3 then still refuse plain connections.
 const END_TO_END_MARK: &str = "mesh.tombolo.io/end-to-end";
 
+/// The field of an encoded object that has a policy for the edge. The object around it is empty, and so has no effect on sidecars that do
+/// not know such targets. After [`RELEASE_3`], they would deny all calls in the namespace of an access policy.
+const FOR_EDGE: &str = "edge";
+
 /// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
 
@@ -220,6 +224,14 @@ impl Object {
             document["spec"]["mtls"] = "Strict".into();
             document["metadata"]["annotations"][END_TO_END_MARK] = "true".into();
         }
+        if self.is_for_edge() {
+            document = json!({
+                "apiVersion": format!("{}/{}", kind.group(), kind.versions()[0]),
+                "kind": kind.as_str(),
+                "metadata": { "name": &**name, "namespace": namespace.as_str() },
+                FOR_EDGE: document,
+            });
+        }
         document.to_string()
     }
 
@@ -228,6 +240,9 @@ impl Object {
     #[must_use]
     pub fn decode(document: &str, created_ms: u64) -> Option<Self> {
         let mut document: Value = serde_json::from_str(document).ok()?;
+        if let Some(inner) = document.get_mut(FOR_EDGE) {
+            document = inner.take();
+        }
         let annotations = document
             .pointer_mut("/metadata/annotations")
             .and_then(Value::as_object_mut);

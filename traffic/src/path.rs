@@ -1,6 +1,7 @@
 //! The path that routes match, and changes of it.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use regex::Regex;
@@ -118,7 +119,9 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
     if !path.starts_with('/') || !path.contains(['%', '\\']) && !path.contains("/.") {
         return path.into();
     }
-    let decoded = with_unreserved_decoded(path);
+    let decoded = with_decoded(path, |byte| {
+        byte.is_ascii_alphanumeric() || b"-._~".contains(byte)
+    });
     let mut names: Vec<&str> = Vec::new();
     let mut written = decoded[1..].split(['/', '\\']).peekable();
     while let Some(name) = written.next() {
@@ -134,7 +137,35 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
     format!("/{}", names.join("/")).into()
 }
 
-fn with_unreserved_decoded(path: &str) -> String {
+/// What applications may make of a [`normalized`] path. They decode it once or twice, merge slashes, and ignore parameters (`;a=b`), a
+/// fragment, the last slash or the letter case.
+pub(crate) fn other_readings(path: &str) -> BTreeSet<String> {
+    let is_plain = |byte: u8| !byte.is_ascii_uppercase() && !b"%;#".contains(&byte);
+    if path.bytes().all(is_plain) && !path.contains("//") && !path.ends_with('/') {
+        return BTreeSet::new();
+    }
+    let once = with_decoded(path, u8::is_ascii);
+    let twice = with_decoded(&once, u8::is_ascii);
+    let mut readings = BTreeSet::new();
+    for decoded in [path, &once, &twice] {
+        let whole = decoded.split(['#', '?', '\0']).next().unwrap_or_default();
+        let names = whole.split(['/', '\\']).filter_map(|name| name.split(';').next());
+        let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
+        // Not all applications resolve the dots that decoding has revealed.
+        let before_dots = names.iter().take_while(|name| **name != "..").count();
+        for names in [&names[..], &names[..before_dots]] {
+            let joined = format!("/{}", names.join("/"));
+            if decoded.ends_with('/') && !names.is_empty() {
+                readings.extend([format!("{joined}/"), format!("{}/", joined.to_ascii_lowercase())]);
+            }
+            readings.extend([joined.to_ascii_lowercase(), joined]);
+        }
+    }
+    readings.remove(path);
+    readings
+}
+
+fn with_decoded(path: &str, is_decoded: impl Fn(&u8) -> bool) -> String {
     let mut parts = path.split('%');
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -142,7 +173,7 @@ fn with_unreserved_decoded(path: &str) -> String {
             .get(..2)
             .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        match byte.filter(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(byte)) {
+        match byte.filter(&is_decoded) {
             Some(byte) => {
                 decoded.push(byte.into());
                 decoded.push_str(&part[2..]);

@@ -5,6 +5,7 @@
 
 mod audience;
 mod connections;
+mod edge;
 mod index;
 mod modes;
 mod routes;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 pub use self::audience::Audience;
+pub use self::edge::{Ambiguous, EdgeRules};
 use self::index::Index;
 pub use self::routes::{Frontend, RouteTable};
 pub(crate) use self::settings::{Overrides, Settings, SubsetRule};
@@ -25,8 +27,9 @@ use crate::access::{Policy, Rules};
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
+pub use crate::kinds::edge_target::EdgeTarget;
 use crate::kinds::{self, Parent, Routes, destination_rule, service_entry, traffic_policy};
-use crate::model::{BackendKind, Rule};
+use crate::model::{BackendKind, RateLimit, Rule};
 use crate::mtls::{ModeRule, MtlsMode, Workload};
 use crate::object::{Kind, Object, ObjectName};
 use crate::token::{TokenPolicy, Tokens};
@@ -46,6 +49,7 @@ pub struct Policies {
     modes: List<ModeRule>,
     access: List<Arc<Policy>>,
     tokens: List<Arc<TokenPolicy>>,
+    edge_limits: List<(EdgeTarget, RateLimit)>,
     telemetry: List<kinds::telemetry_policy::Parts>,
 }
 
@@ -84,6 +88,7 @@ impl Policies {
             modes: List::default(),
             access: List::default(),
             tokens: List::default(),
+            edge_limits: List::default(),
             telemetry: List::default(),
         };
         // In this order, each list only grows at its end.
@@ -117,6 +122,7 @@ impl Policies {
             remove(&mut self.modes, origin);
             remove(&mut self.access, origin);
             remove(&mut self.tokens, origin);
+            remove(&mut self.edge_limits, origin);
             remove(&mut self.telemetry, origin);
         }
         new.into_iter().for_each(|object| self.add(object, &[]));
@@ -157,6 +163,9 @@ impl Policies {
             self.routes.insert(origin.clone(), routes);
         }
         if let Some(settings) = settings {
+            if object.is_for_edge() {
+                return insert(&mut self.edge_limits, origin, edge::limits(object, &settings));
+            }
             self.settings.insert(origin.clone(), settings);
         }
     }
@@ -188,7 +197,9 @@ impl Policies {
     /// Who may call `workload`.
     #[must_use]
     pub fn access(&self, workload: &Workload) -> Rules {
-        Rules::of(self.access.iter().map(|(_, policy)| policy), workload)
+        Rules::of(self.access.iter().map(|(_, policy)| policy), |covers| {
+            covers.covers(workload)
+        })
     }
 
     /// Whether any object says who may call.
@@ -200,7 +211,9 @@ impl Policies {
     /// The tokens that `workload` accepts.
     #[must_use]
     pub fn tokens(&self, workload: &Workload) -> Tokens {
-        Tokens::of(self.tokens.iter().map(|(_, policy)| policy), workload)
+        Tokens::of(self.tokens.iter().map(|(_, policy)| policy), |covers| {
+            covers.covers(workload)
+        })
     }
 
     /// The namespace of the callers.

@@ -35,6 +35,47 @@ pub trait Request: Debug + Sync {
     }
 }
 
+/// A request with another path.
+#[derive(Debug)]
+pub(crate) struct WithPath<'r, R> {
+    pub(crate) request: &'r R,
+    pub(crate) path: &'r str,
+}
+
+impl<R: Request> Request for WithPath<'_, R> {
+    fn method(&self) -> &str {
+        self.request.method()
+    }
+
+    fn scheme(&self) -> &str {
+        self.request.scheme()
+    }
+
+    fn authority(&self) -> &str {
+        self.request.authority()
+    }
+
+    fn path(&self) -> &str {
+        self.path
+    }
+
+    fn query(&self) -> Option<&str> {
+        self.request.query()
+    }
+
+    fn header(&self, name: &str) -> Option<&[u8]> {
+        self.request.header(name)
+    }
+
+    fn merged_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        self.request.merged_header(name)
+    }
+
+    fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
+        self.request.has_line(name, holds)
+    }
+}
+
 /// Conditions on a request. All must hold.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RequestMatch {

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 pub use self::keys::Keys;
 use crate::access::Holds;
 use crate::model::HeaderChanges;
-use crate::mtls::{Covers, Workload};
+use crate::mtls::Covers;
 use crate::object::ObjectName;
 use crate::request::{Request, parameter};
 
@@ -101,9 +101,12 @@ pub enum Invalid {
 }
 
 impl Tokens {
-    pub(crate) fn of<'a>(policies: impl Iterator<Item = &'a Arc<TokenPolicy>>, workload: &Workload) -> Self {
+    pub(crate) fn of<'a>(
+        policies: impl Iterator<Item = &'a Arc<TokenPolicy>>,
+        is_meant: impl Fn(&Covers) -> Holds,
+    ) -> Self {
         let covering = policies.filter_map(|policy| {
-            let covers = Holds::any(policy.covers.iter().map(|covers| covers.covers(workload)));
+            let covers = Holds::any(policy.covers.iter().map(&is_meant));
             (covers != Holds::No).then(|| (covers, Arc::clone(policy)))
         });
         Self(covering.collect())

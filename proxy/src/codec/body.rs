@@ -5,10 +5,13 @@ use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::poll;
+use tokio::time::timeout;
 
+use super::gzip::Encoder;
 use super::h1::body::{BodyDecoder, Encoding};
 use super::h1::connection::{Reader, Writer};
 use super::h2::body::Receiver;
@@ -73,7 +76,8 @@ pub(crate) enum Sink<'a> {
         writer: &'a mut Writer,
         encoding: Encoding,
     },
-    Http2(h2::SendStream<Bytes>),
+    /// With the time for which the peer may accept no data.
+    Http2(h2::SendStream<Bytes>, Option<Duration>),
     /// A copy in memory, of at most [`KEPT_MAX`].
     Kept(&'a mut Vec<u8>),
     /// Nobody reads the body.
@@ -90,8 +94,10 @@ impl Sink<'_> {
                 writer.finish(Some(&trailers), *encoding);
                 writer.flush().await
             }
-            (Self::Http2(stream), Frame::Data(data)) => send(stream, data, false).await,
-            (Self::Http2(stream), Frame::Trailers(trailers)) => {
+            (Self::Http2(stream, stall_max), Frame::Data(data)) => {
+                send(stream, data, false, *stall_max).await
+            }
+            (Self::Http2(stream, _), Frame::Trailers(trailers)) => {
                 stream.send_trailers(to_map(&trailers)).map_err(of_h2)
             }
             (Self::Kept(body), Frame::Data(data)) if body.len() + data.len() > KEPT_MAX => Err(
@@ -107,8 +113,8 @@ impl Sink<'_> {
 
     /// Sends the last data of a body without trailers. In HTTP/2, the same frame ends the stream.
     async fn put_last(&mut self, data: Bytes) -> io::Result<()> {
-        if let Self::Http2(stream) = self {
-            return send(stream, data, true).await;
+        if let Self::Http2(stream, stall_max) = self {
+            return send(stream, data, true, *stall_max).await;
         }
         self.put(Frame::Data(data)).await?;
         self.finish().await
@@ -117,7 +123,7 @@ impl Sink<'_> {
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Http1 { writer, .. } => writer.flush().await,
-            Self::Http2(_) | Self::Kept(_) | Self::Closed => Ok(()),
+            Self::Http2(..) | Self::Kept(_) | Self::Closed => Ok(()),
         }
     }
 
@@ -128,7 +134,7 @@ impl Sink<'_> {
                 writer.finish(None, *encoding);
                 writer.flush().await
             }
-            Self::Http2(stream) => stream.send_data(Bytes::new(), true).map_err(of_h2),
+            Self::Http2(stream, _) => stream.send_data(Bytes::new(), true).map_err(of_h2),
             Self::Kept(_) | Self::Closed => Ok(()),
         }
     }
@@ -137,7 +143,7 @@ impl Sink<'_> {
     pub(crate) async fn end_connection(&mut self) -> io::Result<()> {
         match self {
             Self::Http1 { writer, .. } => writer.end().await,
-            Self::Http2(_) | Self::Kept(_) | Self::Closed => Ok(()),
+            Self::Http2(..) | Self::Kept(_) | Self::Closed => Ok(()),
         }
     }
 
@@ -153,11 +159,11 @@ impl Sink<'_> {
         shows_truncation: bool,
     ) -> io::Result<()> {
         match (self, reset_code(&error)) {
-            (Self::Http2(stream), None) if is_grpc => {
+            (Self::Http2(stream, _), None) if is_grpc => {
                 let trailers = grpc_trailers(&error);
                 stream.send_trailers(to_map(&trailers)).map_err(of_h2)
             }
-            (Self::Http2(stream), code) => {
+            (Self::Http2(stream, _), code) => {
                 // REFUSED_STREAM would let the client repeat a request that was processed.
                 let code = code.filter(|code| *code != h2::Reason::REFUSED_STREAM);
                 stream.send_reset(code.unwrap_or(h2::Reason::INTERNAL_ERROR));
@@ -173,7 +179,7 @@ impl Sink<'_> {
     /// Resolves when the peer has reset its HTTP/2 stream.
     async fn cancelled(&mut self) -> io::Error {
         match self {
-            Self::Http2(stream) => cancellation(poll_fn(|cx| stream.poll_reset(cx)).await),
+            Self::Http2(stream, _) => cancellation(poll_fn(|cx| stream.poll_reset(cx)).await),
             Self::Http1 { .. } | Self::Kept(_) | Self::Closed => pending().await,
         }
     }
@@ -197,17 +203,26 @@ pub(crate) fn cancellation(reset: Result<h2::Reason, h2::Error>) -> io::Error {
 }
 
 /// Sends data as fast as the peer accepts it.
-async fn send(stream: &mut h2::SendStream<Bytes>, mut data: Bytes, ends: bool) -> io::Result<()> {
+async fn send(
+    stream: &mut h2::SendStream<Bytes>,
+    mut data: Bytes,
+    ends: bool,
+    stall_max: Option<Duration>,
+) -> io::Result<()> {
     if ends && data.is_empty() {
         return stream.send_data(data, true).map_err(of_h2);
     }
     while !data.is_empty() {
         stream.reserve_capacity(data.len());
         let capacity = match stream.capacity() {
-            0 => match poll_fn(|cx| stream.poll_capacity(cx)).await {
-                Some(capacity) => capacity.map_err(of_h2)?,
-                None => return Err(io::ErrorKind::BrokenPipe.into()),
-            },
+            0 => {
+                let room = poll_fn(|cx| stream.poll_capacity(cx));
+                let room = match stall_max {
+                    Some(limit) => Box::pin(timeout(limit, room)).await?,
+                    None => room.await,
+                };
+                room.ok_or(io::ErrorKind::BrokenPipe)?.map_err(of_h2)?
+            }
             capacity => capacity,
         };
         let part = data.split_to(capacity.min(data.len()));
@@ -226,9 +241,19 @@ pub(crate) enum CopyError {
 }
 
 /// Copies `body` to its end. What has arrived leaves together; nothing waits for more data.
-pub(crate) async fn copy(
+pub(crate) fn copy(
     body: &mut Body<'_>,
     sink: &mut Sink<'_>,
+    seen: impl FnMut(&Frame),
+) -> impl Future<Output = Result<(), CopyError>> {
+    copy_encoded(body, sink, None, seen)
+}
+
+/// Like [`copy`]. With `gzip`, the sink gets compressed data.
+pub(crate) async fn copy_encoded(
+    body: &mut Body<'_>,
+    sink: &mut Sink<'_>,
+    mut gzip: Option<Box<Encoder>>,
     mut seen: impl FnMut(&Frame),
 ) -> Result<(), CopyError> {
     loop {
@@ -246,26 +271,36 @@ pub(crate) async fn copy(
                 }
             }
         };
-        match frame.map_err(CopyError::From)? {
-            Some(frame) => {
-                seen(&frame);
-                let frame = match frame {
-                    Frame::Data(data) if body.is_over() => {
-                        return sink.put_last(data).await.map_err(CopyError::To);
-                    }
-                    frame => frame,
-                };
-                let is_last = matches!(frame, Frame::Trailers(_));
-                tokio::select! {
-                    biased;
-                    put = sink.put(frame) => put.map_err(CopyError::To)?,
-                    never = body.hold() => match never {},
-                }
-                if is_last {
-                    return Ok(());
-                }
+        let frame = frame.map_err(CopyError::From)?;
+        frame.iter().for_each(&mut seen);
+        let is_over = body.is_over();
+        let frame = match (frame, &mut gzip) {
+            (None, None) => return sink.finish().await.map_err(CopyError::To),
+            (Some(frame), None) => frame,
+            (Some(Frame::Data(data)), Some(gzip)) => {
+                Frame::Data(gzip.encode(&data, is_over).map_err(CopyError::From)?)
             }
-            None => return sink.finish().await.map_err(CopyError::To),
+            (end, Some(gzip)) => {
+                let rest = gzip.encode(&[], true).map_err(CopyError::From)?;
+                let Some(trailers) = end else {
+                    return sink.put_last(rest).await.map_err(CopyError::To);
+                };
+                sink.put(Frame::Data(rest)).await.map_err(CopyError::To)?;
+                trailers
+            }
+        };
+        let frame = match frame {
+            Frame::Data(data) if is_over => return sink.put_last(data).await.map_err(CopyError::To),
+            frame => frame,
+        };
+        let is_last = matches!(frame, Frame::Trailers(_));
+        tokio::select! {
+            biased;
+            put = sink.put(frame) => put.map_err(CopyError::To)?,
+            never = body.hold() => match never {},
+        }
+        if is_last {
+            return Ok(());
         }
     }
 }

@@ -1,113 +1,168 @@
-//! Checks the tokens and access rules that select a Gateway.
+//! Decides whether a call may pass the edge: by the policies of its Gateway, and then by those of its route.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tombolo_traffic::access::{Denial, Peer, Rules};
-use tombolo_traffic::token::Tokens;
+use tombolo_daemon::connection_limit::source_of;
+use tombolo_traffic::ObjectName;
+use tombolo_traffic::access::Peer;
 
-use super::{Connection, GatewayState};
+use super::policy::Policy;
+use super::{Connection, Edge, GatewayState};
 use crate::access::{Call, Rejection};
-use crate::codec::message::RequestHead;
+use crate::admission::rate::{self, Sender};
+use crate::admission::{Checks, Denied};
+use crate::codec::Version;
+use crate::codec::message::{REASON_HEADER, RequestHead};
+use crate::http::HeaderChange;
 use crate::http::answer::{self, LocalResponse};
-use crate::policies::PolicySet;
-use crate::upstream::Upstream;
 
-/// The policy of each port of a Gateway that is in use.
-#[derive(Debug, Default)]
-pub(super) struct Policies(Mutex<BTreeMap<u16, Arc<Policy>>>);
-
+/// Decides about one call.
 #[derive(Debug)]
-struct Policy {
-    compiled: Arc<PolicySet>,
-    access: Rules,
-    tokens: Tokens,
+pub(super) struct Admitter<'a> {
+    edge: &'a Edge,
+    served: &'a GatewayState,
+    connection: &'a Connection,
+    call: Call<'a>,
 }
 
-/// Admits a flow without HTTP.
-pub(super) fn connection(
-    upstream: &Upstream,
-    served: &GatewayState,
-    connection: &Connection,
-) -> Result<(), Rejection> {
-    let call = call(upstream, connection, connection.client);
-    let checked = policy(upstream, served, connection).and_then(|policy| check(&call, &policy, None));
-    checked.inspect_err(|rejection| call.report(rejection, true))
-}
-
-/// Admits a request of `client`, and changes its head as the policies for tokens want.
-pub(super) fn request(
-    upstream: &Upstream,
-    (served, connection): (&GatewayState, &Connection),
-    client: SocketAddr,
-    head: &mut RequestHead,
-) -> Result<(), Box<LocalResponse>> {
-    let mut call = call(upstream, connection, client);
-    let checked = policy(upstream, served, connection).and_then(|policy| {
-        let checked = policy.tokens.check(&*head, upstream.process.now_unix());
-        let checked = checked.map_err(|(invalid, object)| {
-            let reason = format!("{}: {invalid}", Denial::Token.as_str());
-            Rejection::new(Denial::Token, reason, object.to_string().into())
-        })?;
-        call.token = checked.claims;
-        head.headers.apply(&checked.changes);
-        if let Some(name) = checked.removed_parameter {
-            head.remove_parameter(&name);
+impl<'a> Admitter<'a> {
+    /// `client` is the address behind all trusted proxies.
+    pub(super) fn new(
+        edge: &'a Edge,
+        served: &'a GatewayState,
+        connection: &'a Connection,
+        client: SocketAddr,
+    ) -> Self {
+        Self {
+            edge,
+            served,
+            connection,
+            call: Call {
+                telemetry: &edge.outbound.upstream.telemetry,
+                name: None,
+                peer: &Peer::Nobody,
+                token: None,
+                client,
+                to: SocketAddr::new(connection.local.ip(), connection.gateway.port),
+                service: Some(&connection.gateway),
+                asks_authorizers: true,
+            },
         }
-        check(&call, &policy, Some(head))
-    });
-    checked.map_err(|rejection| {
-        call.report(&rejection, true);
-        let is_token = rejection.why == Some(Denial::Token);
-        let mut answer = answer::error(head, if is_token { 401 } else { 403 }, &rejection.to_string());
-        if is_token {
-            // RFC 6750 §3.
-            (answer.head.headers).set("www-authenticate", r#"Bearer error="invalid_token""#);
+    }
+
+    /// Admits a flow without HTTP.
+    pub(super) async fn connection(self) -> Result<(), Rejection> {
+        let checked = match self.policy() {
+            Ok(policy) => self.checks(&policy).connection(&self.call, true).await.map(drop),
+            Err(rejection) => Err(rejection),
+        };
+        checked.inspect_err(|rejection| self.call.report(rejection, true))
+    }
+
+    /// Admits a request, and changes its head as tokens and authorizers want. Returns what authorizers change of its response.
+    pub(super) async fn request(
+        mut self,
+        head: &mut RequestHead,
+        version: Version,
+    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
+        let gateway = self
+            .policy()
+            .map_err(|rejection| self.refuse(*Denied::new(head, rejection)))?;
+        let mut changes = self.pass(&gateway, head, version).await?;
+        if !gateway.concerns_routes {
+            return Ok(changes);
+        }
+        let (served, limiters) = (self.served, &self.edge.limiters);
+        let policy_of = |route: &ObjectName| served.policies.of_route(route, &gateway.compiled, limiters);
+        let place = (
+            self.connection.gateway.port,
+            self.connection.server_name.as_deref(),
+        );
+        let route_of = |head: &RequestHead| {
+            let route = served
+                .gateway
+                .route_to_admit(place, head, |route| !policy_of(route).rules.is_empty());
+            route.map_err(|ambiguous| Box::new(answer::error(head, 400, &ambiguous.to_string())))
+        };
+        let Some(route) = route_of(head)? else {
+            return Ok(changes);
+        };
+        let policy = policy_of(&route);
+        changes.extend(self.pass(&policy, head, version).await?);
+        if !policy.rules.is_empty()
+            && let Some(other) = route_of(head)?.filter(|other| *other != route)
+        {
+            let reason = format!("the policies of {route} have changed the request into one for {other}");
+            return Err(answer::error(head, 403, &reason).into());
+        }
+        Ok(changes)
+    }
+
+    /// A limit for each client comes first, so that it protects authorizers too. Denied requests use up no limit that others share.
+    async fn pass(
+        &mut self,
+        policy: &Policy,
+        head: &mut RequestHead,
+        version: Version,
+    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
+        self.count(policy, head, true)?;
+        let mut changes = Vec::new();
+        if !policy.rules.is_empty() {
+            let checked = Box::pin(self.checks(policy).request(&mut self.call, head, version)).await;
+            (_, changes) = checked.map_err(|denied| self.refuse(*denied))?;
+        }
+        self.count(policy, head, false)?;
+        Ok(changes)
+    }
+
+    fn count(&self, policy: &Policy, head: &RequestHead, by_sender: bool) -> Result<(), Box<LocalResponse>> {
+        if policy.limiters.is_empty() {
+            return Ok(());
+        }
+        let sender = Sender {
+            name: None,
+            address: self.call.client.ip(),
+            source: source_of(self.call.client.ip()),
+        };
+        let limiters = policy
+            .limiters
+            .iter()
+            .filter(|one| one.is_by_sender() == by_sender);
+        rate::count(limiters, head, sender, self.call.telemetry.process.now())
+    }
+
+    /// The record gets the rule as the reason. The client gets no reason.
+    fn refuse(
+        &self,
+        Denied {
+            rejection,
+            mut answer,
+        }: Denied,
+    ) -> Box<LocalResponse> {
+        self.call.report(&rejection, true);
+        if answer.head.headers.get(REASON_HEADER).is_some() {
+            answer.head.headers.set(REASON_HEADER, rejection.to_string());
         }
         answer.into()
-    })
-}
-
-fn check(call: &Call<'_>, policy: &Policy, request: Option<&RequestHead>) -> Result<(), Rejection> {
-    call.check(&policy.access, request)?;
-    call.audit(&policy.access, request);
-    Ok(())
-}
-
-fn call<'c>(upstream: &'c Upstream, connection: &'c Connection, client: SocketAddr) -> Call<'c> {
-    Call {
-        telemetry: &upstream.telemetry,
-        name: None,
-        peer: &Peer::Nobody,
-        token: None,
-        client,
-        to: SocketAddr::new(connection.local.ip(), connection.gateway.port),
-        service: Some(&connection.gateway),
-        asks_authorizers: false,
     }
-}
 
-fn policy(
-    upstream: &Upstream,
-    served: &GatewayState,
-    connection: &Connection,
-) -> Result<Arc<Policy>, Rejection> {
-    let compiled = upstream.process.policies().ok_or_else(Rejection::rules_unknown)?;
-    let (port, mut known) = (connection.gateway.port, served.policies.0.lock());
-    if let Some(policy) = known
-        .get(&port)
-        .filter(|old| Arc::ptr_eq(&old.compiled, &compiled))
+    fn policy(&self) -> Result<Arc<Policy>, Rejection> {
+        let compiled = self.edge.outbound.upstream.process.policies();
+        let compiled = compiled.ok_or_else(Rejection::rules_unknown)?;
+        let port = (&self.served.gateway, self.connection.gateway.port);
+        Ok(self.served.policies.of_port(port, &compiled, &self.edge.limiters))
+    }
+
+    fn checks<'p>(&self, policy: &'p Policy) -> Checks<'p>
+    where
+        'a: 'p,
     {
-        return Ok(Arc::clone(policy));
+        Checks {
+            outbound: &self.edge.outbound,
+            policies: &policy.compiled.policies,
+            access: &policy.rules.access,
+            tokens: &policy.rules.tokens,
+        }
     }
-    let workload = served.gateway.workload(port);
-    let policy = Arc::new(Policy {
-        access: compiled.policies.access(&workload),
-        tokens: compiled.policies.tokens(&workload),
-        compiled,
-    });
-    known.insert(port, Arc::clone(&policy));
-    Ok(policy)
 }

@@ -1,10 +1,13 @@
 //! Tells the backend who the client is, and removes what a client must not claim. Pure.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use bytes::Bytes;
 use ipnet::IpNet;
+use tombolo_traffic::Request;
 use tombolo_traffic::edge::{client_address, is_trusted};
+use tombolo_traffic::path::normalized;
 
 use crate::codec::message::RequestHead;
 
@@ -39,6 +42,10 @@ pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxi
     if !head.prefix.is_empty() {
         head.prefix = Bytes::new();
         head.headers.set("host", &head.authority);
+    }
+    // The same is true of the path.
+    if let Cow::Owned(path) = normalized(head.path()) {
+        head.path = [path.as_bytes(), &head.path[head.path().len()..]].concat().into();
     }
     // The next hop is plain, or has the TLS of the mesh.
     head.is_https = false;

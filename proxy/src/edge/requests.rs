@@ -8,7 +8,8 @@ use tombolo_traffic::edge::Routing;
 use tombolo_traffic::model::{Redirect, RedirectPort};
 use tombolo_traffic::object::Kind;
 
-use super::{Connection, Edge, admission, forwarding};
+use super::admission::Admitter;
+use super::{Connection, Edge, forwarding};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
@@ -29,7 +30,10 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(edge: &Arc<Edge>, connection: Connection, version: Version) -> Self {
-        let (callee, downstream) = (Callee::Address(connection.local), Arc::new(Downstream::public()));
+        let (callee, downstream) = (
+            Callee::Address(connection.local),
+            Arc::new(Downstream::public(edge.public.clone())),
+        );
         Self {
             forwarder: Forwarder::new(
                 &edge.outbound,
@@ -67,10 +71,12 @@ impl Requests {
             head,
             connection.client.ip(),
             server_name.is_some(),
-            &self.edge.proxies,
+            &self.edge.settings.trusted_proxies,
         );
         let client = SocketAddr::new(client, connection.client.port());
-        admission::request(&session.upstream, (&served, connection), client, head)?;
+        record.client = client;
+        let admitter = Admitter::new(&self.edge, &served, connection, client);
+        let changes = admitter.request(head, session.version).await?;
         let ports = (connection.gateway.port, connection.local.port());
         let routes = match served.gateway.routing(ports.0, server_name, &*head) {
             Routing::Routes(routes) => routes,
@@ -87,6 +93,8 @@ impl Requests {
         };
         let mut target = router.at_edge(head, routes, ports, record).await?;
         target.version = version(&target, head, session.version);
+        target.changes = changes;
+        record.fault = session.upstream.telemetry.faults.of(&target.port.id.service);
         Ok(target)
     }
 }

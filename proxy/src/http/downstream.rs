@@ -5,11 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::codec::Version;
+use crate::codec::gzip::Compressor;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::upstream::connection::Http1;
 use crate::upstream::endpoints::Endpoint;
@@ -35,8 +37,8 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
-    /// Whether the client can be anyone. It gets less time and memory then.
-    pub(crate) is_public: bool,
+    /// Set if the client can be anyone. It gets less time and memory then.
+    pub(crate) public: Option<Public>,
     dials: KeyedSemaphore<Attempt>,
     /// Dials that have ended, with or without a connection.
     dialled: AtomicU32,
@@ -44,6 +46,14 @@ pub(crate) struct Downstream {
     pub(crate) going_away: Arc<Notify>,
     is_new: AtomicBool,
     pinned: Mutex<Vec<PinnedConnection>>,
+}
+
+/// How responses go to a client of the edge.
+#[derive(Debug, Clone)]
+pub(crate) struct Public {
+    /// For so long, the client may accept no data.
+    pub(crate) stall_max: Duration,
+    pub(crate) compressor: Option<Compressor>,
 }
 
 /// An HTTP/1 connection that no other client may use: one to the application, or one with a login.
@@ -59,7 +69,7 @@ impl Default for Downstream {
     fn default() -> Self {
         Self {
             owner: Owner::default(),
-            is_public: false,
+            public: None,
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
@@ -71,9 +81,9 @@ impl Default for Downstream {
 
 impl Downstream {
     /// For a client of the edge.
-    pub(crate) fn public() -> Self {
+    pub(crate) fn public(public: Public) -> Self {
         Self {
-            is_public: true,
+            public: Some(public),
             ..Self::default()
         }
     }

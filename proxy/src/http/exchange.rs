@@ -138,8 +138,8 @@ impl Exchange<'_> {
         target.prepare(&self.head, &mut answer.head);
         let is_direct = target.dedicated.is_some() && !record.is_from_sidecar();
         match (failure.event, &mut self.reply) {
-            (Some(Event::Reset(code)), Reply::Http2(respond)) => respond.send_reset(code),
-            (Some(Event::Refusal), Reply::Http2(respond)) if is_direct => {
+            (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),
+            (Some(Event::Refusal), Reply::Http2(respond, _)) if is_direct => {
                 session.downstream.going_away.notify_one();
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
             }
@@ -171,7 +171,7 @@ impl Exchange<'_> {
         }
         let mut replay = Replay::new(read, self.body.is_over());
         // The streams of gRPC are often silent.
-        replay.must_move = session.downstream.is_public && !self.head.is_grpc();
+        replay.must_move = session.downstream.public.is_some() && !self.head.is_grpc();
         let deadline = target.timeouts().request.filter(|limit| !limit.is_zero());
         let deadline = deadline.map(|limit| session.upstream.process.now() + limit);
         let mut retries = Retries {

@@ -2,6 +2,7 @@
 
 use std::future::{pending, poll_fn};
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,11 +21,19 @@ pub(crate) enum Reply<'c> {
         /// The client's connection. It ends after the response if `keeps_alive` is false.
         connection: Connection,
     },
-    Http2(h2::server::SendResponse<Bytes>),
-    /// This process reads the body.
-    Kept(&'c mut Vec<u8>),
+    /// With the time for which the client may accept no data.
+    Http2(h2::server::SendResponse<Bytes>, Option<Duration>),
+    /// This process reads the response.
+    Kept(&'c mut KeptResponse),
     /// Nobody waits for the response.
     Nobody,
+}
+
+/// The response to a request of this process.
+#[derive(Debug, Default)]
+pub(crate) struct KeptResponse {
+    pub(crate) head: Option<ResponseHead>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Reply<'_> {
@@ -37,7 +46,7 @@ impl Reply<'_> {
                 writer.response(head, *connection);
                 writer.flush().await
             }
-            Self::Http2(respond) => respond.send_informational(convert::response(head)).map_err(of_h2),
+            Self::Http2(respond, _) => respond.send_informational(convert::response(head)).map_err(of_h2),
             Self::Kept(_) | Self::Nobody => Ok(()),
         }
     }
@@ -53,7 +62,7 @@ impl Reply<'_> {
                 let encoding = writer.response(head, *connection);
                 Ok(Sink::Http1 { writer, encoding })
             }
-            Self::Http2(respond) => {
+            Self::Http2(respond, stall_max) => {
                 let is_whole = head.length == Length::Empty;
                 let stream = respond
                     .send_response(convert::response(head), is_whole)
@@ -61,10 +70,13 @@ impl Reply<'_> {
                 Ok(if is_whole {
                     Sink::Closed
                 } else {
-                    Sink::Http2(stream)
+                    Sink::Http2(stream, *stall_max)
                 })
             }
-            Self::Kept(body) => Ok(Sink::Kept(body)),
+            Self::Kept(response) => {
+                response.head = Some(head.clone());
+                Ok(Sink::Kept(&mut response.body))
+            }
             Self::Nobody => Ok(Sink::Closed),
         }
     }
@@ -86,7 +98,7 @@ impl Reply<'_> {
     /// Resolves when an HTTP/2 client cancels the request. Call it only before the final head.
     pub(crate) async fn cancelled(&mut self) -> io::Error {
         match self {
-            Self::Http2(respond) => cancellation(poll_fn(|cx| respond.poll_reset(cx)).await),
+            Self::Http2(respond, _) => cancellation(poll_fn(|cx| respond.poll_reset(cx)).await),
             Self::Http1 { .. } | Self::Kept(_) | Self::Nobody => pending().await,
         }
     }
@@ -111,7 +123,7 @@ impl Reply<'_> {
     pub(crate) fn keeps_alive(&self) -> bool {
         match self {
             Self::Http1 { connection, .. } => connection.keeps_alive,
-            Self::Http2(_) | Self::Kept(_) | Self::Nobody => true,
+            Self::Http2(..) | Self::Kept(_) | Self::Nobody => true,
         }
     }
 }

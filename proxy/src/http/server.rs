@@ -141,7 +141,7 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
 }
 
 fn idle_max(session: &Session) -> Duration {
-    match session.downstream.is_public {
+    match session.downstream.public.is_some() {
         true => PUBLIC_IDLE_MAX,
         false => IDLE_MAX,
     }
@@ -172,7 +172,7 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let handler = Arc::new(handler);
     let session = handler.session();
     let gathered = Gathered::new(stream);
-    let settings = match session.downstream.is_public {
+    let settings = match session.downstream.public.is_some() {
         true => settings::public_server(),
         false => settings::server(),
     };
@@ -228,7 +228,13 @@ async fn stream_of(
     request: http::Request<h2::RecvStream>,
     respond: h2::server::SendResponse<Bytes>,
 ) {
-    let (head, mut reply) = (convert::request_head(&request), Reply::Http2(respond));
+    let stall_max = handler
+        .session()
+        .downstream
+        .public
+        .as_ref()
+        .map(|public| public.stall_max);
+    let (head, mut reply) = (convert::request_head(&request), Reply::Http2(respond, stall_max));
     let served = if convert::has_too_many_fields(request.headers()) {
         let answer = answer::error(&head, TOO_LARGE.status, TOO_LARGE.reason);
         reply.answer(answer, head.is("HEAD")).await

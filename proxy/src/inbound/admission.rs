@@ -3,17 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tombolo_observability::call::Cause;
 use tombolo_traffic::Request;
 use tombolo_traffic::access::Denial;
 
 use super::Application;
-use super::authorizer::{Approval, Authorizers};
 use super::caller::Caller;
 use super::grant::Grant;
 use super::policy::InboundPolicy;
 use crate::access::{Call, Rejection};
+use crate::admission::{Checks, Denied};
 use crate::codec::Version;
 use crate::codec::message::{Length, RequestHead};
 use crate::http::HeaderChange;
@@ -21,12 +19,6 @@ use crate::http::answer::{self, LocalResponse};
 use crate::mtls::Origin;
 use crate::outbound::Outbound;
 use crate::telemetry::Admission;
-
-const AUTHORIZATION: &str = "authorization";
-
-/// The caller may belong to others, so an answer names no rule.
-const DENIED: &str =
-    "the access rules of the service deny this request; the log of its sidecar names the rule";
 
 /// Decides about one call.
 #[derive(Debug)]
@@ -67,9 +59,7 @@ impl<'a> Admitter<'a> {
     /// the rules are asked about it too.
     pub(super) async fn connection(&self, is_call: bool) -> Result<Box<str>, Rejection> {
         let policy = self.policy_of_connection()?;
-        let asked = self.authorizers(policy, None).ask_all(Version::Http1).await;
-        let approval = asked.map_err(|refusal| refusal.rejection)?;
-        self.check(policy, None, approval.rule, is_call)
+        self.checks(policy).connection(&self.call, is_call).await
     }
 
     /// Asks the rules about a connection that is open. Authorizers are not asked again.
@@ -96,7 +86,7 @@ impl<'a> Admitter<'a> {
             if self.call.is_foreign() || self.policy.is_none_or(InboundPolicy::restricts_callers) {
                 (admission.rule, changes) =
                     Box::pin(self.authorize(head, version)).await.map_err(|refusal| {
-                        let (rejection, answer) = *refusal;
+                        let Denied { rejection, answer } = *refusal;
                         self.call.report(&rejection, true);
                         admission.rule = rejection.rule;
                         answer
@@ -167,88 +157,24 @@ impl<'a> Admitter<'a> {
         }
     }
 
-    /// Checks the token, then asks authorizers and rules. Each step sees what the one before has changed.
     async fn authorize(
         &mut self,
         head: &mut RequestHead,
         version: Version,
-    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<(Rejection, LocalResponse)>> {
-        let denied = |head: &RequestHead, rejection| Box::new((rejection, answer::error(head, 403, DENIED)));
+    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<Denied>> {
         let policy = self
             .policy
-            .ok_or_else(|| denied(head, Rejection::rules_unknown()))?;
-        let checked = policy
-            .tokens
-            .check(&*head, self.call.telemetry.process.now_unix());
-        let checked = checked.map_err(|(invalid, object)| {
-            let reason = format!("{}: {invalid}", Denial::Token.as_str());
-            let mut answer = answer::error(head, 401, &reason);
-            // RFC 6750 §3.
-            (answer.head.headers).set("www-authenticate", r#"Bearer error="invalid_token""#);
-            (
-                Rejection::new(Denial::Token, reason, object.to_string().into()),
-                answer,
-            )
-        })?;
-        self.call.token = checked.claims;
-        // Authorizers get the token even if the application does not.
-        let token = (self.call.token.as_ref())
-            .and_then(|_| head.headers.get(AUTHORIZATION).map(Bytes::copy_from_slice));
-        head.headers.apply(&checked.changes);
-        let removed = token.filter(|_| head.headers.get(AUTHORIZATION).is_none());
-        if let Some(token) = &removed {
-            head.headers.push(AUTHORIZATION.into(), token.clone());
-        }
-        if let Some(name) = checked.removed_parameter {
-            head.remove_parameter(&name);
-        }
-        let asked = self.authorizers(policy, Some(head)).ask_all(version).await;
-        let Approval { rule, changes } = asked.map_err(|refusal| {
-            let answer = match refusal.answer {
-                Some(answer) if !head.is_grpc() => answer,
-                Some(answer) if answer.head.status == 401 => answer::error(head, 401, DENIED),
-                _ => answer::error(head, 403, DENIED),
-            };
-            (refusal.rejection, answer.because(Cause::Authorizer))
-        })?;
-        if removed.is_some() {
-            head.headers.remove(AUTHORIZATION);
-        }
-        changes.iter().for_each(|changes| changes.apply(head));
-        let rule =
-            (self.check(policy, Some(head), rule, true)).map_err(|rejection| denied(head, rejection))?;
-        Ok((
-            rule,
-            changes.into_iter().flat_map(|changes| changes.response).collect(),
-        ))
+            .ok_or_else(|| Denied::new(head, Rejection::rules_unknown()))?;
+        self.checks(policy).request(&mut self.call, head, version).await
     }
 
-    fn authorizers<'c>(
-        &'c self,
-        policy: &'c InboundPolicy,
-        request: Option<&'c RequestHead>,
-    ) -> Authorizers<'c> {
-        Authorizers {
+    fn checks(&self, policy: &'a InboundPolicy) -> Checks<'a> {
+        Checks {
             outbound: self.outbound,
-            policy,
-            call: &self.call,
-            request,
+            policies: &policy.compiled.policies,
+            access: &policy.access,
+            tokens: &policy.tokens,
         }
-    }
-
-    /// The rule that allows a call whose authorizers have allowed it. `asking` is the last rule that named one.
-    fn check(
-        &self,
-        policy: &InboundPolicy,
-        request: Option<&RequestHead>,
-        asking: Box<str>,
-        is_call: bool,
-    ) -> Result<Box<str>, Rejection> {
-        let rule = self.call.check(&policy.access, request)?;
-        if is_call {
-            self.call.audit(&policy.access, request);
-        }
-        Ok(if rule.is_empty() { asking } else { rule })
     }
 }
 

@@ -13,10 +13,10 @@ use tombolo_traffic::token::Tokens;
 
 use super::Application;
 use super::grant::Grant;
-use super::rate::Limiter;
+use crate::admission::rate::{self, Limiter, Sender};
 use crate::callee::PortId;
 use crate::codec::message::RequestHead;
-use crate::http::answer::{self, LocalResponse};
+use crate::http::answer::LocalResponse;
 use crate::policies::PolicySet;
 use crate::process::Process;
 use crate::upstream::app_protocol::{AppProtocol, app_protocol};
@@ -71,17 +71,13 @@ impl InboundPolicy {
         if self.limiters.is_empty() {
             return Ok(());
         }
-        let address = address.to_string();
-        let name = name.unwrap_or(&address);
-        for limiter in &self.limiters {
-            if let Err(wait) = limiter.admit(head, name, &address, process.now()) {
-                let mut answer = answer::error(head, 429, "the rate limit of the service is reached");
-                let seconds = wait.as_secs_f64().ceil();
-                answer.head.headers.set("retry-after", format!("{seconds}"));
-                return Err(answer.into());
-            }
-        }
-        Ok(())
+        // The pods of a node share an IPv6 network, so each address counts alone.
+        let sender = Sender {
+            name,
+            address,
+            source: address,
+        };
+        rate::count(&self.limiters, head, sender, process.now())
     }
 }
 
@@ -106,16 +102,9 @@ impl PolicyCache {
                 .map(|limit| Limiter::new(limit, *endpoints))
                 .collect::<Vec<_>>()
         });
-        let keep = |new: Limiter| {
-            let old = old.iter().flat_map(|old| &old.limiters);
-            old.into_iter()
-                .find(|old| old.is(&new))
-                .cloned()
-                .unwrap_or_else(|| Arc::new(new))
-        };
         let workload = Workload::at(&snapshot, compiled.policies.caller(), application.listen);
         let workload = compiled.policies.with_own_labels(workload);
-        let limiters: Vec<_> = limiters.map(keep).collect();
+        let limiters = rate::continued(limiters, old.as_ref().map_or(&[], |old| &old.limiters));
         let access = compiled.policies.access(&workload);
         let (mode, _) = compiled.policies.mtls(&workload);
         let policy = Arc::new(InboundPolicy {

@@ -19,8 +19,8 @@ use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::codec::body::Body;
 use crate::codec::h1::head::{Search, take_request};
-use crate::codec::message::{Headers, Length, RequestHead};
-use crate::http::{Exchange, Reply};
+use crate::codec::message::{Headers, Length, RequestHead, ResponseHead};
+use crate::http::{Exchange, KeptResponse, Reply};
 use crate::process::Process;
 
 /// The client address of this process itself.
@@ -70,7 +70,7 @@ pub(crate) async fn call(
         // A message follows a flag for compression and its length.
         let length = u32::try_from(message.len()).map_err(|error| error.to_string())?;
         let prefix = Bytes::from([&[0][..], &length.to_be_bytes()].concat());
-        let mut answer = Vec::new();
+        let mut answer = KeptResponse::default();
         let mut exchange = Exchange {
             head: grpc_head(server, method),
             body: Body::Kept([prefix, message].into()),
@@ -80,7 +80,7 @@ pub(crate) async fn call(
         record.labels.protocol = Protocol::Grpc;
         let served = Box::pin(requests.serve_recorded(&mut exchange, &mut record)).await;
         served.map_err(|error| error.to_string())?;
-        match (record.labels.grpc_status, answer.split_first_chunk()) {
+        match (record.labels.grpc_status, answer.body.split_first_chunk()) {
             (Some(0), Some((&[0, a, b, c, d], message)))
                 if u32::from_be_bytes([a, b, c, d]) as usize == message.len() =>
             {
@@ -95,8 +95,41 @@ pub(crate) async fn call(
             )),
         }
     };
+    within(limit, calling).await
+}
+
+/// Sends a request without a body in HTTP/1. Returns the response of the server, or the reason of the failure.
+pub(crate) async fn fetch(
+    outbound: &Arc<Outbound>,
+    server: &Server,
+    mut head: RequestHead,
+    limit: Duration,
+) -> Result<(ResponseHead, Bytes), String> {
+    head.headers.set(NOT_SAMPLED.0, NOT_SAMPLED.1);
+    let fetching = async {
+        let callee = callee(&outbound.upstream.process, server).await?;
+        let mut requests = requests(outbound, callee, Version::Http1);
+        requests.follows_routes = false;
+        let mut response = KeptResponse::default();
+        let mut exchange = Exchange {
+            head,
+            body: Body::Kept(VecDeque::new()),
+            reply: Reply::Kept(&mut response),
+        };
+        let mut record = requests.record();
+        let served = Box::pin(requests.serve_recorded(&mut exchange, &mut record)).await;
+        served.map_err(|error| error.to_string())?;
+        match response.head {
+            Some(head) if record.reason.is_empty() => Ok((head, response.body.into())),
+            _ => Err(record.reason.clone()),
+        }
+    };
+    within(limit, fetching).await
+}
+
+async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let late = |_| format!("there was no answer within {} ms", limit.as_millis());
-    tokio::time::timeout(limit, calling).await.map_err(late)?
+    tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
 async fn callee(process: &Process, server: &Server) -> Result<Callee, String> {

@@ -29,7 +29,7 @@ const METHODS: [&str; 9] = [
 #[derive(Debug)]
 pub(crate) struct Record<'t> {
     telemetry: &'t Telemetry,
-    client: SocketAddr,
+    pub(crate) client: SocketAddr,
     /// The port that the client called.
     port: u16,
     pub(super) began: Instant,

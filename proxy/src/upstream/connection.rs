@@ -292,7 +292,7 @@ impl Connection {
                 let sink = if is_whole {
                     Sink::Closed
                 } else {
-                    Sink::Http2(stream)
+                    Sink::Http2(stream, None)
                 };
                 Ok((sink, Response::Http2 { response, body: None }))
             }

@@ -103,7 +103,15 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     );
     let counts = Arc::clone(&core.proxy.upstream).report_drains(agent);
     core.supervisor.companion("drain reports", infallible(counts));
-    let edge = Edge::new(Arc::clone(&core.proxy), section.trusted_proxies);
+    let edge = Edge::new(
+        Arc::clone(&core.proxy),
+        tombolo_proxy::edge::Settings {
+            trusted_proxies: section.trusted_proxies,
+            proxy_protocol: section.proxy_protocol,
+            gzip: section.gzip,
+            send_timeout_seconds: section.send_timeout_seconds,
+        },
+    );
     let task = GatewayTask {
         listeners: edge.listeners(),
         edge,

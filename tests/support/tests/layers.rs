@@ -167,10 +167,11 @@ fn pure_crates_do_no_io() {
 }
 
 /// The modules of the proxy. Each may only import those after it.
-const PROXY: [&str; 21] = [
+const PROXY: [&str; 22] = [
     "drill",
     "edge",
     "inbound",
+    "admission",
     "outbound",
     "gateway",
     "listen",

@@ -50,7 +50,7 @@ impl Prefilter {
             length: 0,
             end: 0,
         };
-        if rule.is_unreadable {
+        if rule.is_unreadable || rule.needs_edge {
             return prefilter;
         }
         // All conditions of `when` must hold, and all of one alternative. So each of these conditions limits the rule.

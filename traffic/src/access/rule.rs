@@ -1,10 +1,12 @@
 //! The rules of one object.
 
+use std::sync::Arc;
+
 use super::authorizer::Authorizer;
 use super::call::{Facts, Unknown};
 use super::condition::{Condition, On};
 use super::holds::Holds;
-use crate::mtls::{Covers, Workload};
+use crate::mtls::Covers;
 use crate::object::ObjectName;
 
 /// The access rules of an object.
@@ -45,11 +47,19 @@ pub(crate) struct Rule {
     pub(crate) when: Vec<Condition>,
     /// Whether a part of the rule cannot be read.
     pub(crate) is_unreadable: bool,
+    /// Whether only the edge can evaluate the rule.
+    pub(crate) needs_edge: bool,
 }
 
 impl Policy {
-    pub(super) fn covers(&self, workload: &Workload) -> Holds {
-        Holds::any(self.covers.iter().map(|covers| covers.covers(workload)))
+    /// The policy as the edge evaluates it.
+    pub(crate) fn at_edge(self: &Arc<Self>) -> Arc<Self> {
+        let mut policy = Arc::clone(self);
+        if self.rules.iter().any(|rule| rule.needs_edge) {
+            let rules = &mut Arc::make_mut(&mut policy).rules;
+            rules.iter_mut().for_each(|rule| rule.needs_edge = false);
+        }
+        policy
     }
 }
 
@@ -64,7 +74,7 @@ impl Rule {
 
     pub(super) fn holds(&self, facts: &Facts<'_>) -> Holds {
         // As in Istio, a rule about requests allows no other connection, even if one of its alternatives would.
-        if self.is_unreadable {
+        if self.is_unreadable || self.needs_edge {
             return Holds::Unknown;
         }
         let most = match facts.call.request {

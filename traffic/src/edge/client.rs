@@ -7,7 +7,9 @@ use ipnet::IpNet;
 /// Whether the headers of the proxy at `address` are believed.
 #[must_use]
 pub fn is_trusted(address: IpAddr, proxies: &[IpNet]) -> bool {
-    proxies.iter().any(|range| range.contains(&address))
+    proxies
+        .iter()
+        .any(|range| range.contains(&address.to_canonical()))
 }
 
 /// The client of a request from `peer`. `X-Forwarded-For` is read from the right, up to the first address that is not a trusted proxy.

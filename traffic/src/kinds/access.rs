@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use tombolo_clusterset::Namespace;
 
+use super::edge_target::EdgeTarget;
 use super::{access_policy, authorization_policy};
 use crate::access::{Action, Authorizer, Policy, Rule};
 use crate::finding::{Findings, Severity, is_of};
@@ -112,10 +113,15 @@ pub(super) fn problems(object: &Object, findings: &Findings) -> BTreeSet<String>
 pub(super) fn possibly_meant(object: &Object, problems: &BTreeSet<String>) -> Vec<Covers> {
     let namespace = &object.name.namespace;
     match object.name.kind {
-        Kind::AccessPolicy if problems.iter().any(|problem| is_of(problem, "spec.targetRefs")) => {
-            vec![access_policy::everything(namespace)]
+        Kind::AccessPolicy => {
+            let is_clear = !problems.iter().any(|problem| is_of(problem, "spec.targetRefs"));
+            let edge = Covers::Edge(EdgeTarget::Namespace(namespace.clone()));
+            match is_clear && object.spec.get("targetRefs").is_some() {
+                true => access_policy::covers(object, &mut Findings::default()),
+                false if object.is_for_edge() => vec![edge],
+                false => vec![access_policy::everything(namespace), edge],
+            }
         }
-        Kind::AccessPolicy => access_policy::covers(object, &mut Findings::default()),
         _ => vec![everything(namespace)],
     }
 }

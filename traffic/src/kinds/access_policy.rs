@@ -1,15 +1,19 @@
 //! `mesh.tombolo.io` AccessPolicy: which callers a workload accepts.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 
 use super::access::{is_trial, listed, texts};
-use super::spec;
-use crate::access::{Action, Authorizer, Condition, On, PathPattern, Pattern, Policy, Rule, WorkloadMatch};
+use super::{edge_target, spec};
+use crate::access::{
+    Action, Authorizer, Condition, HttpCheck, On, PathPattern, Pattern, Policy, Rule, WorkloadMatch,
+};
 use crate::finding::Findings;
 use crate::mtls::{Covers, ModeRule, MtlsMode};
 use crate::object::Object;
@@ -30,7 +34,10 @@ pub(crate) const FIELDS: &[Field] = &[
         "targetRefs",
         Shape::Many(&[
             applied("group", Shape::Text),
-            applied("kind", Shape::Word(&["Service"])),
+            applied(
+                "kind",
+                Shape::Word(&["Service", "Gateway", "HTTPRoute", "GRPCRoute", "VirtualService"]),
+            ),
             applied("name", Shape::Name),
             applied("sectionName", Shape::Name),
         ]),
@@ -48,6 +55,15 @@ pub(crate) const FIELDS: &[Field] = &[
             applied("address", Shape::Name),
             applied("timeout", Shape::Duration),
             applied("failureMode", Shape::Word(&["Deny", "Allow"])).not(&["failOpen"]),
+            applied(
+                "http",
+                Shape::One(&[
+                    applied("path", Shape::Name),
+                    applied("backendHeaders", Shape::Texts)
+                        .not(&["headersToUpstreamOnAllow", "headersToBackend"]),
+                    applied("responseHeaders", Shape::Texts).not(&["headersToDownstreamOnAllow"]),
+                ]),
+            ),
         ]),
     )
     .not(&["provider"]),
@@ -63,6 +79,8 @@ pub(crate) const FIELDS: &[Field] = &[
                     applied("spiffeId", Shape::Name),
                 ]),
             ),
+            applied("addresses", Shape::Texts).not(&["ipBlocks", "remoteIpBlocks"]),
+            applied("notAddresses", Shape::Texts),
             applied("ports", Shape::Counts),
             applied("methods", Shape::Texts),
             applied("paths", Shape::Texts),
@@ -109,13 +127,20 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
             findings.warning("spec.mtls", "has no effect while `istio.io/dry-run` is set");
             return Vec::new();
         }
+        Some(_) if object.is_for_edge() => {
+            findings.problem(
+                "spec.mtls",
+                "is only for pods; clients of the edge have no sidecar",
+            );
+            return Vec::new();
+        }
         Some("EndToEnd") => MtlsMode::EndToEnd,
         Some("Strict") => MtlsMode::Strict,
         Some("Disabled") => MtlsMode::Disabled,
         Some(_) => MtlsMode::Permissive,
         None => return Vec::new(),
     };
-    let covered = covered(&spec, &object.name.namespace, findings).into_iter();
+    let covered = covered(&spec, object, findings).into_iter();
     covered
         .map(|covers| ModeRule {
             covers,
@@ -164,7 +189,7 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
     Some(Policy {
         object: object.name.clone(),
         rules: rules.collect(),
-        covers: covered(&spec, &object.name.namespace, findings),
+        covers: covered(&spec, object, findings),
         action,
         authorizer: None,
         is_trial: is_trial(object),
@@ -178,7 +203,9 @@ pub(crate) fn authorizer(object: &Object, findings: &mut Findings) -> Option<Aut
     let server = Server::parse(text("address").unwrap_or_default(), &object.name.namespace);
     let server = server.map_err(|error| findings.problem("spec.authorizer.address", error));
     let timeout = text("timeout").and_then(|timeout| crate::duration::gateway_api(timeout).ok());
+    let http = written.get("http").map(|http| http_check(http, findings));
     Some(Authorizer {
+        http,
         server: server.ok()?,
         timeout: timeout
             .filter(|limit| !limit.is_zero())
@@ -187,10 +214,38 @@ pub(crate) fn authorizer(object: &Object, findings: &mut Findings) -> Option<Aut
     })
 }
 
+fn http_check(written: &Value, findings: &mut Findings) -> HttpCheck {
+    const PATH: &str = "spec.authorizer.http";
+    let path = written["path"].as_str();
+    if path.is_some_and(|path| !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic())) {
+        findings.problem(
+            &format!("{PATH}.path"),
+            "must begin with `/`, and be percent-encoded",
+        );
+    }
+    let [backend_headers, response_headers] = ["backendHeaders", "responseHeaders"].map(|field| {
+        let names = texts(written, field, PATH, findings).unwrap_or_default();
+        let is_name = |name: &&str| {
+            name.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        if !names.iter().all(is_name) {
+            let text = "must have whole names of headers, with letters, digits, `-` and `_`";
+            findings.problem(&format!("{PATH}.{field}"), text);
+        }
+        names.into_iter().map(str::to_ascii_lowercase).collect()
+    });
+    HttpCheck {
+        path: path.map(Into::into),
+        backend_headers,
+        response_headers,
+    }
+}
+
 /// The workloads that the object means.
 pub(super) fn covers(object: &Object, findings: &mut Findings) -> Vec<Covers> {
     let spec = spec::<Spec>(object, findings).unwrap_or_default();
-    covered(&spec, &object.name.namespace, findings)
+    covered(&spec, object, findings)
 }
 
 /// The workloads of a policy that names none. `istio-system` counts only for Istio's kinds, which are an option.
@@ -201,7 +256,11 @@ pub(super) fn everything(namespace: &Namespace) -> Covers {
     }
 }
 
-fn covered(spec: &Spec, namespace: &Namespace, findings: &mut Findings) -> Vec<Covers> {
+fn covered(spec: &Spec, object: &Object, findings: &mut Findings) -> Vec<Covers> {
+    let (namespace, at_edge) = (&object.name.namespace, edge_target::targets(object, findings));
+    if object.is_for_edge() {
+        return at_edge.into_iter().map(Covers::Edge).collect();
+    }
     if spec.target_refs.is_empty() {
         return vec![everything(namespace)];
     }
@@ -289,6 +348,16 @@ fn rule(value: &Value, action: Action, path: &str, findings: &mut Findings) -> R
             });
         }
     }
+    for (field, is_inverted) in [("addresses", false), ("notAddresses", true)] {
+        match texts(value, field, path, findings).map(|all| all.into_iter().map(network).collect()) {
+            Some(Ok(ranges)) => when.push(Condition {
+                on: On::From(ranges),
+                is_inverted,
+            }),
+            Some(Err(error)) => findings.problem(&format!("{path}.{field}"), error),
+            None => {}
+        }
+    }
     Rule {
         when,
         ..Rule::default()
@@ -339,6 +408,14 @@ fn foreign_ids(text: &str) -> Result<Pattern, String> {
             "'{text:.80}' is neither spiffe://DOMAIN/PATH nor its beginning with `/*`"
         )),
     }
+}
+
+/// An address or a range of them.
+pub(super) fn network(value: &str) -> Result<IpNet, String> {
+    let address = value.parse::<IpAddr>().map(IpNet::from);
+    address
+        .or_else(|_| value.parse())
+        .map_err(|_| format!("'{value:.80}' is not an IP address or range, such as 10.1.0.0/16"))
 }
 
 /// Paths of a rule.

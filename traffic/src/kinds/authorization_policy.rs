@@ -13,9 +13,7 @@ use super::spec;
 use crate::access::{Action, Condition, Policy, Rule};
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, refused};
-
-const SPOOFED: &str = "callers can write any address into x-forwarded-for; use `ipBlocks`";
+use crate::schema::{Field, Shape, applied};
 
 /// The fields of `spec`.
 pub(crate) const FIELDS: &[Field] = &[
@@ -42,8 +40,8 @@ pub(crate) const FIELDS: &[Field] = &[
                         applied("notServiceAccounts", Shape::Texts),
                         applied("ipBlocks", Shape::Texts),
                         applied("notIpBlocks", Shape::Texts),
-                        refused("remoteIpBlocks", SPOOFED),
-                        refused("notRemoteIpBlocks", SPOOFED),
+                        applied("remoteIpBlocks", Shape::Texts),
+                        applied("notRemoteIpBlocks", Shape::Texts),
                         applied("trustDomains", Shape::Texts),
                         applied("notTrustDomains", Shape::Texts),
                     ]),
@@ -111,9 +109,18 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
     let namespace = &object.name.namespace;
     let rules = spec.rules.iter().enumerate();
     let rules = rules.map(|(at, value)| rule(value, &format!("spec.rules[{at}]"), namespace, findings));
+    let rules: Vec<Rule> = rules.collect();
+    for (at, _) in rules
+        .iter()
+        .enumerate()
+        .filter(|(_, rule)| rule.needs_edge && !spec.selection.is_of_edge())
+    {
+        let text = "compares the address of a client of the edge, so sidecars cannot evaluate it; for them, use `ipBlocks`";
+        findings.warning(&format!("spec.rules[{at}]"), text);
+    }
     Some(Policy {
         object: object.name.clone(),
-        rules: rules.collect(),
+        rules,
         covers: spec.selection.covers(namespace, findings),
         action,
         authorizer: None,
@@ -176,7 +183,19 @@ fn rule(value: &Value, path: &str, namespace: &Namespace, findings: &mut Finding
         from,
         to,
         is_unreadable: false,
+        needs_edge: needs_edge(value),
     }
+}
+
+/// Whether a rule compares the address in `X-Forwarded-For`. Only the edge knows which part of it is true.
+fn needs_edge(rule: &Value) -> bool {
+    let items = |field: &str| rule[field].as_array().into_iter().flatten();
+    let is_remote = |from: &Value| {
+        ["remoteIpBlocks", "notRemoteIpBlocks"]
+            .into_iter()
+            .any(|field| has_values(&from["source"], field))
+    };
+    items("from").any(is_remote) || items("when").any(|condition| condition["key"] == "remote.ip")
 }
 
 /// The conditions in the fields of `value`. Empty lists count as missing, as in Istio.

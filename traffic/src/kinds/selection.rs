@@ -47,6 +47,14 @@ struct Target {
 }
 
 impl Selection {
+    /// Whether it names a Gateway, or has a label of the pods of one.
+    pub(super) fn is_of_edge(&self) -> bool {
+        let mut targets = self.target_refs.iter().chain(&self.target_ref);
+        let mut labels = self.selector.match_labels.iter();
+        targets.any(|target| target.kind == "Gateway")
+            || labels.any(|(name, value)| name == GATEWAY_LABEL || value.ends_with("ingressgateway"))
+    }
+
     /// The workloads that an object in `namespace` means.
     pub(super) fn covers(&self, namespace: &Namespace, findings: &mut Findings) -> Vec<Covers> {
         let labels = &self.selector.match_labels;

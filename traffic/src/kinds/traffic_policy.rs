@@ -9,7 +9,7 @@ use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 
 use super::callers::Callers;
 use super::gateway_api::{BACKOFF, BACKOFF_GROWTH};
-use super::spec;
+use super::{access_policy, edge_target, spec};
 use crate::duration::gateway_api as duration;
 use crate::finding::Findings;
 use crate::hosts::Host;
@@ -46,7 +46,17 @@ pub(crate) const FIELDS: &[Field] = &[
         "targetRefs",
         Shape::Many(&[
             applied("group", Shape::Text),
-            applied("kind", Shape::Word(&["Service", "ServiceImport"])),
+            applied(
+                "kind",
+                Shape::Word(&[
+                    "Service",
+                    "ServiceImport",
+                    "Gateway",
+                    "HTTPRoute",
+                    "GRPCRoute",
+                    "VirtualService",
+                ]),
+            ),
             applied("name", Shape::Name),
         ]),
     )
@@ -136,6 +146,7 @@ pub(crate) const FIELDS: &[Field] = &[
                     applied("header", Shape::Name),
                 ]),
             ),
+            applied("exceptAddresses", Shape::Texts).since_release_3(),
         ]),
     )
     .not(&["rateLimit"]),
@@ -234,8 +245,9 @@ struct LimitSpec {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 struct RateSpec {
+    except_addresses: Vec<String>,
     requests: Option<u32>,
     per: Option<String>,
     burst: Option<u32>,
@@ -260,6 +272,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         );
     }
     let hosts = targets(object, &spec.target_refs, findings);
+    check_for_edge(object, &spec, findings);
     let balancing = balancing(spec.load_balancing, findings);
     let (retry, budget) = spec
         .retries
@@ -327,7 +340,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
 }
 
 fn targets(object: &Object, refs: &[TargetRef], findings: &mut Findings) -> Vec<Host> {
-    let refs = refs.iter().enumerate();
+    let refs = refs.iter().enumerate().filter(|_| !object.is_for_edge());
     refs.filter_map(|(at, target)| match ServiceName::parse(&target.name) {
         Ok(name) => {
             let namespace: Namespace = object.name.namespace.clone();
@@ -342,6 +355,28 @@ fn targets(object: &Object, refs: &[TargetRef], findings: &mut Findings) -> Vec<
         }
     })
     .collect()
+}
+
+/// A Gateway or a route has only rate limits. All other settings belong to a backend.
+fn check_for_edge(object: &Object, spec: &Spec, findings: &mut Findings) {
+    if edge_target::targets(object, findings).is_empty() {
+        return;
+    }
+    let fields = object.spec.as_object().into_iter().flatten();
+    for (field, _) in fields.filter(|(field, _)| !matches!(field.as_str(), "targetRefs" | "rateLimits")) {
+        let text = "has no effect on a Gateway or a route; put it into a policy for the Service";
+        findings.warning(&format!("spec.{field}"), text);
+    }
+    if spec
+        .rate_limits
+        .iter()
+        .any(|limit| limit.scope.as_deref() == Some("Service"))
+    {
+        findings.warning(
+            "spec.rateLimits",
+            "has the scope Service, but each process of the edge counts alone",
+        );
+    }
 }
 
 fn balancing(spec: BalancingSpec, findings: &mut Findings) -> Balancing {
@@ -498,7 +533,14 @@ fn rate_limits(specs: Vec<RateSpec>, findings: &mut Findings) -> Vec<RateLimit> 
                     }
                 });
             let by = by.collect();
+            let exempt = spec
+                .except_addresses
+                .iter()
+                .map(|range| access_policy::network(range));
+            let exempt = exempt.collect::<Result<_, _>>();
+            let exempt = exempt.map_err(|error| findings.problem(&format!("{path}.exceptAddresses"), error));
             Some(RateLimit {
+                exempt: exempt.ok()?,
                 requests,
                 per,
                 burst: spec.burst.unwrap_or(requests).max(1),

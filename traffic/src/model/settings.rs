@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tombolo_clusterset::health::OutlierPolicy;
 use tombolo_clusterset::{ClusterId, Endpoint};
 
@@ -191,6 +192,8 @@ pub struct RateLimit {
     pub by: Vec<RateKey>,
     /// Whether the limit is for all endpoints of the service together. Each then enforces its part.
     pub whole_service: bool,
+    /// Clients whose requests do not count.
+    pub exempt: Vec<IpNet>,
 }
 
 /// A property of a request that rate limits distinguish.

@@ -11,7 +11,7 @@ use crate::finding::Findings;
 use crate::hosts::Host;
 use crate::kinds::access::is_root;
 use crate::kinds::service_entry;
-use crate::object::{Kind, Object, ObjectName};
+use crate::object::{Kind, Object, ObjectName, PROBLEMS_ANNOTATION};
 
 /// The sidecars that need an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +47,15 @@ impl Policies {
         let local = (local.chain(self.tokens.iter().map(|(origin, _)| origin)))
             .chain(self.telemetry.iter().map(|(origin, _)| origin));
         let local = local.filter(|origin| !is_root(&origin.name.namespace) && !with_modes.contains(origin));
+        // A Gateway enforces the policies of the routes of any namespace.
+        let may_concern_edge =
+            |object: &&Object| object.is_for_edge() || object.annotations.contains_key(PROBLEMS_ANNOTATION);
+        let of_edge: BTreeSet<&ObjectName> = objects
+            .iter()
+            .filter(may_concern_edge)
+            .map(|one| &one.name)
+            .collect();
+        let local = local.filter(|origin| !of_edge.contains(&origin.name));
         let local = local.map(|origin| {
             (
                 origin,

@@ -5,6 +5,7 @@ use serde_json::json;
 use tombolo_clusterset::Namespace;
 
 use super::*;
+use crate::mtls::Workload;
 use crate::object::{Kind, Object};
 use crate::policies::Policies;
 

@@ -4,6 +4,7 @@
 mod balancing;
 mod connections;
 mod edge;
+mod edge_policies;
 mod findings;
 mod gateway_api;
 mod settings;

@@ -35,7 +35,7 @@ type Backends = BTreeMap<ServiceKey, Backend>;
 pub fn review(objects: &[Object], backends: &Backends) -> Vec<Mistake> {
     let routes = routes(objects);
     let mut mistakes = BTreeSet::new();
-    for policy in objects {
+    for policy in objects.iter().filter(|object| !object.is_for_edge()) {
         mistakes.extend(service_ports(policy, backends));
         mistakes.extend(missed_backends(policy, objects, &routes, backends));
     }

@@ -18,7 +18,7 @@ impl Cache {
         let protects = ["rules", "mtls", "tokens"]
             .iter()
             .any(|field| object.spec.get(field).is_some());
-        if object.name.kind != Kind::AccessPolicy || !protects {
+        if object.name.kind != Kind::AccessPolicy || !protects || object.is_for_edge() {
             return None;
         }
         let namespace = &object.name.namespace;

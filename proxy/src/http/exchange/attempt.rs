@@ -14,7 +14,7 @@ use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::upload::Upload;
 use super::{Exchange, NextStep, Retries, earlier, fault, gone};
-use crate::codec::body::{CopyError, copy};
+use crate::codec::body::{CopyError, copy_encoded};
 use crate::codec::message::{Length, ResponseHead};
 use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
@@ -186,13 +186,15 @@ impl<'t> Try<'t> {
         if upload.is_refused() || (!answer.keeps_alive() && (ends_client || upload.runs())) {
             reply.close();
         }
+        let public = self.session.downstream.public.as_ref();
+        let gzip = public.and_then(|public| public.compressor.as_ref()?.begin(head, &mut response));
         let shows_truncation = reply.shows_truncation(&response);
         let mut client = reply.head(&response).map_err(TryError::Client)?;
         let mut download = answer.body();
         let downloading = async {
             match response.length {
                 Length::Empty => client.flush().await.map_err(CopyError::To),
-                _ => copy(&mut download, &mut client, |frame| record.passes(frame)).await,
+                _ => copy_encoded(&mut download, &mut client, gzip, |frame| record.passes(frame)).await,
             }
         };
         let body_until = match self.target.timeouts().each_try_covers_body {

@@ -1,12 +1,9 @@
 //! The attributes of a call that Istio's rules compare, and how their values are read.
 
-use std::net::IpAddr;
-
-use ipnet::IpNet;
 use tombolo_clusterset::Namespace;
 
 use crate::access::{On, Pattern};
-use crate::kinds::access_policy::paths;
+use crate::kinds::access_policy::{network, paths};
 use crate::schema::instead;
 
 /// An attribute of a call.
@@ -42,6 +39,7 @@ pub(super) const SOURCE: &[Compared<'static>] = &[
     ("namespaces", "notNamespaces", Attribute::Namespace),
     ("serviceAccounts", "notServiceAccounts", Attribute::ServiceAccount),
     ("ipBlocks", "notIpBlocks", Attribute::From),
+    ("remoteIpBlocks", "notRemoteIpBlocks", Attribute::From),
     ("trustDomains", "notTrustDomains", Attribute::TrustDomain),
 ];
 
@@ -54,7 +52,8 @@ pub(super) const OPERATION: &[Compared<'static>] = &[
 ];
 
 /// The keys of `when` without a name in brackets.
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
+    "remote.ip",
     "source.ip",
     "source.namespace",
     "source.principal",
@@ -94,7 +93,7 @@ impl<'k> Attribute<'k> {
             }
         }
         Ok(match key {
-            "source.ip" => Self::From,
+            "source.ip" | "remote.ip" => Self::From,
             "source.namespace" => Self::Namespace,
             "source.principal" => Self::Principal,
             "source.serviceAccount" => Self::ServiceAccount,
@@ -106,12 +105,6 @@ impl<'k> Attribute<'k> {
             "destination.port" => Self::Port,
             "connection.sni" => {
                 return Err("'connection.sni' is not known to sidecars; use `ports` or `hosts`".to_owned());
-            }
-            "remote.ip" => {
-                return Err(
-                    "'remote.ip' is not reliable: callers can write any address into x-forwarded-for; use 'source.ip'"
-                        .to_owned(),
-                );
             }
             _ => {
                 let named = ["request.headers[name]", "request.auth.claims[name]"];
@@ -218,13 +211,6 @@ fn service_account(value: &str, namespace: &Namespace) -> Result<(Namespace, Box
     }
 }
 
-fn network(value: &str) -> Result<IpNet, String> {
-    let address = value.parse::<IpAddr>().map(IpNet::from);
-    address
-        .or_else(|_| value.parse())
-        .map_err(|_| format!("'{value}' is not an IP address or range, such as 10.1.0.0/16"))
-}
-
 /// Issuer and subject of a token, as `ISSUER/SUBJECT`. An issuer may contain slashes.
 fn token_subject(value: &str) -> (Pattern, Pattern) {
     let exact = |text: &str| Pattern::Exact(text.into());
@@ -251,7 +237,6 @@ mod tests {
             ("request.headers[]", "needs a name in brackets"),
             ("request.headers[:path]", "use `hosts`, `methods` or `paths`"),
             ("connection.sni", "not known to sidecars"),
-            ("remote.ip", "use 'source.ip'"),
             ("experimental.envoy.filters.a[b]", "is not a known key"),
         ];
         for (key, expected) in keys {

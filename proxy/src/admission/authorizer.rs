@@ -1,17 +1,18 @@
-//! Asks external authorizers about a call, in Envoy's protocol `ext_authz`.
+//! Asks external authorizers about a call.
 
-mod messages;
+mod decision;
+mod grpc;
+mod plain;
 
 use std::sync::Arc;
 
 use prost::Message;
-use tombolo_traffic::Request;
-use tombolo_traffic::access::{Authorizer, Denial};
+use tombolo_traffic::access::{Authorizer, Denial, Rules};
 use tombolo_traffic::server::Server;
+use tombolo_traffic::{Policies, Request};
 use tombolo_wire::authorizer::CheckResponse;
 
-use self::messages::{Changes, Decision};
-use super::policy::InboundPolicy;
+use self::decision::{Changes, Decision};
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
@@ -40,7 +41,8 @@ pub(super) struct Refusal {
 #[derive(Debug)]
 pub(super) struct Authorizers<'a> {
     pub(super) outbound: &'a Arc<Outbound>,
-    pub(super) policy: &'a InboundPolicy,
+    pub(super) policies: &'a Policies,
+    pub(super) access: &'a Rules,
     pub(super) call: &'a Call<'a>,
     pub(super) request: Option<&'a RequestHead>,
 }
@@ -49,8 +51,9 @@ impl Authorizers<'_> {
     /// Asks them one after the other.
     pub(super) async fn ask_all(self, version: Version) -> Result<Approval, Box<Refusal>> {
         let mut approval = Approval::default();
-        for (decider, authorizer) in
-            (self.policy.access).authorizers(&self.call.caller(), self.call.facts(self.request))
+        for (decider, authorizer) in self
+            .access
+            .authorizers(&self.call.caller(), self.call.facts(self.request))
         {
             let (rule, server) = (decider.name(), &authorizer.server);
             let refusal = |why: Denial, detail: &str, answer| {
@@ -58,25 +61,37 @@ impl Authorizers<'_> {
                 Box::new(Refusal { rejection, answer })
             };
             // A question to an authorizer must not cause another question, or they would never end.
-            if self.request.is_some_and(|head| head.path() == CHECK_METHOD) {
-                match self.is_application(server) {
-                    true => continue,
-                    false => {
-                        return Err(refusal(
-                            Denial::NoAuthorizer,
-                            " about a call to an authorizer",
-                            None,
-                        ));
-                    }
-                }
+            let is_check = self.request.is_some_and(|head| head.path() == CHECK_METHOD);
+            let obstacle = match (&authorizer.http, self.request) {
+                (None, _) if is_check && self.is_application(server) => continue,
+                (_, Some(_)) if is_check => Some(" about a call to an authorizer"),
+                (Some(_), Some(head)) => head
+                    .header(plain::QUESTION_HEADER)
+                    .map(|_| " about a call to an authorizer"),
+                (Some(_), None) => Some(" about a connection without HTTP"),
+                (None, _) => None,
+            };
+            if let Some(obstacle) = obstacle {
+                return Err(refusal(Denial::NoAuthorizer, obstacle, None));
             }
             match Box::pin(self.ask(authorizer, version)).await {
                 Ok(Decision::Allowed(changes)) => approval.changes.push(changes),
                 Ok(Decision::Denied(answer)) => return Err(refusal(Denial::Authorizer, "", answer)),
-                Err(error) if authorizer.allows_on_failure => self.call.telemetry.process.warn(|suppressed| {
-                    tracing::warn!(%server, %error, %rule, suppressed, "an authorizer cannot be asked; its failure mode allows the call");
-                }),
-                Err(error) => return Err(refusal(Denial::NoAuthorizer, &format!(" at {server}: {error}"), None)),
+                Err(error) if authorizer.allows_on_failure => {
+                    approval
+                        .changes
+                        .extend(authorizer.http.as_ref().map(plain::without_answer));
+                    self.call.telemetry.process.warn(|suppressed| {
+                        tracing::warn!(%server, %error, %rule, suppressed, "an authorizer cannot be asked; its failure mode allows the call");
+                    });
+                }
+                Err(error) => {
+                    return Err(refusal(
+                        Denial::NoAuthorizer,
+                        &format!(" at {server}: {error}"),
+                        None,
+                    ));
+                }
             }
             approval.rule = rule;
         }
@@ -88,7 +103,7 @@ impl Authorizers<'_> {
         match server {
             Server::Address(address) => *address == self.call.to,
             Server::Named(named) => {
-                let service = named.service(&self.policy.compiled.policies);
+                let service = named.service(self.policies);
                 self.call
                     .service
                     .is_some_and(|own| service.as_ref() == Some(&own.service))
@@ -97,9 +112,15 @@ impl Authorizers<'_> {
     }
 
     async fn ask(&self, authorizer: &Authorizer, version: Version) -> Result<Decision, String> {
-        let question = messages::question(self.call, self.request, version == Version::Http2);
+        if let Some((check, request)) = authorizer.http.as_ref().zip(self.request) {
+            let question = plain::question(check, request, self.call.client.ip());
+            let (head, body) =
+                own::fetch(self.outbound, &authorizer.server, question, authorizer.timeout).await?;
+            return plain::decision(check, &head, body);
+        }
+        let question = grpc::question(self.call, self.request, version == Version::Http2);
         let (server, question) = (&authorizer.server, question.encode_to_vec().into());
         let answer = own::call(self.outbound, server, CHECK_METHOD, question, authorizer.timeout).await?;
-        messages::decision(CheckResponse::decode(answer).map_err(|error| error.to_string())?)
+        grpc::decision(CheckResponse::decode(answer).map_err(|error| error.to_string())?)
     }
 }

@@ -1,4 +1,4 @@
-//! The question to an authorizer, and what its answer means.
+//! The question to an authorizer in Envoy's protocol `ext_authz`, and what its answer means.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,62 +10,11 @@ use tombolo_wire::authorizer as wire;
 use tombolo_wire::authorizer::AppendAction;
 use tombolo_wire::authorizer::check_response::HttpResponse;
 
+use super::decision::{Changes, Decision, is_framing};
 use crate::access::Call;
 use crate::codec::message::{Length, RequestHead};
 use crate::http::HeaderChange;
 use crate::http::answer::{self, LocalResponse};
-
-/// Headers that frame a message. An authorizer cannot change them.
-const FRAMING: [&str; 6] = [
-    "host",
-    "content-length",
-    "transfer-encoding",
-    "connection",
-    "upgrade",
-    "te",
-];
-
-/// What an authorizer has decided.
-#[derive(Debug)]
-pub(super) enum Decision {
-    Allowed(Changes),
-    /// With the answer for the client, if the authorizer has one.
-    Denied(Option<LocalResponse>),
-}
-
-/// What an authorizer changes of a request that it allows, and of the response.
-#[derive(Debug, Default)]
-pub(crate) struct Changes {
-    removed: Vec<String>,
-    request: Vec<HeaderChange>,
-    /// Query parameters, each with its new value.
-    parameters: Vec<(String, Option<String>)>,
-    pub(crate) response: Vec<HeaderChange>,
-}
-
-impl Changes {
-    pub(crate) fn apply(&self, head: &mut RequestHead) {
-        self.removed.iter().for_each(|name| head.headers.remove(name));
-        self.request
-            .iter()
-            .for_each(|change| change.apply(&mut head.headers));
-        for (name, value) in &self.parameters {
-            head.remove_parameter(name);
-            if let Some(value) = value {
-                let separator = if head.query().is_some() { "&" } else { "?" };
-                head.path = [
-                    &head.path,
-                    separator.as_bytes(),
-                    name.as_bytes(),
-                    b"=",
-                    value.as_bytes(),
-                ]
-                .concat()
-                .into();
-            }
-        }
-    }
-}
 
 pub(super) fn question(call: &Call<'_>, head: Option<&RequestHead>, http2: bool) -> wire::CheckRequest {
     let peer = |address: SocketAddr, principal: String| wire::Peer {
@@ -120,7 +69,7 @@ fn request(head: &RequestHead, http2: bool) -> wire::HttpRequest {
         (":method", &*method),
         (":path", &path),
         (":authority", &host),
-        (":scheme", "http"),
+        (":scheme", head.scheme()),
     ];
     headers.extend(pseudo.map(|(name, value)| (name.to_owned(), value.to_owned())));
     wire::HttpRequest {
@@ -128,7 +77,7 @@ fn request(head: &RequestHead, http2: bool) -> wire::HttpRequest {
         headers,
         path,
         host,
-        scheme: "http".to_owned(),
+        scheme: head.scheme().to_owned(),
         size: match head.length {
             Length::Empty => 0,
             Length::Known(length) => length.try_into().unwrap_or(-1),
@@ -248,10 +197,6 @@ fn header_changes(all: &[wire::HeaderChange], usual: AppendAction) -> Result<Vec
         });
     }
     Ok(changes)
-}
-
-fn is_framing(name: &str) -> bool {
-    name.starts_with(':') || FRAMING.iter().any(|own| own.eq_ignore_ascii_case(name))
 }
 
 #[cfg(test)]

@@ -1,0 +1,75 @@
+//! What an authorizer has decided, in any protocol.
+
+use tombolo_traffic::Request;
+
+use crate::codec::message::RequestHead;
+use crate::http::HeaderChange;
+use crate::http::answer::LocalResponse;
+
+/// Headers that frame a message. An authorizer cannot change them.
+const FRAMING: [&str; 7] = [
+    "host",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "keep-alive",
+    "upgrade",
+    "te",
+];
+
+/// What an authorizer has decided.
+#[derive(Debug)]
+pub(super) enum Decision {
+    Allowed(Changes),
+    /// With the answer for the client, if the authorizer has one.
+    Denied(Option<LocalResponse>),
+}
+
+/// What an authorizer changes of a request that it allows, and of the response.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(super) removed: Vec<String>,
+    pub(super) request: Vec<HeaderChange>,
+    /// Query parameters, each with its new value.
+    pub(super) parameters: Vec<(String, Option<String>)>,
+    pub(crate) response: Vec<HeaderChange>,
+}
+
+impl Changes {
+    pub(crate) fn apply(&self, head: &mut RequestHead) {
+        // CGI and its relatives read `_` as `-`.
+        let plain = |byte: &u8| {
+            if *byte == b'_' {
+                b'-'
+            } else {
+                byte.to_ascii_lowercase()
+            }
+        };
+        for removed in &self.removed {
+            head.headers
+                .retain(|name| !name.iter().map(plain).eq(removed.as_bytes().iter().map(plain)));
+        }
+        self.request
+            .iter()
+            .for_each(|change| change.apply(&mut head.headers));
+        for (name, value) in &self.parameters {
+            head.remove_parameter(name);
+            if let Some(value) = value {
+                let separator = if head.query().is_some() { "&" } else { "?" };
+                head.path = [
+                    &head.path,
+                    separator.as_bytes(),
+                    name.as_bytes(),
+                    b"=",
+                    value.as_bytes(),
+                ]
+                .concat()
+                .into();
+            }
+        }
+    }
+}
+
+pub(super) fn is_framing(name: &str) -> bool {
+    name.starts_with(':') || FRAMING.iter().any(|own| own.eq_ignore_ascii_case(name))
+}

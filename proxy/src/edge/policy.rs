@@ -1,0 +1,118 @@
+//! What the policies say about Gateways and routes. Each is looked up when it is first needed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tombolo_traffic::ObjectName;
+use tombolo_traffic::edge::Gateway;
+use tombolo_traffic::policies::{EdgeRules, EdgeTarget};
+
+use crate::admission::rate::{self, Limiter};
+use crate::policies::PolicySet;
+
+/// The policy of a port of a Gateway, or of a route.
+#[derive(Debug)]
+pub(super) struct Policy {
+    pub(super) compiled: Arc<PolicySet>,
+    pub(super) rules: EdgeRules,
+    pub(super) limiters: Vec<Arc<Limiter>>,
+    /// Whether some route may have a policy.
+    pub(super) concerns_routes: bool,
+}
+
+/// The policies of one Gateway and of its routes.
+#[derive(Debug, Default)]
+pub(super) struct Policies {
+    ports: Mutex<BTreeMap<u16, Arc<Policy>>>,
+    routes: Mutex<BTreeMap<ObjectName, Arc<Policy>>>,
+}
+
+/// The rate limits of all Gateways and routes. They go on counting while routes and other policies change.
+#[derive(Debug, Default)]
+pub(super) struct Limiters(Mutex<LimiterTable>);
+
+#[derive(Debug, Default)]
+struct LimiterTable {
+    compiled: Option<Arc<PolicySet>>,
+    targets: BTreeMap<EdgeTarget, Vec<Arc<Limiter>>>,
+}
+
+impl Policies {
+    pub(super) fn of_port(
+        &self,
+        (gateway, port): (&Gateway, u16),
+        compiled: &Arc<PolicySet>,
+        limiters: &Limiters,
+    ) -> Arc<Policy> {
+        cached(&self.ports, &port, compiled, || {
+            let limiters = limiters.of(&EdgeTarget::Gateway(gateway.name.clone()), compiled);
+            (compiled.policies.of_gateway(gateway, port), limiters)
+        })
+    }
+
+    pub(super) fn of_route(
+        &self,
+        route: &ObjectName,
+        compiled: &Arc<PolicySet>,
+        limiters: &Limiters,
+    ) -> Arc<Policy> {
+        cached(&self.routes, route, compiled, || {
+            let limiters = limiters.of(&EdgeTarget::Route(route.clone()), compiled);
+            (compiled.policies.of_route(route), limiters)
+        })
+    }
+}
+
+fn cached<K: Ord + Clone>(
+    known: &Mutex<BTreeMap<K, Arc<Policy>>>,
+    key: &K,
+    compiled: &Arc<PolicySet>,
+    find: impl FnOnce() -> (EdgeRules, Vec<Arc<Limiter>>),
+) -> Arc<Policy> {
+    let is_current = |policy: &Arc<Policy>| Arc::ptr_eq(&policy.compiled, compiled);
+    if let Some(policy) = known.lock().get(key).filter(|policy| is_current(policy)) {
+        return Arc::clone(policy);
+    }
+    let (rules, limiters) = find();
+    let policy = Arc::new(Policy {
+        compiled: Arc::clone(compiled),
+        rules,
+        limiters,
+        concerns_routes: compiled.policies.concern_routes(),
+    });
+    let mut known = known.lock();
+    // Entries that are not used again must not keep old policies in memory.
+    if !known.values().next().is_some_and(is_current) {
+        known.clear();
+    }
+    known.insert(key.clone(), Arc::clone(&policy));
+    policy
+}
+
+impl Limiters {
+    fn of(&self, target: &EdgeTarget, compiled: &Arc<PolicySet>) -> Vec<Arc<Limiter>> {
+        let mut table = self.0.lock();
+        if !table
+            .compiled
+            .as_ref()
+            .is_some_and(|own| Arc::ptr_eq(own, compiled))
+        {
+            let mut new: BTreeMap<&EdgeTarget, Vec<Limiter>> = BTreeMap::new();
+            for (target, limit) in compiled.policies.edge_limits() {
+                new.entry(target)
+                    .or_default()
+                    .push(Limiter::new(limit.clone(), 1));
+            }
+            let targets = new.into_iter().map(|(target, new)| {
+                let old = table.targets.get(target).map_or(&[][..], Vec::as_slice);
+                (target.clone(), rate::continued(new, old))
+            });
+            *table = LimiterTable {
+                targets: targets.collect(),
+                compiled: Some(Arc::clone(compiled)),
+            };
+        }
+        table.targets.get(target).cloned().unwrap_or_default()
+    }
+}
