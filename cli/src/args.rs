@@ -309,9 +309,15 @@ pub(crate) struct ExplainRequest {
     #[arg(long, value_name = "LINE", conflicts_with_all = ["method", "url"])]
     pub(crate) log: Option<String>,
     /// The calling cluster; default: that of the first --context
-    #[arg(long, required_unless_present_any = ["log", "contexts"])]
+    #[arg(long, required_unless_present_any = ["log", "contexts", "gateway"])]
     pub(crate) from: Option<ClusterId>,
-    /// The calling workload; default: default/default
+    /// A client outside calls this Gateway, which the files of -f describe
+    #[arg(long, value_name = "NAMESPACE/NAME", requires = "files", conflicts_with_all = ["log", "labels", "contexts"])]
+    pub(crate) gateway: Option<ServiceKey>,
+    /// The address of that client
+    #[arg(long, value_name = "ADDRESS", requires = "gateway")]
+    pub(crate) client: Option<std::net::IpAddr>,
+    /// The calling workload; default: default/default, or tombolo-system/edge behind a Gateway
     #[arg(long = "as", value_name = "NAMESPACE/ACCOUNT")]
     pub(crate) caller: Option<Caller>,
     /// A label of the calling pod, for example app=web; repeatable

@@ -1,6 +1,7 @@
 //! Traffic policies from files, and what they mean for a request.
 
 pub(crate) mod admission;
+pub(crate) mod edge;
 pub(crate) mod files;
 pub(crate) mod preview;
 pub(crate) mod request;
@@ -14,6 +15,7 @@ use tombolo_clusterset::Snapshot;
 use tombolo_discovery::manifest::{self, ManifestError, ManifestFile, Manifests, read};
 use tombolo_discovery::shell::directory::{read_files, read_once};
 use tombolo_traffic::Object;
+use tombolo_traffic::edge::{Gateway, gateways};
 
 /// The content of a file or folder.
 #[derive(Debug)]
@@ -119,6 +121,13 @@ pub(crate) fn objects(paths: &[PathBuf]) -> Result<Vec<Object>> {
         objects.extend(manifests.policies.into_values().map(|policy| policy.object));
     }
     Ok(objects)
+}
+
+/// The Gateways in files and folders.
+pub(crate) fn served_gateways(paths: &[PathBuf]) -> Result<Vec<Gateway>> {
+    let all = read_all(paths)?.into_iter();
+    let documents: Vec<_> = all.flat_map(|read| read.manifests.edge.into_values()).collect();
+    Ok(gateways(&documents))
 }
 
 /// The policies that the sidecars of a cluster have.

@@ -1,20 +1,23 @@
 //! `tombolo test`: checks that requests are routed as expected.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use super::explain::request::explained;
 use crate::args::{Clusters, Target};
-use crate::operator::view::View;
+use crate::operator::view::{View, now_unix_ms};
 use crate::output::{Tone, paint, print};
+use crate::policies::edge::EdgeQuery;
 use crate::policies::files::Files;
 use crate::policies::request::{Caller, RequestDescription};
+use crate::policies::verdict::ExplainedRequest;
 
 /// Largest test file, bytes: tens of thousands of requests.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -29,6 +32,10 @@ struct Case {
     /// Method and URL.
     request: String,
     from: Option<String>,
+    /// The Gateway that a client outside calls.
+    gateway: Option<ServiceKey>,
+    /// The address of that client.
+    client: Option<IpAddr>,
     #[serde(rename = "as")]
     caller: Option<String>,
     /// The labels of the calling pod.
@@ -141,37 +148,57 @@ enum World {
 }
 
 impl World {
-    /// What differs from the expectation.
-    fn run(&self, case: &Case) -> Result<Vec<String>> {
+    fn explain(&self, case: &Case) -> Result<ExplainedRequest> {
         let (method, url) = case
             .request
             .split_once(' ')
             .context("`request` needs a method and a URL, for example GET http://checkout.shop:8080/cart")?;
-        let caller: Caller = case
+        let caller: Option<Caller> = case
             .caller
             .as_deref()
             .map(str::parse)
             .transpose()
-            .map_err(|error| anyhow!("as: {error}"))?
-            .unwrap_or_default();
+            .map_err(|error| anyhow!("as: {error}"))?;
+        if let Some(gateway) = &case.gateway {
+            let Self::Files(files) = self else {
+                bail!("`gateway` needs the manifests of the Gateway; add them with -f");
+            };
+            let query = EdgeQuery {
+                files,
+                gateway,
+                request: &RequestDescription::to_gateway(method, url.trim(), &case.headers)?,
+                client: case.client,
+                from: &ClusterId::parse(case.from.as_deref().unwrap_or("unknown"))?,
+                identity: caller,
+                now_unix: now_unix_ms() / 1_000,
+            };
+            return query.explain();
+        }
+        if case.client.is_some() {
+            bail!("`client` needs `gateway`");
+        }
         let caller = Caller {
             labels: case.labels.clone(),
-            ..caller
+            ..caller.unwrap_or_default()
         };
         let request = RequestDescription::new(method, url.trim(), &case.headers, &caller)?;
-        let explained = match (self, case.from.as_deref()) {
+        match (self, case.from.as_deref()) {
             // Only access rules for single clusters depend on it.
             (Self::Files(files), from) => {
                 let from = ClusterId::parse(from.unwrap_or("unknown"))?;
-                explained(None, Some(files), (&from, &caller), &request)?
+                explained(None, Some(files), (&from, &caller), &request)
             }
             (Self::Running { view, default_from }, from) => {
                 let from = from.or(default_from.as_ref().map(ClusterId::as_str));
                 let from = ClusterId::parse(from.context("`from` is missing: the calling cluster")?)?;
-                explained(Some(view), None, (&from, &caller), &request)?
+                explained(Some(view), None, (&from, &caller), &request)
             }
-        };
-        let found = serde_json::to_value(explained)?;
+        }
+    }
+
+    /// What differs from the expectation.
+    fn run(&self, case: &Case) -> Result<Vec<String>> {
+        let found = serde_json::to_value(self.explain(case)?)?;
         let mut differences = Vec::new();
         for (name, expected) in &case.expect {
             match found.get(name) {

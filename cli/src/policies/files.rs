@@ -7,9 +7,10 @@ use anyhow::Result;
 use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
 use tombolo_traffic::Object;
+use tombolo_traffic::edge::Gateway;
 use tombolo_traffic::mtls::Workload;
 
-use super::{documents, objects};
+use super::{documents, objects, served_gateways};
 
 type Labels = BTreeMap<String, String>;
 
@@ -23,6 +24,7 @@ pub(crate) const UNKNOWN_PORT: u16 = 0;
 #[derive(Debug)]
 pub(crate) struct Files {
     pub(crate) objects: Vec<Object>,
+    pub(crate) gateways: Vec<Gateway>,
     /// The `spec` of each Service.
     services: BTreeMap<ServiceKey, Value>,
     /// Pods and their templates, each with its namespace.
@@ -34,6 +36,7 @@ impl Files {
     pub(crate) fn read(paths: &[PathBuf]) -> Result<Self> {
         let mut files = Self {
             objects: objects(paths)?,
+            gateways: served_gateways(paths)?,
             services: BTreeMap::new(),
             pods: Vec::new(),
         };
@@ -61,6 +64,14 @@ impl Files {
     /// The name of a port. None if the files do not have the port.
     pub(crate) fn port_name(&self, service: &ServiceKey, port: u16) -> Option<&str> {
         self.port(service, port).map(name)
+    }
+
+    /// The port of a Service that has only one.
+    pub(crate) fn only_port(&self, service: &ServiceKey) -> Option<u16> {
+        match self.services.get(service)?["ports"].as_array()?.as_slice() {
+            [only] => only["port"].as_u64()?.try_into().ok(),
+            _ => None,
+        }
     }
 
     fn port(&self, service: &ServiceKey, port: u16) -> Option<&Value> {

@@ -89,29 +89,49 @@ impl RequestDescription {
                 "'{url}' is not a URL that sidecars route; use, for example, http://checkout.shop:8080/cart"
             )
         };
-        let (scheme, rest) = url.split_once("://").with_context(usage)?;
+        if url.starts_with("https://") {
+            bail!(
+                "requests over TLS are not routed, because sidecars cannot read them; use http://, or name a Gateway"
+            );
+        }
+        let is_known = |request: &Self| {
+            service_of_host(&request.host, &caller.namespace).is_some() || is_host(&request.host)
+        };
+        Self::parse(method, url, headers)
+            .filter(is_known)
+            .with_context(usage)
+    }
+
+    /// Reads method and URL of a request to a Gateway. It can have any host.
+    pub(crate) fn to_gateway(method: &str, url: &str, headers: &BTreeMap<String, String>) -> Result<Self> {
+        let usage = || {
+            format!(
+                "'{}' is not a URL; use, for example, https://shop.example.com/cart",
+                url.escape_debug()
+            )
+        };
+        Self::parse(method, url, headers).with_context(usage)
+    }
+
+    fn parse(method: &str, url: &str, headers: &BTreeMap<String, String>) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://")?;
         let default = match scheme {
             "http" => 80,
-            "https" => {
-                bail!("requests over TLS are not routed, because sidecars cannot read them; use http://")
-            }
-            _ => bail!(usage()),
+            "https" => 443,
+            _ => return None,
         };
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at(end);
         let (host, port) = match authority.rsplit_once(':') {
-            Some((host, port)) => (host, port.parse().ok().with_context(usage)?),
+            Some((host, port)) => (host, port.parse().ok()?),
             None => (authority, default),
         };
-        if service_of_host(host, &caller.namespace).is_none() && !is_host(host) {
-            bail!(usage());
-        }
         let (path, query) = match path.split_once('?') {
             Some((path, query)) => (path, Some(query.to_owned())),
             None => (path, None),
         };
         let lower = |(name, value): (&String, &String)| (name.to_ascii_lowercase(), value.clone());
-        Ok(Self {
+        Some(Self {
             port,
             method: method.to_owned(),
             scheme: scheme.to_owned(),
@@ -150,6 +170,14 @@ impl RequestDescription {
             authority: entry.authority.to_string(),
             ..request
         })
+    }
+
+    /// The request as the edge passes it on.
+    pub(crate) fn normalized(&self) -> Self {
+        Self {
+            path: tombolo_traffic::path::normalized(&self.path).into_owned(),
+            ..self.clone()
+        }
     }
 
     /// Whether the client called the name of an import.

@@ -12,7 +12,7 @@ use tombolo_clusterset::{Locality, ServiceKey, Snapshot};
 use tombolo_traffic::decide::{Availability, shares};
 use tombolo_traffic::locality::{Localities, Map};
 use tombolo_traffic::model::{Abort, Action, Backend, Fault, Rule, Share, Subset};
-use tombolo_traffic::policies::Frontend;
+use tombolo_traffic::policies::{Frontend, RouteTable};
 use tombolo_traffic::{Policies, Verdict, decide};
 
 use super::files::Files;
@@ -47,7 +47,7 @@ pub(crate) struct ExplainedRequest {
 
 impl ExplainedRequest {
     /// A request that no sidecar reads.
-    fn unchanged() -> Self {
+    pub(super) fn unchanged() -> Self {
         Self {
             verdict: "passed",
             decided_by: Vec::new(),
@@ -104,11 +104,21 @@ pub(crate) fn explain(
         };
     }
     let routes = policies.routes(called);
+    routed(policies, known, (&routes, service), request)
+}
+
+/// What `routes` do with a request to `service`.
+pub(super) fn routed(
+    policies: &Policies,
+    known: Option<EndpointView<'_>>,
+    (routes, service): (&RouteTable, ServiceKey),
+    request: &RequestDescription,
+) -> ExplainedRequest {
     let endpoints = |backend: &Backend| Endpoints::of(policies, known, backend, request.port);
     let availability = |backend: &Backend| endpoints(backend).availability();
     // Chance only picks one of several backends, and all of them are listed below.
     let mut rng = StdRng::seed_from_u64(0);
-    let decision = decide(&routes, request, availability, &mut rng);
+    let decision = decide(routes, request, availability, &mut rng);
     let whole = Backend::of_service(service);
     let answered = decision
         .rule
@@ -353,6 +363,11 @@ fn plan_of(
 
 /// The explanation as text.
 pub(crate) fn text(explained: &ExplainedRequest) -> String {
+    text_of("sidecar", explained)
+}
+
+/// `proxy` names the process that decides.
+pub(crate) fn text_of(proxy: &str, explained: &ExplainedRequest) -> String {
     let mut lines = vec![match (explained.verdict, explained.status) {
         ("depends", _) => "Too little is known to decide.".to_owned(),
         ("routed", _) => "The request is sent to a backend of this rule.".to_owned(),
@@ -367,7 +382,7 @@ pub(crate) fn text(explained: &ExplainedRequest) -> String {
             let location = explained.location.as_deref().unwrap_or_default();
             format!("The client is sent to {location} ({status}).")
         }
-        (_, status) => format!("The sidecar answers with {}.", status.unwrap_or(500)),
+        (_, status) => format!("The {proxy} answers with {}.", status.unwrap_or(500)),
     }];
     if let Some(rule) = &explained.rule {
         let object = explained.decided_by.first().map_or("", String::as_str);

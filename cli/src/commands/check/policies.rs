@@ -94,6 +94,9 @@ fn split(sentence: &str) -> (&str, &str) {
 
 /// The Services and port names that an object names and the files do not have, each as the rest of a sentence.
 fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
+    if object.is_for_edge() {
+        return missing_at_edge(object, manifests);
+    }
     let (field, consequence) = match object.name.kind {
         // If the files contain no Service, the Services are defined elsewhere.
         _ if manifests.services.is_empty() => return Vec::new(),
@@ -120,6 +123,22 @@ fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
         });
     missing
         .map(|missing| format!("{consequence}: {missing}"))
+        .collect()
+}
+
+/// The same for Gateways and routes. If the files contain none, they are defined elsewhere.
+fn missing_at_edge(object: &Object, manifests: &Manifests) -> Vec<String> {
+    /// The edge makes it from all of Istio's Gateways.
+    const OF_ISTIO: &str = "Gateway/istio-system/istio-ingressgateway";
+    let known: Vec<String> = manifests.edge.values().map(ToString::to_string).collect();
+    let targets = object.spec["targetRefs"].as_array().into_iter().flatten();
+    let names = targets.filter_map(|target| {
+        let (kind, name) = (target["kind"].as_str()?, target["name"].as_str()?);
+        Some(format!("{kind}/{}/{name}", object.name.namespace))
+    });
+    let missing = names.filter(|name| !known.is_empty() && !known.contains(name) && name != OF_ISTIO);
+    missing
+        .map(|name| format!("protects nothing there: the edge has no {}", name.escape_debug()))
         .collect()
 }
 

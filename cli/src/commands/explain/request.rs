@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, Result, bail};
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::entry::Entry;
 use tombolo_traffic::Policies;
 
@@ -13,15 +13,21 @@ use crate::operator::local::ObservedCluster;
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{print, warn};
 use crate::policies::admission::{AccessQuery, add_access};
+use crate::policies::edge::EdgeQuery;
 use crate::policies::files::Files;
 use crate::policies::in_snapshot;
 use crate::policies::request::{Caller, RequestDescription};
-use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text};
+use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text, text_of};
 
 /// Longest line of a log, bytes.
 const LINE_MAX: u64 = 64 << 10;
 
 pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
+    if let Some(gateway) = args.gateway.clone() {
+        return print(target.output, "request", &at_edge(&gateway, args)?, |explained| {
+            text_of("edge", explained)
+        });
+    }
     let logged = args.log.as_deref().map(entry).transpose()?;
     let from = args.from.or_else(|| logged.as_ref()?.from.clone());
     let caller = args
@@ -94,6 +100,20 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
         }
     }
     print(target.output, "request", &explained, text)
+}
+
+fn at_edge(gateway: &ServiceKey, args: ExplainRequest) -> Result<ExplainedRequest> {
+    let (method, url) = (args.method.unwrap_or_default(), args.url.unwrap_or_default());
+    let query = EdgeQuery {
+        files: &Files::read(&args.files)?,
+        gateway,
+        request: &RequestDescription::to_gateway(&method, &url, &args.headers.into_iter().collect())?,
+        client: args.client,
+        from: &args.from.map_or_else(|| ClusterId::parse("unknown"), Ok)?,
+        identity: args.caller,
+        now_unix: now_unix_ms() / 1_000,
+    };
+    query.explain()
 }
 
 /// What happens to the request of a caller in a cluster. `files` count instead of the policies of the clusters.
