@@ -91,6 +91,7 @@ tools: ## Install what the tests need, from Debian
 	command -v unshare >/dev/null || missing+=(util-linux); \
 	python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv); \
 	command -v openssl >/dev/null || missing+=(openssl); \
+	test -x /usr/sbin/haproxy || missing+=(haproxy); \
 	compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime); \
 	if (( $${#missing[@]} )); then \
 	    echo "installing $${missing[*]}: the tests ask DNS servers, call services, make networks, shift clocks and run Kubernetes nodes with them"; \

@@ -1,6 +1,10 @@
 //! Clients outside the clusterset call Gateways: curl as the client, and nginx as the backend.
 
 mod browser;
+mod clients;
+mod mistakes;
+mod responses;
+mod site;
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

@@ -5,6 +5,8 @@ pub mod broker_state;
 pub mod certificates;
 pub mod config;
 pub mod dns_answer;
+pub mod forwarded_for;
+pub mod gateways;
 pub mod http_requests;
 pub mod kubernetes_objects;
 pub mod leases;
@@ -12,6 +14,7 @@ pub mod link;
 pub mod links;
 pub mod manifests;
 pub mod node_agent;
+pub mod proxy_header;
 pub mod publish_stream;
 pub mod snapshot_stream;
 pub mod tokens;
@@ -35,6 +38,8 @@ pub const TARGETS: &[Target] = &[
     certificates::TARGET,
     config::TARGET,
     dns_answer::TARGET,
+    forwarded_for::TARGET,
+    gateways::TARGET,
     http_requests::TARGET,
     kubernetes_objects::TARGET,
     leases::TARGET,
@@ -42,6 +47,7 @@ pub const TARGETS: &[Target] = &[
     links::TARGET,
     manifests::TARGET,
     node_agent::TARGET,
+    proxy_header::TARGET,
     publish_stream::TARGET,
     snapshot_stream::TARGET,
     tokens::TARGET,

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 mod certificates;
+mod edge;
 mod messages;
 mod objects;
 mod packets;
@@ -31,6 +32,7 @@ fn main() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
     let seeds = messages::seeds()
         .into_iter()
+        .chain(edge::seeds())
         .chain(objects::seeds())
         .chain(packets::seeds())
         .chain(requests::seeds())

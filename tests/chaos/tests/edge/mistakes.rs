@@ -1,0 +1,121 @@
+//! Faults that users of other gateways have reported.
+
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tombolo_test_support::{eventually, faketime};
+
+use super::site::{MANIFESTS, Site, read_until};
+use super::{address, https, secret};
+use crate::AKS;
+use crate::client::{LIMIT, assert_answer, curl, wait_for};
+use crate::shop::apply;
+
+/// Envoy ends a response after 15 s by default.
+const LONG_PAUSE: Duration = Duration::from_secs(16);
+
+#[test]
+fn streams_and_websockets_outlast_pauses_and_changes() {
+    let site = Site::start("send_timeout_seconds = 1");
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+    let open = [("", "200 OK"), (upgrade, "101 Switching Protocols")].map(|(fields, status)| {
+        let mut client = TcpStream::connect(site.edge).expect("the edge listens");
+        write!(client, "GET /live HTTP/1.1\r\nHost: a\r\n{fields}\r\n").expect("written");
+        let mut backend = site.accept();
+        write!(backend, "HTTP/1.1 {status}\r\n{fields}\r\nfirst").expect("written");
+        assert!(read_until(&client, "first").contains(status));
+        (client, backend)
+    });
+    let paused = Instant::now();
+
+    site.apply(
+        &MANIFESTS
+            .replace("value: /live", "value: /gone")
+            .replace("value: /office", "value: /bureau"),
+    );
+    wait_for(403, site.edge, "/bureau", &[]);
+    an_expired_certificate_is_served(&site);
+    grpc_and_http_share_a_port(&site);
+    // The pause itself is what is tested.
+    thread::sleep(LONG_PAUSE.saturating_sub(paused.elapsed()));
+    for (client, mut backend) in open {
+        backend.write_all(b"second").expect("written");
+        read_until(&client, "second");
+    }
+}
+
+fn an_expired_certificate_is_served(site: &Site) {
+    let clusterset = &site.clusterset;
+    let mut expired = secret(clusterset, "www.example");
+    let [certificate, key] = ["crt", "key"].map(|ending| clusterset.path(&format!("www.example.{ending}")));
+    let mut openssl = Command::new("openssl");
+    openssl.env("LD_PRELOAD", faketime()).env("FAKETIME", "-10d");
+    openssl.args(["req", "-x509", "-days", "1", "-subj", "/CN=www.example", "-key"]);
+    let made = openssl.arg(key).arg("-out").arg(&certificate).output();
+    assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
+    expired["stringData"]["tls.crt"] = fs::read_to_string(certificate).expect("readable").into();
+    apply(clusterset, AKS, "www.example", &expired.to_string());
+    let secure = address(clusterset, AKS, "site", "www");
+    let call = |options: &[&str]| https(clusterset, secure, ("www.example", "/"), options);
+    eventually(LIMIT, "the client sees the cause", || {
+        call(&[]).contains("certificate has expired")
+    });
+    assert!(call(&["--insecure"]).starts_with("HTTP/2 200"));
+}
+
+fn grpc_and_http_share_a_port(site: &Site) {
+    let route = |kind: &str, host: &str| {
+        format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: {kind}, metadata: {{name: both, namespace: shop}}, \
+             spec: {{parentRefs: [{{name: site}}], hostnames: [{host}], rules: [{{backendRefs: [{{name: site, port: 8099}}]}}]}}}}\n---\n"
+        )
+    };
+    apply(
+        &site.clusterset,
+        AKS,
+        "both",
+        &(route("GRPCRoute", "grpc.example") + &route("HTTPRoute", "http.example")),
+    );
+    // This route shows that the edge has read the others, without a call to the backend.
+    let marker = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: marker, namespace: shop}, \
+        spec: {parentRefs: [{name: site}], hostnames: [marker.example], rules: [{}]}}";
+    apply(&site.clusterset, AKS, "marker", marker);
+    wait_for(500, site.edge, "/", &["-H", "Host: marker.example"]);
+    let edge = site.edge;
+    let call = move |host: &'static str, kind: &'static str| {
+        thread::spawn(move || {
+            curl(
+                edge,
+                "/a.B/C",
+                &["--http2-prior-knowledge", "-H", host, "-H", kind, "-X", "POST"],
+            )
+        })
+    };
+    let http = call("Host: http.example", "Content-Type: text/plain");
+    let mut backend = site.accept();
+    backend
+        .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\none")
+        .expect("written");
+    assert_answer(&http.join().expect("curl has run"), 200, "one");
+    // The connection of HTTP/1 waits in the pool, and must not get this call.
+    let grpc = call("Host: grpc.example", "Content-Type: application/grpc");
+    let mut backend = site.accept();
+    read_until(&backend, "SM\r\n\r\n");
+    backend
+        .write_all(b"\0\0\0\x04\0\0\0\0\0")
+        .expect("empty settings are written");
+    // The head of the first stream has the flag END_HEADERS, and also END_STREAM because it has no body.
+    read_until(&backend, "\x01\x05\0\0\0\x01");
+    backend
+        .write_all(b"\0\0\x01\x01\x05\0\0\0\x01\x88")
+        .expect("the status 200 is written");
+    let answer = grpc.join().expect("curl has run");
+    assert!(
+        answer.status == 200 && !answer.text.contains("grpc-status"),
+        "{answer:?}"
+    );
+}
