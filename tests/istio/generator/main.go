@@ -45,6 +45,8 @@ type sidecar struct {
 	Listen []netip.AddrPort
 	// The address of the application. If it is set, Envoy gets the serving side.
 	Application string
+	// Whether the proxy is an ingress gateway.
+	IsGateway bool
 	// The sidecar's certificate, its key, and the certificates of its callers.
 	Certificate, Key, Trusted string
 	// Whether the mesh retries requests of rules without `retries`, as it does by default.
@@ -110,7 +112,12 @@ func (s *sidecar) envoy(t test.Failer, objects []config.Config) json.RawMessage 
 		options.Instances = append(options.Instances, s.instances(service)...)
 	}
 	istio := core.NewConfigGenTest(t, options)
+	kind := model.SidecarProxy
+	if s.IsGateway {
+		kind = model.Router
+	}
 	proxy := istio.SetupProxy(&model.Proxy{
+		Type:            kind,
 		ConfigNamespace: s.Namespace,
 		IPAddresses:     []string{s.Pod},
 		Labels:          s.Labels,

@@ -13,6 +13,8 @@ class Object(TypedDict):
 
     kind: str
     namespace: NotRequired[str]
+    # Only for an object that others refer to.
+    name: NotRequired[str]
     spec: Json
 
 
@@ -32,7 +34,7 @@ class Request(TypedDict):
 
 
 class Case(TypedDict):
-    # The namespace of the calling sidecar, or `server` for the sidecar in front of the application.
+    # The namespace of the calling sidecar, `server` for the sidecar in front of the application, or EDGE.
     side: str
     # The oldest comes first.
     objects: list[Object]
@@ -40,6 +42,8 @@ class Case(TypedDict):
 
 
 SERVER = "server"
+# The namespace of the ingress gateway.
+EDGE = "istio-system"
 
 
 def namespace_of(one: Object) -> str:
@@ -64,7 +68,7 @@ def documents(objects: list[Object]) -> list[Json]:
             "apiVersion": ("security" if "Auth" in one["kind"] else "networking") + ".istio.io/v1",
             "kind": one["kind"],
             "metadata": {
-                "name": f"object-{at}",
+                "name": one.get("name", f"object-{at}"),
                 "namespace": namespace_of(one),
                 "creationTimestamp": f"2026-01-{at + 1:02}T00:00:00Z",
             },

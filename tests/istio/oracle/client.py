@@ -46,6 +46,8 @@ class Way:
     settle: Callable[[], None] = lambda: None
     # Whether the response with these headers is followed by a copy for a mirror.
     is_mirrored: Callable[[dict[str, str]], bool] = lambda _: False
+    # 0: that of the request.
+    port: int = 0
 
 
 @dataclass
@@ -57,7 +59,7 @@ class Response:
 
 
 def connect(way: Way, request: Request) -> socket.socket:
-    connection = socket.create_connection((way.address, address_of(request)[1]), world.DEADLINE_SECONDS)
+    connection = socket.create_connection((way.address, way.port or address_of(request)[1]), world.DEADLINE_SECONDS)
     return way.tls.wrap_socket(connection) if way.tls else connection
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from . import readings
-from .case import SERVER, Json, Object, Outcome, Request, address_of, namespace_of
+from .case import EDGE, SERVER, Json, Object, Outcome, Request, address_of, namespace_of
 from .istio import Answer, Istio, Question
 
 # A status of gRPC.
@@ -142,7 +142,7 @@ APPLIED_WITH_WARNING = "some objects that Istio refuses"
 
 # Those about objects that only Istio accepts, each with the problem that Tombolo reports.
 REFUSED = {
-    "`remote.ip`, `connection.sni` and `:path` in `when`": r"key 'connection\.sni' is not known",
+    "`connection.sni` and `:path` in `when`": r"key 'connection\.sni' is not known",
     "the `redirectCode` 300, 304 to 306, and above 308": r"redirectCode is (300|30[4-69]|3[1-9]\d);",
 }
 
@@ -176,6 +176,8 @@ def expectation(istio: Istio, question: Question, request: Request, answer: Answ
             names += [name] * (not Expectation(before.outcomes, []).is_met_by(answer.outcomes))
     outcomes = answer.outcomes
     for name, correct in ANSWERS.items():
+        if question.side == EDGE and correct is path_as_written:
+            continue
         if (corrected := [correct(answer, request, outcome) for outcome in outcomes]) != outcomes:
             outcomes = corrected
             names.append(name)

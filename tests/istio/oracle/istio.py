@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from . import client, world
-from .case import SERVER, Json, Object, Outcome, Request, address_of, documents, has_state
+from .case import EDGE, SERVER, Json, Object, Outcome, Request, address_of, documents, has_state
 
 # The serving Envoy listens here, because Tombolo's sidecar has the address of the pod.
 INBOUND = "127.12.0.1"
@@ -94,13 +94,14 @@ class Istio:
         """Starts a new Envoy with listeners for `requests`."""
         self.stop_envoy()
         self.listening = {address(question, request) for request in requests}
-        serves = question.side == SERVER
+        serves, is_gateway = question.side == SERVER, question.side == EDGE
         namespace = world.VAULT.namespace if serves else question.side
         sidecar = {
             "services": world.services(),
             "slices": world.slices(0),
             "namespace": namespace,
-            "labels": {"app": world.ACCOUNTS[namespace], "version": world.VERSION},
+            "labels": world.EDGE_LABELS if is_gateway else {"app": world.ACCOUNTS[namespace], "version": world.VERSION},
+            "isGateway": is_gateway,
             "pod": world.VAULT_SIDECAR if serves else CALLER,
             "listen": [f"{host}:{port}" for host, port in self.listening],
             "application": world.VAULT_APPLICATION if serves else "",
@@ -148,6 +149,7 @@ class Istio:
             self.callers[caller] if caller else None,
             settle,
             lambda headers: "mirror" in matched(question, headers)[0],
+            address(question, request)[1],
         )
         observed = [client.observe(way, request) for _ in range(client.repetitions(request))]
         if has_state(request):
@@ -159,6 +161,8 @@ class Istio:
 
 
 def address(question: Question, request: Request) -> tuple[str, int]:
+    if question.side == EDGE:
+        return INBOUND, world.EDGE_PORT
     name, port = address_of(request)
     return INBOUND if question.side == SERVER else world.service_named(name).cluster_ip, port
 

@@ -1,4 +1,4 @@
-"""A local cluster of Tombolo with two sidecars."""
+"""A local cluster of Tombolo with two sidecars and an edge."""
 
 import json
 import re
@@ -10,15 +10,18 @@ from pathlib import Path
 
 from . import client, world
 from .backends import NOTES
-from .case import SERVER, Case, Json, Object, Outcome, Request, address_of, documents, has_state
+from .case import EDGE, SERVER, Case, Json, Object, Outcome, Request, address_of, documents, has_state
 
 ADMINS = {"staff": "127.11.0.3:7442", "library": "127.11.0.4:7442"}
+# The first address of its range.
+EDGE_ADDRESS = "127.11.48.1"
 
 CONFIGURATION = f"""
 cluster = "east"
 agent = {{ manifests = "manifests", vip_range = "127.11.64.0/20", admin = "127.11.0.1:7412" }}
 gateway = {{ listen = "127.11.0.2:7443", admin = "127.11.0.2:7422" }}
 dns = {{ listen = "127.11.0.10:5353", admin = "127.11.0.10:7432" }}
+edge = {{ range = "127.11.48.0/24", admin = "127.11.0.9:7462" }}
 
 [[sidecar]]
 namespace = "staff"
@@ -99,12 +102,33 @@ class Tombolo:
         # In the caller's namespace, it comes before all routes of the case.
         spec = {"hosts": [world.MARKER.host], "http": [rule]}
         markers: list[Object] = [{"kind": "VirtualService", "namespace": own, "spec": spec} for own in ADMINS]
+        markers += self.markers_of_edge(mark) if case["side"] == EDGE else []
         policies = documents([*case["objects"], *markers])
         self.write(
             self.manifests / "all.yaml", [*world.services(), *exports(), *world.slices(self.generation), *policies]
         )
         for namespace in ADMINS:
             world.wait_until(f"the sidecar of {namespace} has the case", lambda: self.has_loaded(namespace))
+        if case["side"] == EDGE:
+            world.wait_until("the edge has the case", self.has_edge_loaded)
+
+    def markers_of_edge(self, mark: Json) -> list[Object]:
+        """The edge reads routes from the manifests, and gets subsets from the agent. This route needs both."""
+        subset = f"load-{self.loads}"
+        server = {"port": {"number": 9090, "name": "marker", "protocol": "HTTP"}, "hosts": ["*"]}
+        rule = {"route": [{"destination": {"host": world.MARKER.host, "subset": subset}}], **mark}
+        specs: dict[str, Json] = {
+            "Gateway": {"selector": world.EDGE_LABELS, "servers": [server]},
+            "VirtualService": {"hosts": ["*"], "gateways": ["marker"], "http": [rule]},
+            "DestinationRule": {"host": world.MARKER.host, "subsets": [{"name": subset}]},
+        }
+        return [{"kind": kind, "namespace": "oracle", "name": "marker", "spec": spec} for kind, spec in specs.items()]
+
+    def has_edge_loaded(self) -> bool:
+        if not all(client.is_listening(EDGE_ADDRESS, port) for port in (9090, world.EDGE_PORT)):
+            return False
+        response = client.send(client.Way(EDGE_ADDRESS), {"to": "marker:9090"}, next(client.IDS))
+        return response.status == 200 and ("x-load", str(self.loads)) in response.headers
 
     def has_loaded(self, namespace: str) -> bool:
         if any((namespace, service.name) not in self.listeners for service in world.SERVICES):
@@ -122,8 +146,11 @@ class Tombolo:
 
     def observe(self, side: str, request: Request, is_mirrored: bool) -> list[Outcome]:
         caller = request.get("caller") if side == SERVER else side
-        address = self.listeners[caller, address_of(request)[0]] if caller else world.VAULT_SIDECAR
-        way = client.Way(address, is_mirrored=lambda _: is_mirrored)
+        if side == EDGE:
+            address, port = EDGE_ADDRESS, world.EDGE_PORT
+        else:
+            address, port = self.listeners[caller, address_of(request)[0]] if caller else world.VAULT_SIDECAR, 0
+        way = client.Way(address, is_mirrored=lambda _: is_mirrored, port=port)
         outcomes = [client.observe(way, request)[0] for _ in range(client.repetitions(request))]
         time.sleep(SECONDS_PER_RETRY * sum(int(outcome.get("tries", 1)) - 1 for outcome in outcomes))
         return outcomes

@@ -64,6 +64,10 @@ VAULT_APPLICATION = "127.11.2.2"
 ACCOUNTS = {"staff": "desk", "library": "vault"}
 VERSION = "v1"
 
+# The ingress gateway. All its requests go to one port, whatever their host says.
+EDGE_LABELS = {"istio": "ingressgateway"}
+EDGE_PORT = 8000
+
 
 def service_named(name: str) -> Service:
     return next(service for service in SERVICES if service.name == name)

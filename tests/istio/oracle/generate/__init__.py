@@ -1,7 +1,7 @@
 """Generates cases. They seek corners, so their figures say nothing about real traffic."""
 
 from ..case import Case
-from . import access, calls, routes, settings, streams
+from . import access, calls, gateways, routes, settings, streams
 from .dice import Dice
 
 SUBJECTS = {
@@ -13,6 +13,7 @@ SUBJECTS = {
     settings.ejection: 5,
     settings.connections: 2,
     streams.case: 8,
+    gateways.case: 15,
 }
 
 
