@@ -11,6 +11,7 @@ use super::site::{MANIFESTS, PROXY, Site};
 use super::{address, https};
 use crate::AKS;
 use crate::client::{LIMIT, assert_answer, curl};
+use crate::shop::policy;
 
 const CLIENT: &str = "192.0.2.1";
 
@@ -56,15 +57,22 @@ fn policies_of_gateways_and_routes_decide_by_the_address_of_the_client() {
     an_authorizer_decides(&site);
     rates_are_limited(&site);
 
-    for (mistake, path) in [
-        ("  http: {back", "/login"),
-        ("  rules: [{addresses: [192", "/office"),
+    for (route, mistake) in [
+        (
+            "login",
+            "action: Ask, authorizer: {address: 'site:8098', htp: {}}, rules: [{}]",
+        ),
+        ("office", "action: Deny, rules: [{adresses: [10.0.0.0/8]}]"),
     ] {
-        site.apply(&MANIFESTS.replace(mistake, &mistake.replace(':', "s:")));
+        let call = |path: &str| site.call(CLIENT, path, &["-b", "session=ann"]).status;
+        assert_eq!(call(&format!("/{route}")), 200);
+        // The last valid version of a policy stays in use, so this one is new.
+        let spec = format!("{{targetRefs: [{{kind: HTTPRoute, name: {route}}}], {mistake}}}");
+        site.apply(&format!("{MANIFESTS}---\n{}", policy("AccessPolicy", &spec)));
         eventually(LIMIT, "the broken policy denies", || {
-            site.call(CLIENT, path, &["-b", "session=ann"]).status == 403
+            call(&format!("/{route}")) == 403
         });
-        assert_eq!(site.call(CLIENT, "/", &[]).status, 200, "other routes go on");
+        assert_eq!(call("/"), 200, "other routes go on");
     }
     assert_eq!(
         site.call(CLIENT, "/limited", &[]).status,
