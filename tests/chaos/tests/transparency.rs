@@ -1,7 +1,7 @@
-//! A sidecar must not harm the application. The reference is a direct connection between the same client and server.
+//! A sidecar or the edge must not harm the application. The reference is a direct connection between the same client and server.
 //!
 //! - [`script`] makes a script from a seed, and [`play`] runs it over [`channel`]s.
-//! - [`lab`] has the four ways from client to server.
+//! - [`lab`] has the ways from client to server.
 //! - [`cases`] has single situations that need a policy, several endpoints or unusual bytes.
 
 mod cases;
@@ -28,16 +28,27 @@ const SEEDS: Range<u64> = 0..100;
 
 #[test]
 fn client_and_server_see_the_same_with_and_without_sidecars() {
+    compare_ways(&[Way::Direct, Way::One, Way::Pair, Way::Far]);
+}
+
+#[test]
+fn client_and_server_see_the_same_through_the_edge() {
+    compare_ways(&[Way::Direct, Way::Edge]);
+}
+
+/// The first way is the reference.
+fn compare_ways(ways: &[Way]) {
     let seeds = env::var("TOMBOLO_SEEDS").map_or(SEEDS, |text| {
         let (first, end) = text.split_once("..").expect("TOMBOLO_SEEDS is FIRST..END");
         first.parse().expect("a number")..end.parse().expect("a number")
     });
     let mut lab = Lab::new();
-    let lanes = [(); LANES].map(|()| Way::ALL.map(|way| lab.service(way, "http", 1)));
+    let lanes: [Vec<Service>; LANES] =
+        [(); LANES].map(|()| ways.iter().map(|way| lab.service(*way, "http", 1)).collect());
     let lab = lab.start();
-    let lane = |(number, services)| run(&lab, services, seeds.clone().skip(number).step_by(LANES));
+    let lane = |number: usize| run(&lab, &lanes[number], seeds.clone().skip(number).step_by(LANES));
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
-    let differences = runtime.block_on(join_all(lanes.iter().enumerate().map(lane)));
+    let differences = runtime.block_on(join_all((0..LANES).map(lane)));
     let differences: Vec<String> = differences.into_iter().filter_map(Result::err).collect();
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
 }
@@ -45,25 +56,29 @@ fn client_and_server_see_the_same_with_and_without_sidecars() {
 /// Plays each script on all ways. Stops at the first difference.
 async fn run(
     lab: &lab::Running,
-    services: &[Service; 4],
+    services: &[Service],
     seeds: impl Iterator<Item = u64>,
 ) -> Result<(), String> {
     for seed in seeds {
         let script = Arc::new(Script::new(seed));
-        let play = |service: &Service| play(Arc::clone(&script), lab.address(service), service.servers[0]);
+        let play = |service: &Service| play(Arc::clone(&script), lab.addresses(service), service.servers[0]);
         let journals = join_all(services.iter().map(play)).await;
-        for (way, journal) in Way::ALL.iter().zip(&journals) {
-            compare(&script, &journals[0], journal)
+        for (Service { way, .. }, journal) in services.iter().zip(&journals) {
+            compare(&script, &journals[0], journal, *way)
                 .map_err(|found| format!("seed {seed}, {way:?}: {found}"))?;
         }
     }
     Ok(())
 }
 
-fn compare(script: &Script, direct: &Journal, found: &Journal) -> Result<(), String> {
+fn compare(script: &Script, direct: &Journal, found: &Journal, way: Way) -> Result<(), String> {
     for call in script.calls() {
         let (direct, found) = (&direct[&call.id], &found[&call.id]);
-        if direct != found || found.is_stuck() {
+        let is_same = match way {
+            Way::Edge => direct.without_changes_of_edge() == found.without_changes_of_edge(),
+            _ => direct == found,
+        };
+        if !is_same || found.is_stuck() {
             return Err(format!("{call:?}\ndirectly: {direct:#?}\nhere: {found:#?}"));
         }
     }

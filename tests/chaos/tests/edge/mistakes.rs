@@ -40,7 +40,7 @@ fn streams_and_websockets_outlast_pauses_and_changes() {
     wait_for(403, site.edge, "/bureau", &[]);
     an_expired_certificate_is_served(&site);
     grpc_and_http_share_a_port(&site);
-    // The pause itself is what is tested.
+    #[expect(clippy::disallowed_methods, reason = "the pause is what is tested")]
     thread::sleep(LONG_PAUSE.saturating_sub(paused.elapsed()));
     for (client, mut backend) in open {
         backend.write_all(b"second").expect("written");

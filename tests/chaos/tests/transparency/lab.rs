@@ -1,4 +1,4 @@
-//! Two clusters, and services that a client in the first one reaches in four ways.
+//! Two clusters, and services that a client in the first one reaches in several ways.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -13,6 +13,9 @@ use tombolo_test_support::{Clusterset, eventually, within};
 /// The clusters, with the second byte of their addresses.
 const CLUSTERS: [(&str, u8); 2] = [("near", 11), ("far", 12)];
 
+/// The port of a Gateway for HTTP/2 is so much above the one for HTTP/1.
+const HTTP2_OFFSET: u16 = 1_000;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is between client and server.
@@ -25,10 +28,8 @@ pub(super) enum Way {
     Pair,
     /// Two sidecars in two clusters.
     Far,
-}
-
-impl Way {
-    pub(super) const ALL: [Self; 4] = [Self::Direct, Self::One, Self::Pair, Self::Far];
+    /// The edge.
+    Edge,
 }
 
 #[derive(Debug, Clone)]
@@ -82,7 +83,7 @@ impl Lab {
             way,
             servers: at(11, 1),
             endpoints: match way {
-                Way::Direct | Way::One => at(11, 1),
+                Way::Direct | Way::One | Way::Edge => at(11, 1),
                 Way::Pair => at(11, 2),
                 Way::Far => at(12, 2),
             },
@@ -95,7 +96,7 @@ impl Lab {
             .map(|(at, one)| json!({ "addresses": [one.ip()], "zone": format!("zone-{at}") }))
             .collect();
         let export = match way {
-            Way::Direct | Way::One => json!({}),
+            Way::Direct | Way::One | Way::Edge => json!({}),
             Way::Pair | Way::Far => json!({ "exportedAnnotations": { "tombolo.io/mtls": "required" } }),
         };
         self.objects[usize::from(way == Way::Far)].extend([
@@ -107,6 +108,9 @@ impl Lab {
                 "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
             }),
         ]);
+        if way == Way::Edge {
+            self.objects[0].extend(gateway(name, port));
+        }
         self.services.push(service.clone());
         service
     }
@@ -134,7 +138,13 @@ impl Lab {
         }
         let (addresses, _) = within(TIMEOUT, "all services are imported", || {
             let imports = clusterset.json(&["get", "imports"]);
-            let address = |service: &Service| Some((service.name.clone(), address(&imports, service)?));
+            let has_edge = self.services.iter().any(|service| service.way == Way::Edge);
+            let gateways = match has_edge {
+                true => clusterset.json(&["get", "gateways"]),
+                false => Value::Null,
+            };
+            let address =
+                |service: &Service| Some((service.name.clone(), address(&imports, &gateways, service)?));
             let found: Option<BTreeMap<_, _>> = self.services.iter().map(address).collect();
             found.ok_or_else(|| imports.to_string())
         });
@@ -160,6 +170,9 @@ impl Lab {
             dns = {{ listen = "127.{net}.0.10:5353", admin = "127.{net}.0.10:7432" }}
             "#
         );
+        if self.services.iter().any(|service| service.way == Way::Edge) {
+            text += &format!("edge = {{ range = '127.{net}.48.0/24', admin = '127.{net}.0.9:7462' }}\n");
+        }
         for (account, range, admin) in [("client", 80, 3), ("server", 96, 4)] {
             text += &format!(
                 "[[sidecar]]\nnamespace = 'shop'\nservice_account = '{account}'\n\
@@ -176,10 +189,48 @@ impl Lab {
     }
 }
 
+/// A Gateway for a service. Its first listener keeps HTTP/1, and the next one HTTP/2, so that the server sees the version of the client.
+fn gateway(name: &str, port: u16) -> [Value; 3] {
+    const API: &str = "gateway.networking.k8s.io/v1";
+    let listener = |name: &str, port: u16| json!({ "name": name, "protocol": "HTTP", "port": port });
+    let listeners = [listener("one", port), listener("two", port + HTTP2_OFFSET)];
+    let route = |kind: &str, section: &str| {
+        let rules = json!([{ "backendRefs": [{ "name": name, "port": port }] }]);
+        object(
+            API,
+            kind,
+            name,
+            &json!({ "parentRefs": [{ "name": name, "sectionName": section }], "rules": rules }),
+        )
+    };
+    [
+        object(
+            API,
+            "Gateway",
+            name,
+            &json!({ "gatewayClassName": "tombolo", "listeners": listeners }),
+        ),
+        route("HTTPRoute", "one"),
+        route("GRPCRoute", "two"),
+    ]
+}
+
 /// Where a client calls `service`. Its sidecar has the place of the clusterset IP in its own range.
-fn address(imports: &Value, service: &Service) -> Option<SocketAddr> {
+fn address(imports: &Value, gateways: &Value, service: &Service) -> Option<SocketAddr> {
     if service.way == Way::Direct {
         return Some(service.servers[0]);
+    }
+    if service.way == Way::Edge {
+        let gateway = gateways["items"]
+            .as_array()?
+            .iter()
+            .find(|one| one["name"] == service.name)?;
+        let is_ready = gateway["problems"].as_array()?.is_empty();
+        return gateway["listeners"][0]["address"]
+            .as_str()
+            .filter(|_| is_ready)?
+            .parse()
+            .ok();
     }
     let is_it =
         |item: &&Value| item["seen_from"] == "near" && item["service"] == format!("shop/{}", service.name);
@@ -192,6 +243,13 @@ impl Running {
     /// Where a client calls `service`.
     pub(super) fn address(&self, service: &Service) -> SocketAddr {
         self.addresses[&service.name]
+    }
+
+    /// Where clients of HTTP/1 and of HTTP/2 call `service`.
+    pub(super) fn addresses(&self, service: &Service) -> [SocketAddr; 2] {
+        let first = self.address(service);
+        let offset = if service.way == Way::Edge { HTTP2_OFFSET } else { 0 };
+        [first, SocketAddr::new(first.ip(), first.port() + offset)]
     }
 
     /// What `explain request` says about a call to `service`.

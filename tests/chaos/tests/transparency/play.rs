@@ -41,12 +41,24 @@ pub(super) type Journal = BTreeMap<usize, Notes>;
 pub(super) struct Notes {
     client: Vec<String>,
     server: Vec<String>,
+    /// The headers `X-Forwarded-*` of the request.
+    forwarding: Fields,
     has_ended: bool,
 }
 
 impl Notes {
     pub(super) fn is_stuck(&self) -> bool {
         !self.has_ended
+    }
+
+    /// The notes without what the edge changes of a request: it normalises the path, and writes the scheme and the headers `X-Forwarded-*`.
+    pub(super) fn without_changes_of_edge(&self) -> Self {
+        let mut notes = self.clone();
+        if let Some(head) = notes.server.first_mut() {
+            *head = head.replace("//../x", "/x").replace("https://", "http://");
+        }
+        notes.forwarding.clear();
+        notes
     }
 }
 
@@ -84,8 +96,8 @@ impl Stage {
     }
 }
 
-/// Plays `script` with a server at `listen`, which clients reach at `address`.
-pub(super) async fn play(script: Arc<Script>, address: SocketAddr, listen: SocketAddr) -> Journal {
+/// Plays `script` with a server at `listen`, which clients of HTTP/1 and of HTTP/2 reach at `addresses`.
+pub(super) async fn play(script: Arc<Script>, addresses: [SocketAddr; 2], listen: SocketAddr) -> Journal {
     let stage = Arc::new(Stage {
         journal: Mutex::new(script.calls().map(|call| (call.id, Notes::default())).collect()),
         cues: watch::Sender::default(),
@@ -95,7 +107,7 @@ pub(super) async fn play(script: Arc<Script>, address: SocketAddr, listen: Socke
         .script
         .clients
         .iter()
-        .map(|is_http2| Client::new(address, *is_http2))
+        .map(|is_http2| Client::new(addresses[usize::from(*is_http2)], *is_http2))
         .collect();
     for act in &stage.script.acts {
         let server = Server::start(&stage, listen);

@@ -111,7 +111,7 @@ async fn http2(stage: &Stage, stream: TcpStream) -> Result<(), Break> {
 }
 
 /// `user` has logged in over this connection.
-async fn serve(stage: &Stage, mut channel: Channel<'_>, request: Head, user: Option<String>) {
+async fn serve(stage: &Stage, mut channel: Channel<'_>, mut request: Head, user: Option<String>) {
     let id = request.line.split('/').nth(1).and_then(|id| id.parse().ok());
     let Some(call) = stage.script.calls().find(|call| Some(call.id) == id) else {
         let sent = channel
@@ -120,6 +120,13 @@ async fn serve(stage: &Stage, mut channel: Channel<'_>, request: Head, user: Opt
         return sent.expect("the client waits for the answer to its ping");
     };
     let note = |text: String| stage.note(call, |notes| notes.server.push(text));
+    let is_forwarding = |name: &str| {
+        ["for", "proto", "host"]
+            .iter()
+            .any(|own| name.eq_ignore_ascii_case(&format!("x-forwarded-{own}")))
+    };
+    let forwarding = request.fields.extract_if(.., |(name, _)| is_forwarding(name));
+    stage.note(call, |notes| notes.forwarding = forwarding.collect());
     note(format!("{}, user: {user:?}", describe(&request)));
     match (exchange(stage, &mut channel, call).await, call.plot) {
         (Ok(()), _) => {}
