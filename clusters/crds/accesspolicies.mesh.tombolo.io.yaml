@@ -54,6 +54,20 @@ spec:
                     - Deny
                     - Allow
                     type: string
+                  http:
+                    properties:
+                      backendHeaders:
+                        items:
+                          type: string
+                        type: array
+                      path:
+                        minLength: 1
+                        type: string
+                      responseHeaders:
+                        items:
+                          type: string
+                        type: array
+                    type: object
                   timeout:
                     type: string
                 type: object
@@ -73,6 +87,10 @@ spec:
               rules:
                 items:
                   properties:
+                    addresses:
+                      items:
+                        type: string
+                      type: array
                     claims:
                       items:
                         properties:
@@ -118,6 +136,10 @@ spec:
                       items:
                         type: string
                       type: array
+                    notAddresses:
+                      items:
+                        type: string
+                      type: array
                     paths:
                       items:
                         type: string
@@ -137,6 +159,10 @@ spec:
                     kind:
                       enum:
                       - Service
+                      - Gateway
+                      - HTTPRoute
+                      - GRPCRoute
+                      - VirtualService
                       type: string
                     name:
                       minLength: 1

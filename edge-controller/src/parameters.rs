@@ -1,13 +1,14 @@
 //! The settings of a Gateway's pods and Service. They are in a ConfigMap that the Gateway or its class names.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tombolo_traffic::edge::Name;
 use tombolo_traffic::edge::review::Fault;
+use tombolo_traffic::edge::{Name, Settings};
 
 use crate::objects::Objects;
 
@@ -24,7 +25,10 @@ pub(crate) struct Parameters {
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) service: Service,
-    pub(crate) trusted_proxies: Vec<IpNet>,
+    trusted_proxies: Vec<IpNet>,
+    proxy_protocol: bool,
+    gzip: bool,
+    send_timeout_seconds: Option<NonZeroU16>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -56,6 +60,16 @@ pub(crate) enum TrafficPolicy {
 }
 
 impl Parameters {
+    /// Those that the edge itself applies.
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            trusted_proxies: self.trusted_proxies.clone(),
+            proxy_protocol: self.proxy_protocol,
+            gzip: self.gzip,
+            send_timeout_seconds: self.send_timeout_seconds,
+        }
+    }
+
     /// Reads the ConfigMap that `reference` names, and adds it to `wanted`. The reference of a Gateway means its own `namespace`.
     pub(crate) fn read(
         reference: &Value,

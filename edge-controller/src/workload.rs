@@ -158,7 +158,7 @@ fn pod(served: &Served, parameters: &Parameters, template: &Template, selector: 
     let launch = Launch {
         controller: format!("{EDGE_CONTROLLER}.{}.svc:{PORT}", config.namespace),
         certificate: template.certificate.clone(),
-        trusted_proxies: parameters.trusted_proxies.clone(),
+        settings: parameters.settings(),
     };
     let mut env = pod_variables();
     env.push(json!({ "name": LAUNCH_VARIABLE, "value": json!(launch).to_string() }));

@@ -17,6 +17,7 @@ pub mod report;
 pub mod review;
 mod route;
 mod secret;
+mod settings;
 mod strays;
 
 use std::cmp::Reverse;
@@ -35,6 +36,7 @@ pub use self::names::{CONTROLLER, fingerprint, short_name};
 use self::references::Index;
 use self::review::{Fault, Review};
 pub use self::secret::{Authorities, KeyPair};
+pub use self::settings::Settings;
 pub use self::strays::strays;
 use crate::decide::{Availability, drawn};
 use crate::kinds::Entry;

@@ -30,6 +30,10 @@ const END_TO_END_MARK: &str = "mesh.tombolo.io/end-to-end";
 /// Holds `egress` of an encoded AccessPolicy, as JSON. Earlier sidecars would deny all calls because of a field that they do not know.
 const EGRESS_MARK: &str = "mesh.tombolo.io/egress";
 
+/// The field of an encoded object that has a policy for the edge. The object around it is empty, and so has no effect on sidecars that do
+/// not know such targets. After [`RELEASE_3`], they would deny all calls in the namespace of an access policy.
+const FOR_EDGE: &str = "edge";
+
 /// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
 
@@ -232,6 +236,14 @@ impl Object {
                 annotations.extend(egress.map(|mode| (EGRESS_MARK.to_owned(), mode.to_string().into())));
             }
         }
+        if self.is_for_edge() {
+            document = json!({
+                "apiVersion": format!("{}/{}", kind.group(), kind.versions()[0]),
+                "kind": kind.as_str(),
+                "metadata": { "name": &**name, "namespace": namespace.as_str() },
+                FOR_EDGE: document,
+            });
+        }
         document.to_string()
     }
 
@@ -240,6 +252,9 @@ impl Object {
     #[must_use]
     pub fn decode(document: &str, created_ms: u64) -> Option<Self> {
         let mut document: Value = serde_json::from_str(document).ok()?;
+        if let Some(inner) = document.get_mut(FOR_EDGE) {
+            document = inner.take();
+        }
         let annotations = document
             .pointer_mut("/metadata/annotations")
             .and_then(Value::as_object_mut);

@@ -71,24 +71,26 @@ pub enum Presence {
 /// Tombolo's definitions of Istio's kinds. They accept all fields, because the agent checks them.
 #[must_use]
 pub fn definitions() -> Vec<Object> {
-    KINDS.map(|(kind, short)| definition(kind, short)).into()
+    let of_agent = KINDS.map(|(kind, short)| definition(kind, (kind.as_str(), plural(kind)), short));
+    // Only the edge reads this kind.
+    let gateway = definition(Kind::VirtualService, ("Gateway", "gateways"), &["gw"]);
+    of_agent.into_iter().chain([gateway]).collect()
 }
 
 /// Each of [`definitions`], and what a cluster with the CRDs `found` has of it.
 #[must_use]
 pub fn presence(found: &[CustomResourceDefinition]) -> Vec<(Object, Presence)> {
-    let of = |(kind, short)| {
-        let own = definition(kind, short);
+    let of = |own: Object| {
         let mut found = found.iter();
         let presence = match found.find(|found| found.metadata.name.as_ref() == Some(&own.name)) {
             None => Presence::Absent,
             Some(found) if is_unchanged(found, &own) => Presence::Own,
-            Some(found) if serves(found, kind.versions()[0]) => Presence::Foreign,
+            Some(found) if serves(found, &own.value["spec"]["versions"][0]["name"]) => Presence::Foreign,
             Some(_) => Presence::TooOld,
         };
         (own, presence)
     };
-    KINDS.map(of).into()
+    definitions().into_iter().map(of).collect()
 }
 
 /// The label alone proves nothing: it remains when Istio is installed over a definition of Tombolo.
@@ -97,13 +99,14 @@ fn is_unchanged(found: &CustomResourceDefinition, own: &Object) -> bool {
     part_of.is_some_and(|name| name == NAME) && json!(found.spec.versions) == own.value["spec"]["versions"]
 }
 
-fn serves(definition: &CustomResourceDefinition, wanted: &str) -> bool {
+fn serves(definition: &CustomResourceDefinition, wanted: &Value) -> bool {
     let mut versions = definition.spec.versions.iter();
-    versions.any(|version| version.served && version.name == wanted)
+    versions.any(|version| version.served && *wanted == version.name)
 }
 
-fn definition(kind: Kind, short_names: &[&str]) -> Object {
-    let (group, plural, kind_name) = (kind.group(), plural(kind), kind.as_str());
+/// The definition has the group and the versions of `kind`.
+fn definition(kind: Kind, (kind_name, plural): (&str, &str), short_names: &[&str]) -> Object {
+    let group = kind.group();
     let any = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
     let versions = kind.versions().iter().enumerate().map(|(at, version)| {
         json!({

@@ -16,6 +16,7 @@ use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::workload::Workload;
 use tombolo_proxy::edge::Edge;
+use tombolo_traffic::edge::Settings;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity};
 use tombolo_wire::local::{DrillFeed, LinksFeed, SnapshotFeed};
 
@@ -98,7 +99,15 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     );
     let counts = Arc::clone(&core.proxy.upstream).report_drains(agent);
     core.supervisor.companion("drain reports", infallible(counts));
-    let edge = Edge::new(Arc::clone(&core.proxy), section.trusted_proxies);
+    let edge = Edge::new(
+        Arc::clone(&core.proxy),
+        Settings {
+            trusted_proxies: section.trusted_proxies,
+            proxy_protocol: section.proxy_protocol,
+            gzip: section.gzip,
+            send_timeout_seconds: section.send_timeout_seconds,
+        },
+    );
     let task = GatewayTask::new(edge, Placement::Range(addresses, file), snapshots, reports);
     core.supervisor
         .essential("gateways", task.run(documents, is_serving, shutdown, seams));

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::Settings;
 use super::document::{Document, Name};
 
 /// The port of the controller.
@@ -40,8 +41,8 @@ pub struct Launch {
     pub controller: String,
     /// Its certificate, as PEM. The edge trusts no other one.
     pub certificate: String,
-    /// Proxies whose forwarding headers are believed.
-    pub trusted_proxies: Vec<ipnet::IpNet>,
+    /// How it treats its clients.
+    pub settings: Settings,
 }
 
 /// The first message of an edge.

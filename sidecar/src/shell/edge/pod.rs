@@ -63,7 +63,7 @@ async fn serve(launch: Launch, seams: Seams, shutdown: Shutdown) -> Result<(), E
         let documents = feeds.borrow_and_update().as_ref()?.documents.clone();
         Some((documents, feeds))
     });
-    let edge = Edge::new(Arc::clone(&member.core.proxy), launch.trusted_proxies);
+    let edge = Edge::new(Arc::clone(&member.core.proxy), launch.settings);
     let task = GatewayTask::new(
         edge,
         Placement::Pod(config.any_address()),
