@@ -188,7 +188,7 @@ async fn explain(target: &Target, args: Explain) -> Result<()> {
         Explain {
             command: Some(ExplainCommand::Request(request)),
             ..
-        } => explain::request::run(target, request).await,
+        } => explain::request::run(target, *request).await,
         Explain {
             command: Some(ExplainCommand::Pod(pod)),
             ..
