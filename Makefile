@@ -159,7 +159,7 @@ api-servers: control-planes ## The installation and the agent against real API s
 
 .PHONY: clusters
 clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, and the conformance suites of the MCS API and Gateway API; needs root
-	cargo test --workspace --locked --test flat --test mesh_api --test mesh -- --test-threads=1 --nocapture
+	cargo test --workspace --locked --test flat --test mesh_api --test edge_api --test mesh -- --test-threads=1 --nocapture
 
 .PHONY: chaos
 chaos: build ## Stories of failure in network namespaces, under traffic: those of every change; see docs/chaos.md; needs root

@@ -6,6 +6,7 @@
 //! - Pure: [`backends`] (the endpoints of a service port in tiers), [`endpoints`] (the balancer), `load`.
 //! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts outside the clusterset.
 
+mod alt_names;
 pub(crate) mod app_protocol;
 pub(crate) mod backend_tls;
 pub mod backends;

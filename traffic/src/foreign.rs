@@ -39,7 +39,7 @@ pub fn loss(api_version: &str, kind: &str, spec: &Value) -> Option<Loss> {
     Some(match (group(api_version), kind) {
         ("networking.istio.io" | "gateway.networking.k8s.io", "Gateway") => behaviour(
             "sidecars only route calls between services",
-            "keep the ingress that reads it",
+            "install the edge with --edge, or keep the ingress that reads it",
         ),
         ("networking.istio.io", "EnvoyFilter") => envoy_filter(&spec["configPatches"].to_string()),
         ("extensions.istio.io", _) if matches!(spec["phase"].as_str(), Some("AUTHN" | "AUTHZ")) => {

@@ -392,6 +392,14 @@ pub const INSTALLER: &[Permission] = &[
     },
     Permission {
         scope: Scope::Cluster,
+        group: "networking.istio.io",
+        resources: &["gateways"],
+        names: &[],
+        verbs: &["list"],
+        why: "`leave --purge` keeps this definition while it is in use",
+    },
+    Permission {
+        scope: Scope::Cluster,
         group: "networking.k8s.io",
         resources: &["servicecidrs"],
         names: &[],

@@ -9,7 +9,7 @@ mod error;
 mod own;
 mod private_tls;
 mod shared;
-mod tls;
+pub(super) mod tls;
 mod tunnel;
 
 use std::collections::BTreeMap;

@@ -5,12 +5,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use tombolo_clusterset::Namespace;
+use tombolo_clusterset::snapshot::Interest;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 use tombolo_proxy::outbound::Outbound;
 use tombolo_tunnel::Endpoint;
-use tombolo_wire::local::{DrillFeed, RunningDrill, SnapshotFeed};
+use tombolo_wire::local::{AgentConnection, DrillFeed, RunningDrill, SnapshotFeed};
+
+/// The drills for an edge. It injects HTTP faults, but must not be the one that sends their requests. So it names only Tombolo's own
+/// namespace, which exports nothing.
+pub(super) fn of_edge(agent: &AgentConnection, seams: &Seams) -> DrillFeed {
+    let interest = Interest {
+        namespaces: Namespace::parse("tombolo-system").into_iter().collect(),
+        ..Interest::default()
+    };
+    DrillFeed::with_http_faults(agent, &interest, seams.clone())
+}
 
 /// Applies the current drill until the process ends.
 pub(super) async fn apply(

@@ -18,12 +18,12 @@ use tombolo_observability::workload::Workload;
 use tombolo_proxy::edge::Edge;
 use tombolo_traffic::edge::Settings;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity};
-use tombolo_wire::local::{DrillFeed, LinksFeed, SnapshotFeed};
+use tombolo_wire::local::{LinksFeed, SnapshotFeed};
 
 use self::gateways::{Documents, GatewayTask};
 use super::core::{Core, Feeds, Setup};
 use super::run::{CACHE, Error};
-use super::tap;
+use super::{drills, tap};
 use crate::edge::{Addresses, Config, Placement};
 use crate::pools::Topology;
 
@@ -54,7 +54,7 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
     let feeds = Feeds {
         snapshots: snapshots.clone(),
         links: LinksFeed::start(&site.gateway_socket(), seams.clone()),
-        drills: DrillFeed::start(&agent, seams.clone()),
+        drills: drills::of_edge(&agent, &seams),
     };
     let (namespace, account) = (section.identity.namespace, section.identity.name);
     let subject = format!("ns/{namespace}/sa/{account}");

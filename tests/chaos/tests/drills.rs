@@ -200,6 +200,22 @@ fn http_faults_are_hidden_by_retries_or_ended_by_the_error_budget() {
     );
     assert_eq!(result["requests_failed"], fault["failed"], "{result}");
 
+    let edge = crate::edge::address(&clusterset, GKE, "shop", "http");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            http_fault(
+                &clusterset,
+                GKE,
+                &["--status", "418", "--share", "50%", "--error-budget", "100%"],
+            )
+        });
+        eventually(
+            crate::client::LIMIT,
+            "a client of the edge gets the error",
+            || crate::client::curl(edge, "/", &[]).status == 418,
+        );
+    });
+
     let slow = http_fault(&clusterset, GKE, &["--delay", "100ms", "--share", "50%"]);
     let result = slow.json();
     assert_eq!(

@@ -177,7 +177,7 @@ fn listener(clusterset: &Clusterset, cluster: &str, gateway: &str, name: &str) -
     found.unwrap_or_else(|| panic!("{gateway} has no listener {name}: {listing}"))
 }
 
-fn address(clusterset: &Clusterset, cluster: &str, gateway: &str, name: &str) -> SocketAddr {
+pub(crate) fn address(clusterset: &Clusterset, cluster: &str, gateway: &str, name: &str) -> SocketAddr {
     serde_json::from_value(listener(clusterset, cluster, gateway, name)["address"].take())
         .expect("an address")
 }

@@ -13,24 +13,46 @@ use tombolo_test_support::go::{Source, module};
 use crate::verdict::{ExpectedFailure, Outcome, Verdict};
 
 /// A part of the suite.
-#[derive(Debug, Clone, Copy)]
-struct Part {
-    /// A run with fewer tests is incomplete.
-    tests: usize,
-    /// The names of tests for meshes begin with `Mesh`.
-    is_for_meshes: bool,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    /// The tests for meshes.
+    Meshes,
+    /// The 129 tests of the five profiles for Gateways, and two that belong to none.
+    Gateways,
+    /// The core of the profile GATEWAY-HTTP. The suite skips the other tests.
+    HttpCore,
 }
 
-const MESHES: Part = Part {
-    tests: 22,
-    is_for_meshes: true,
-};
+impl Part {
+    /// A run with fewer tests is incomplete.
+    const fn tests(self) -> usize {
+        match self {
+            Self::Meshes => 22,
+            Self::Gateways => 131,
+            Self::HttpCore => 36,
+        }
+    }
 
-/// The 129 tests of the five profiles, and two that belong to none.
-const GATEWAYS: Part = Part {
-    tests: 131,
-    is_for_meshes: false,
-};
+    fn arguments(self) -> &'static [&'static str] {
+        match self {
+            // The tests for Gateways need this feature. All others run.
+            Self::Meshes => &[
+                "--conformance-profiles=MESH-HTTP,MESH-GRPC",
+                "--all-features",
+                "--exempt-features=Gateway",
+            ],
+            Self::Gateways => &[
+                "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP",
+                "--all-features",
+                "--exempt-features=Mesh",
+            ],
+            Self::HttpCore => &[
+                "--conformance-profiles=GATEWAY-HTTP",
+                "--supported-features=Gateway,HTTPRoute,ReferenceGrant",
+            ],
+        }
+    }
+}
 
 /// The backends of the tests for Gateways. All tags get the program of the suite's version.
 const BASIC_IMAGE: &str = "registry.k8s.io/gateway-api/echo-basic";
@@ -103,12 +125,13 @@ impl GatewayApiSuite {
         cluster.plane().run_kubectl(&apply).map(drop)
     }
 
-    /// Runs all tests for Gateways of the class `tombolo` in `cluster`, which is the current context of `kubeconfig`.
+    /// Runs a part of the tests for Gateways of the class `tombolo` in `cluster`, which is the current context of `kubeconfig`.
     ///
     /// # Errors
     /// If the suite cannot be started.
     pub fn run_for_gateways(
         &self,
+        part: Part,
         cluster: &Cluster,
         kubeconfig: &Path,
         version: &str,
@@ -118,17 +141,20 @@ impl GatewayApiSuite {
             .spare_address()
             .context("the cluster has no load balancers")?;
         let arguments = [
-            "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP",
             "--gateway-class=tombolo",
-            "--exempt-features=Mesh",
             &format!("--usable-address={usable}"),
             "--unusable-address=192.0.2.1",
             // The cluster has 16 addresses for Gateways.
             "--disable-parallel-tests",
         ];
         Ok(evaluate(
-            &self.run(kubeconfig, &arguments, version, folder)?,
-            GATEWAYS,
+            &self.run(
+                kubeconfig,
+                &[part.arguments(), &arguments].concat(),
+                version,
+                folder,
+            )?,
+            part,
             &[],
         ))
     }
@@ -146,16 +172,18 @@ impl GatewayApiSuite {
         folder: &Path,
         expected: &[ExpectedFailure],
     ) -> Result<Verdict> {
-        let arguments = [
-            "--conformance-profiles=MESH-HTTP,MESH-GRPC",
-            "--gateway-class=",
-            // The tests for Gateways need this feature. All others run.
-            "--exempt-features=Gateway",
-            &format!("--namespace-labels={label}"),
-        ];
+        let (part, arguments) = (
+            Part::Meshes,
+            ["--gateway-class=", &format!("--namespace-labels={label}")],
+        );
         Ok(evaluate(
-            &self.run(kubeconfig, &arguments, version, folder)?,
-            MESHES,
+            &self.run(
+                kubeconfig,
+                &[part.arguments(), &arguments].concat(),
+                version,
+                folder,
+            )?,
+            part,
             expected,
         ))
     }
@@ -168,7 +196,6 @@ impl GatewayApiSuite {
         Command::new(&self.tests)
             .env("KUBECONFIG", kubeconfig)
             .args(["-test.v", "-test.run=TestConformance", "-test.timeout=30m"])
-            .arg("--all-features")
             .args(arguments)
             .arg(format!(
                 "--report-output={}",
@@ -206,7 +233,7 @@ fn source(name: &'static str, package: &str, is_test: bool) -> Source {
 
 /// Evaluates the output of the test binary. It has a line such as `--- PASS: TestConformance/MeshBasic (0.51s)` for each test.
 fn evaluate(output: &str, part: Part, expected: &[ExpectedFailure]) -> Verdict {
-    let mut verdict = Verdict::new(part.tests);
+    let mut verdict = Verdict::new(part.tests());
     let results = output.lines().filter_map(|line| {
         let (outcome, rest) = line.trim_start().strip_prefix("--- ")?.split_once(": ")?;
         let (test, took) = rest.strip_prefix("TestConformance/")?.split_once(' ')?;
@@ -216,8 +243,9 @@ fn evaluate(output: &str, part: Part, expected: &[ExpectedFailure]) -> Verdict {
             _ => Outcome::Failed,
         };
         // Parts of tests have a further slash in their names.
-        (test.starts_with("Mesh") == part.is_for_meshes && !test.contains('/'))
-            .then_some((test, outcome, took))
+        let belongs = test.starts_with("Mesh") == (part == Part::Meshes)
+            && (part, outcome) != (Part::HttpCore, Outcome::Skipped);
+        (belongs && !test.contains('/')).then_some((test, outcome, took))
     });
     let mut started = false;
     for (test, outcome, took) in results {
@@ -251,25 +279,25 @@ mod tests {
 
     #[test]
     fn all_tests_for_meshes_must_pass() {
-        let mut outcomes = vec!["PASS"; MESHES.tests];
-        assert!(evaluate(&output(&outcomes), MESHES, &[]).is_good());
-        assert!(!evaluate(&output(&outcomes[1..]), MESHES, &[]).is_good());
+        let mut outcomes = vec!["PASS"; Part::Meshes.tests()];
+        assert!(evaluate(&output(&outcomes), Part::Meshes, &[]).is_good());
+        assert!(!evaluate(&output(&outcomes[1..]), Part::Meshes, &[]).is_good());
         outcomes[3] = "SKIP";
-        assert!(!evaluate(&output(&outcomes), MESHES, &[]).is_good());
+        assert!(!evaluate(&output(&outcomes), Part::Meshes, &[]).is_good());
         outcomes[3] = "FAIL";
-        let verdict = evaluate(&output(&outcomes), MESHES, &[]);
+        let verdict = evaluate(&output(&outcomes), Part::Meshes, &[]);
         assert!(!verdict.is_good());
         assert!(verdict.to_string().contains("failed: Mesh3 (1.50s)"), "{verdict}");
         let expected = ExpectedFailure {
             description: "Mesh3",
             reason: "reason",
         };
-        assert!(evaluate(&output(&outcomes), MESHES, &[expected]).is_good());
+        assert!(evaluate(&output(&outcomes), Part::Meshes, &[expected]).is_good());
     }
 
     #[test]
     fn a_suite_that_does_not_start_tells_why() {
-        let verdict = evaluate("panic: no API server\n", MESHES, &[]);
+        let verdict = evaluate("panic: no API server\n", Part::Meshes, &[]);
         assert!(!verdict.is_good());
         assert!(verdict.to_string().contains("no API server"), "{verdict}");
     }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::Result;
 use tombolo_bed::{Cluster, Testbed};
 
-pub use gateway_api::GatewayApiSuite;
+pub use gateway_api::{GatewayApiSuite, Part};
 pub use suite::Suite;
 pub use verdict::{ExpectedFailure, Verdict};
 

@@ -3,7 +3,7 @@
 //! Needs root, and `TOMBOLO_BIN`, the Tombolo binary.
 
 use tombolo_bed::{ClusterSpec, Installation, Testbed, tombolo_image};
-use tombolo_conformance::GatewayApiSuite;
+use tombolo_conformance::{GatewayApiSuite, Part};
 use tombolo_test_support::{binary, repository};
 
 /// The suite creates a hundred Gateways, so each gets only one pod.
@@ -22,8 +22,18 @@ spec:
 ";
 
 #[test]
+fn the_edge_passes_the_core_for_http() {
+    pass(Part::HttpCore, "http-core");
+}
+
+#[test]
 #[ignore = "`make edge-conformance` runs it"]
 fn the_edge_passes_the_suite_of_gateway_api() {
+    pass(Part::Gateways, "gateways");
+}
+
+/// `results` is the name of a folder for the report and the output.
+fn pass(part: Part, results: &str) {
     // Built first, because the cluster needs the processors.
     let suite = GatewayApiSuite::get().expect("the suite is built");
     let image = tombolo_image(&binary()).expect("the image is built");
@@ -43,9 +53,9 @@ fn the_edge_passes_the_suite_of_gateway_api() {
     let version = installation
         .run(&["--version"])
         .expect("the binary has a version");
-    let folder = repository().join("target/gateway-api-conformance/gateways");
+    let folder = repository().join("target/gateway-api-conformance").join(results);
     let verdict = suite
-        .run_for_gateways(cluster, kubeconfig, &version, &folder)
+        .run_for_gateways(part, cluster, kubeconfig, &version, &folder)
         .expect("the suite runs");
     print!("{verdict}");
     assert!(

@@ -82,12 +82,7 @@ pub(super) fn gateway(index: &Index<'_>) -> Option<(Gateway, Review)> {
 }
 
 pub(super) fn is_served(document: &Document) -> bool {
-    let mut selector = document.value()["spec"]["selector"]
-        .as_object()
-        .into_iter()
-        .flatten();
-    document.is(ISTIO, "Gateway")
-        && selector.all(|(key, value)| LABELS.iter().any(|own| *key == own.0 && value == own.1))
+    document.is(ISTIO, "Gateway") && has_labels(&document.value()["spec"]["selector"])
 }
 
 /// Whether a VirtualService names gateways, but none of `parents`.
@@ -147,13 +142,31 @@ fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
             rules.retain_mut(|rule| {
                 let conditions = rule.get_mut("match").and_then(Value::as_array_mut);
                 conditions.filter(|all| !all.is_empty()).is_none_or(|all| {
-                    all.retain_mut(|condition| take(condition) != Some(false));
+                    all.retain_mut(|condition| {
+                        let fits = take_source(condition);
+                        take(condition).unwrap_or(fits)
+                    });
                     !all.is_empty()
                 })
             });
         }
     }
     Some(spec)
+}
+
+/// Removes what a condition says about the caller. Returns whether that fits the ingress gateway. In Istio, it counts only if the condition
+/// names no gateway.
+fn take_source(condition: &mut Value) -> bool {
+    let mut take = |field| condition.as_object_mut()?.remove(field);
+    let (labels, namespace) = (take("sourceLabels").unwrap_or_default(), take("sourceNamespace"));
+    let namespace = namespace.as_ref().and_then(Value::as_str).unwrap_or_default();
+    has_labels(&labels) && ["", crate::policies::ROOT_NAMESPACE].contains(&namespace)
+}
+
+/// Whether the pods of the ingress gateway have all these labels.
+fn has_labels(labels: &Value) -> bool {
+    let mut all = labels.as_object().into_iter().flatten();
+    all.all(|(key, value)| LABELS.iter().any(|own| *key == own.0 && value == own.1))
 }
 
 /// The number by which clients call a port.

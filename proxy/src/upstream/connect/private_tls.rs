@@ -9,17 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tombolo_traffic::edge::AltName;
 use tombolo_traffic::model::HostTrust;
 
 use super::tls::{Configs, public_roots};
+use crate::upstream::alt_names::Verifier;
 
 /// How long the content of files is used. New connections then use a renewed certificate.
 const FRESH: Duration = Duration::from_secs(60);
@@ -59,27 +57,21 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
         Some(path) => authorities(path)?,
         None => public_roots()?,
     };
-    let provider = Arc::new(default_provider());
-    let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
-    let usual = usual.build().map_err(io::Error::other)?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     let builder = match trust.names.is_empty() {
-        true => builder.with_webpki_verifier(usual),
+        true => builder.with_root_certificates(roots),
         false => {
-            // No certificate has a name of another kind, such as a URI.
-            let names = trust
+            // URIs and wildcards do not count.
+            let hosts = trust
                 .names
                 .iter()
-                .filter_map(|name| ServerName::try_from(name.clone()).ok());
-            let verifier = AnyOfNames {
-                usual,
-                names: names.collect(),
-            };
+                .filter(|name| ServerName::try_from(name.as_str()).is_ok());
+            let names = hosts.cloned().map(|hostname| AltName::Hostname { hostname });
             builder
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
+                .with_custom_certificate_verifier(Verifier::new(roots, names.collect()))
         }
     };
     let config = match &trust.client {
@@ -133,57 +125,6 @@ fn unusable(path: &str, reason: impl std::fmt::Display) -> io::Error {
         "the sidecar cannot use the file {}: {reason}",
         path.escape_default()
     ))
-}
-
-/// Checks everything that `usual` checks, but for one of `names` instead of the name in the handshake.
-#[derive(Debug)]
-struct AnyOfNames {
-    usual: Arc<WebPkiServerVerifier>,
-    names: Vec<ServerName<'static>>,
-}
-
-impl ServerCertVerifier for AnyOfNames {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let mut result = Err(CertificateError::NotValidForName.into());
-        for name in &self.names {
-            result = self
-                .usual
-                .verify_server_cert(leaf, intermediates, name, ocsp, now);
-            if result.is_ok() {
-                break;
-            }
-        }
-        result
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls12_signature(message, leaf, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls13_signature(message, leaf, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
-    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(super) struct Authorities(OnceCell<Configs>);
 
 /// A configuration for each version of HTTP.
 #[derive(Debug)]
-pub(super) struct Configs {
+pub(in crate::upstream) struct Configs {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
 }
@@ -42,7 +42,12 @@ impl Authorities {
 
 impl Configs {
     /// Runs the handshake with the server `name`.
-    pub(super) async fn connect(&self, stream: Stream, name: &str, http2: bool) -> io::Result<Stream> {
+    pub(in crate::upstream) async fn connect(
+        &self,
+        stream: Stream,
+        name: &str,
+        http2: bool,
+    ) -> io::Result<Stream> {
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let config = if http2 { &self.http2 } else { &self.http1 };
         let handshake = TlsConnector::from(Arc::clone(config)).connect(name, ReadAhead::new(stream));
@@ -64,7 +69,7 @@ impl Configs {
         Ok(Self::of(&config))
     }
 
-    pub(super) fn of(config: &ClientConfig) -> Self {
+    pub(in crate::upstream) fn of(config: &ClientConfig) -> Self {
         let speaking = |protocol: &[u8]| {
             let mut config = config.clone();
             config.alpn_protocols = vec![protocol.to_vec()];
@@ -82,7 +87,7 @@ async fn read() -> io::Result<Configs> {
 }
 
 /// Reads the authorities that the image trusts. It blocks.
-pub(super) fn public_roots() -> io::Result<RootCertStore> {
+pub(in crate::upstream) fn public_roots() -> io::Result<RootCertStore> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(found.certs);

@@ -107,7 +107,10 @@ impl Member {
             snapshots,
             // The gateway of this cluster runs in another pod. The sidecar measures its own tunnels.
             links: LinksFeed::from_receiver(watch::channel(Arc::default()).1),
-            drills: DrillFeed::with_http_faults(&watching, &Interest::default(), seams.clone()),
+            drills: match own {
+                Some(_) => DrillFeed::with_http_faults(&watching, &Interest::default(), seams.clone()),
+                None => crate::shell::drills::of_edge(&watching, seams),
+            },
         };
         let identity = IdentityConfig {
             cluster: site.cluster.clone(),

@@ -20,10 +20,6 @@ def virtual_service(dice: Dice) -> Object:
     one = routes.virtual_service(dice)
     one["spec"]["hosts"] = [dice.pick("a.example", "a.example", "*.example", "*", rare=["b.example", "c.test"])]
     one["spec"]["gateways"] = dice.pick([GATEWAY], [GATEWAY], ["object-0"], rare=[["ingress"]])
-    # The edge does not compare these with its own labels and namespace.
-    for condition in (condition for rule in one["spec"]["http"] for condition in rule.get("match", [])):
-        for field in ("sourceLabels", "sourceNamespace"):
-            condition.pop(field, None)
     return one
 
 
