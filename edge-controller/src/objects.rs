@@ -14,9 +14,6 @@ use crate::kinds::{ACCOUNT, CLASS, CONFIG_MAP, Kind, SECRET};
 /// The label that marks the objects of the controller.
 pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
-/// The annotation with the fingerprint of an object as the controller has applied it.
-pub(crate) const APPLIED: &str = "tombolo.io/applied";
-
 /// Names an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id {
@@ -35,8 +32,8 @@ pub(crate) struct Object {
     /// RFC 3339 in UTC, so that an older one is smaller.
     pub(crate) created: String,
     pub(crate) is_deleted: bool,
-    /// The value of [`APPLIED`]. None if the controller has not created the object.
-    pub(crate) applied: Option<String>,
+    /// Whether the controller has created it.
+    pub(crate) is_own: bool,
     /// None for kinds that the edge does not read, or that are fetched.
     pub(crate) document: Option<Document>,
     /// `parentRefs` of a route; `type` and `clusterIPs` of a Service.
@@ -106,7 +103,7 @@ impl Object {
             generation: metadata["generation"].as_i64().unwrap_or_default(),
             created: text(&metadata["creationTimestamp"]),
             is_deleted: metadata["deletionTimestamp"].is_string(),
-            applied: is_own.then(|| text(&metadata["annotations"][APPLIED])),
+            is_own,
             document: None,
             spec: json!(kept.collect::<BTreeMap<_, _>>()),
             status,
@@ -115,6 +112,14 @@ impl Object {
             object.document = Document::read(&kind.api_version("v1"), kind.name, || Some(value));
         }
         (id, object)
+    }
+
+    /// Changes whenever somebody edits it. Kinds with a generation keep that one when only their status changes.
+    pub(crate) fn revision(&self) -> String {
+        match self.generation {
+            0 => self.resource_version.clone(),
+            generation => format!("{}/{generation}", self.uid),
+        }
     }
 }
 

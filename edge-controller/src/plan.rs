@@ -1,7 +1,9 @@
 //! The writes that make the cluster match its Gateways.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
 use tombolo_traffic::edge;
 use tombolo_traffic::edge::report::GatewayReport;
@@ -14,6 +16,10 @@ use crate::workload::{self, Desired, Template};
 
 /// Why the objects of each Gateway could not be written.
 pub(crate) type Failures = BTreeMap<ServiceKey, String>;
+
+/// What this process has last applied to each object, and the revision that the object had then. Any other revision is applied to again, so
+/// that edits by others are undone.
+pub(crate) type Applied = imbl::OrdMap<Id, Arc<(Value, String)>>;
 
 /// One write, or several that depend on each other.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +46,7 @@ impl Plan {
         built: &Built,
         objects: &Objects,
         template: &Template,
-        failures: &Failures,
+        (applied, failures): (&Applied, &Failures),
         now: jiff::Timestamp,
     ) -> Self {
         let classes = [Some(edge::CLASS), template.config.istio_kinds.then_some("istio")];
@@ -56,7 +62,7 @@ impl Plan {
             built
                 .served
                 .iter()
-                .filter_map(|served| apply(served, objects, template)),
+                .filter_map(|served| apply(served, objects, template, applied)),
         );
         writes.extend(deletions(built, objects));
         let progress = |served: &Served| Progress::of(served, objects, failures.get(&served.gateway.name));
@@ -79,7 +85,7 @@ impl Plan {
 }
 
 /// A Gateway with a mistake keeps the objects that it has, and so its address.
-fn apply(served: &Served, objects: &Objects, template: &Template) -> Option<Write> {
+fn apply(served: &Served, objects: &Objects, template: &Template, applied: &Applied) -> Option<Write> {
     let own = served.review.document.as_ref();
     let is_deleted = own.is_some_and(|own| {
         objects
@@ -92,9 +98,12 @@ fn apply(served: &Served, objects: &Objects, template: &Template) -> Option<Writ
         .ok()
         .filter(|_| !is_deleted && !served.ports().is_empty())?;
     let mut desired = workload::objects(served, settings, template, objects);
-    desired.retain(|Desired { id, fingerprint, .. }| {
-        let stored = objects.get(id.kind, &id.namespace, &id.name);
-        stored.and_then(|stored| stored.applied.as_ref()) != Some(fingerprint)
+    desired.retain(|Desired { id, value }| {
+        let stored = objects
+            .get(id.kind, &id.namespace, &id.name)
+            .filter(|stored| stored.is_own);
+        let last = applied.get(id).zip(stored);
+        last.is_none_or(|(last, stored)| last.0 != *value || last.1 != stored.revision())
     });
     (!desired.is_empty()).then(|| Write::Apply(served.gateway.name.clone(), desired))
 }
@@ -122,7 +131,7 @@ fn deletions(built: &Built, objects: &Objects) -> Vec<Write> {
         let wanted: BTreeSet<Id> = wanted.collect();
         let own = objects
             .of(kind)
-            .filter(|(_, object)| object.applied.is_some() && !object.is_deleted);
+            .filter(|(_, object)| object.is_own && !object.is_deleted);
         let unwanted = own.filter(|(id, _)| !wanted.contains(id));
         deletions.extend(unwanted.map(|(id, object)| Write::Delete(id.clone(), object.uid.clone())));
     }

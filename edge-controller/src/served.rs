@@ -97,12 +97,19 @@ impl Built {
         built
     }
 
-    fn serve(&mut self, gateway: Gateway, mut review: Review, objects: &Objects) -> Served {
+    fn serve(&mut self, mut gateway: Gateway, mut review: Review, objects: &Objects) -> Served {
         self.wanted.append(&mut review.wanted);
-        let admin = Some((Transport::Tcp, SIDECAR_ADMIN_PORT));
-        for listener in review.listeners.iter_mut().filter(|one| one.port == admin) {
-            let fault = Fault::new("PortUnavailable", "the edge has its admin server at this port");
-            (listener.refusal, listener.works) = (Some(fault), false);
+        let admin = (Transport::Tcp, SIDECAR_ADMIN_PORT);
+        let fault = Fault::new("PortUnavailable", "the edge has its admin server at this port");
+        for listener in review.listeners.iter_mut().filter(|one| one.port == Some(admin)) {
+            (listener.refusal, listener.works) = (Some(fault.clone()), false);
+        }
+        for listener in gateway
+            .listeners
+            .iter_mut()
+            .filter(|one| (one.protocol.transport(), one.port) == admin)
+        {
+            listener.problem = Some(fault.text.clone());
         }
         let document = review.document.as_ref();
         let spec = document.map_or(&Value::Null, |own| &own.value()["spec"]);

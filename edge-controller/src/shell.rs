@@ -97,6 +97,7 @@ pub async fn run(
         is_leading,
         reports,
         seams,
+        applied: Default::default(),
     };
     supervisor.companion("writer", writer.run(newest));
     let drained = supervisor.run_until_shutdown().await?;

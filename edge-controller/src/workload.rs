@@ -9,11 +9,11 @@ use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_ADMIN_PORT, SIDECAR
 use tombolo_injection::parts::{identity_sources, pod_variables, security};
 use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_LABEL, EDGE_MANAGER};
 use tombolo_traffic::edge::feed::{AUDIENCE, LAUNCH_VARIABLE, Launch, PORT, TOKEN_FILE};
-use tombolo_traffic::edge::{GATEWAY_API, GATEWAY_LABEL, fingerprint};
+use tombolo_traffic::edge::{GATEWAY_API, GATEWAY_LABEL};
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, BUDGET, DEPLOYMENT, GATEWAY, Kind, SERVICE};
-use crate::objects::{APPLIED, Id, MANAGED_BY, Objects};
+use crate::objects::{Id, MANAGED_BY, Objects};
 use crate::parameters::{Parameters, ServiceType};
 use crate::served::Served;
 
@@ -39,8 +39,6 @@ pub(crate) struct Template {
 pub(crate) struct Desired {
     pub(crate) id: Id,
     pub(crate) value: Value,
-    /// Its annotation [`APPLIED`].
-    pub(crate) fingerprint: String,
 }
 
 /// The objects in the order of their creation.
@@ -66,13 +64,9 @@ pub(crate) fn objects(
             own["annotations"][key] = json!(text);
         }
         remove_nulls(&mut value);
-        let fingerprint = format!("{:016x}", fingerprint(&value.to_string()));
-        value["metadata"]["annotations"][APPLIED] = json!(fingerprint);
-        let id = Id::new(kind, served.namespace(), name);
         Desired {
-            id,
+            id: Id::new(kind, served.namespace(), name),
             value,
-            fingerprint,
         }
     };
     let selector = json!({ "matchLabels": { EDGE_LABEL: served.name } });

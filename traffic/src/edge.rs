@@ -32,7 +32,7 @@ pub use self::backend_tls::{AltName, BackendPolicy, BackendTls};
 pub use self::client::{client_address, is_trusted};
 pub use self::document::{CLASS, Document, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
 pub use self::hostname::{Hostname, requested_host};
-pub use self::names::{CONTROLLER, fingerprint, short_name};
+pub use self::names::{CONTROLLER, short_name};
 use self::references::Index;
 use self::review::{Fault, Review};
 pub use self::secret::{Authorities, KeyPair};

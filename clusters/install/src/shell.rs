@@ -11,6 +11,7 @@ mod derived;
 pub mod diagnostics;
 pub mod dns;
 mod edge;
+pub mod edge_policies;
 pub mod error;
 mod events;
 mod installed_namespace;

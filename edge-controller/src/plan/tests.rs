@@ -11,6 +11,7 @@ use crate::objects::{Change, Object};
 struct Cluster {
     stored: BTreeMap<Id, Value>,
     template: Template,
+    applied: Applied,
 }
 
 impl Cluster {
@@ -23,6 +24,7 @@ impl Cluster {
         let certificate = String::new();
         let mut cluster = Self {
             stored: BTreeMap::new(),
+            applied: Applied::new(),
             template: Template { config, certificate },
         };
         cluster.put(
@@ -76,7 +78,14 @@ impl Cluster {
     fn settle(&mut self) {
         for second in 0..5 {
             let ((objects, built), now) = (self.built(), jiff::Timestamp::from_second(second).unwrap());
-            let writes = Plan::new(&built, &objects, &self.template, &Failures::new(), now).writes;
+            let writes = Plan::new(
+                &built,
+                &objects,
+                &self.template,
+                (&self.applied, &Failures::new()),
+                now,
+            )
+            .writes;
             if writes.is_empty() {
                 return;
             }
@@ -88,7 +97,11 @@ impl Cluster {
                         "{spec: {controllerName: tombolo.io/edge}}",
                     ),
                     Write::Apply(_, all) => {
-                        self.stored.extend(all.into_iter().map(|one| (one.id, one.value)))
+                        for Desired { id, value } in all {
+                            self.applied
+                                .insert(id.clone(), Arc::new((value.clone(), String::new())));
+                            self.stored.insert(id, value);
+                        }
                     }
                     Write::Delete(id, _) => drop(self.stored.remove(&id)),
                     Write::Status(status) => {
@@ -198,4 +211,20 @@ fn a_route_keeps_the_entries_of_other_controllers_and_loses_its_own_with_its_par
         parents(&cluster),
         json!([{ "controllerName": "other", "parentRef": { "name": "door" } }])
     );
+}
+
+#[test]
+fn an_edit_of_the_service_is_undone() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    cluster.settle();
+    let before = cluster.get(SERVICE, "shop/door-tombolo").cloned();
+    let service = cluster
+        .stored
+        .get_mut(&Id::new(SERVICE, "shop", "door-tombolo"))
+        .unwrap();
+    service["spec"]["selector"] = json!({ "app": "other" });
+    service["metadata"]["resourceVersion"] = "2".into();
+    cluster.settle();
+    assert_eq!(cluster.get(SERVICE, "shop/door-tombolo").cloned(), before);
 }

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::DynamicObject;
 use kube::{Client, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -23,8 +24,8 @@ use tombolo_traffic::edge::report::GatewayReport;
 use super::api::{self, CONFLICT, NOT_FOUND, REQUESTS_MAX};
 use super::controller::Newest;
 use crate::kinds::{CLASS, DEPLOYMENT};
-use crate::objects::{Id, MANAGED_BY, Objects};
-use crate::plan::{Failures, Plan, Write};
+use crate::objects::{Id, MANAGED_BY, Object, Objects};
+use crate::plan::{Applied, Failures, Plan, Write};
 use crate::workload::{Desired, Template};
 
 /// The least time between two plans. Meanwhile the watches deliver what was written.
@@ -42,6 +43,7 @@ pub(super) struct Writer {
     pub(super) is_leading: Leadership,
     pub(super) reports: watch::Sender<Vec<GatewayReport>>,
     pub(super) seams: Seams,
+    pub(super) applied: Mutex<Applied>,
 }
 
 /// Why a write has failed, and the Gateway whose objects it concerned.
@@ -59,7 +61,18 @@ impl Writer {
                     .filter_map(|(gateway, text)| Some((gateway.clone()?, text.clone())))
                     .collect();
                 let (now, template) = (self.seams.clock.wall().try_into()?, Arc::clone(&self.template));
-                let plan = move || (Plan::new(&built, &objects, &template, &failures, now), objects);
+                let is_gone = |id: &Id| objects.get(id.kind, &id.namespace, &id.name).is_none();
+                let applied = self.applied.lock().clone();
+                // An object that the watch has not delivered yet is applied once more.
+                for id in applied.keys().filter(|id| is_gone(id)) {
+                    self.applied.lock().remove(id);
+                }
+                let plan = move || {
+                    (
+                        Plan::new(&built, &objects, &template, (&applied, &failures), now),
+                        objects,
+                    )
+                };
                 let (plan, objects) = spawn_blocking(plan).await?;
                 self.reports.send_replace(plan.reports);
                 let results = self.write_all(plan.writes, &objects).await;
@@ -140,7 +153,7 @@ impl Writer {
     }
 
     /// It never takes over an object that another client has created.
-    async fn apply(&self, Desired { id, value, .. }: &Desired) -> Result<(), String> {
+    async fn apply(&self, Desired { id, value }: &Desired) -> Result<(), String> {
         let (api, reason) = (api::of(&self.client, id, "v1"), |error| api::reason(&error));
         let stored = api.get_opt(&id.name).await.map_err(reason)?;
         if (stored.as_ref()).is_some_and(|stored| {
@@ -152,9 +165,14 @@ impl Writer {
             return Err("it exists, and is not Tombolo's; delete it, or rename the Gateway".to_owned());
         }
         let forced = PatchParams::apply(EDGE_MANAGER).force();
-        api.patch(&id.name, &forced, &Patch::Apply(value))
+        let written = api
+            .patch(&id.name, &forced, &Patch::Apply(value))
             .await
             .map_err(reason)?;
+        let revision = Object::read(id.kind, json!(written)).1.revision();
+        self.applied
+            .lock()
+            .insert(id.clone(), Arc::new((value.clone(), revision)));
         if id.kind == DEPLOYMENT && stored.is_none() && value["spec"]["replicas"].is_null() {
             // Another field manager sets it, so that later applies leave it alone.
             let replicas = Patch::Merge(json!({ "spec": { "replicas": FIRST_REPLICAS } }));

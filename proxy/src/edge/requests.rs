@@ -99,6 +99,7 @@ impl Requests {
         target.tls = tls.map_err(|reason| answer::error(head, 500, &reason))?;
         head.is_https = target.tls.is_some();
         target.changes = changes;
+        record.port = target.port.id.port;
         record.fault = session.upstream.telemetry.faults.of(&target.port.id.service);
         Ok(target)
     }

@@ -30,8 +30,8 @@ const METHODS: [&str; 9] = [
 pub(crate) struct Record<'t> {
     telemetry: &'t Telemetry,
     pub(crate) client: SocketAddr,
-    /// The port that the client called.
-    port: u16,
+    /// The port that the client called. At the edge, that of the backend once there is one.
+    pub(crate) port: u16,
     pub(super) began: Instant,
     /// When the response ended, if the request went on after it.
     finished: Option<Instant>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
@@ -69,10 +69,17 @@ impl ServerCertVerifier for Verifier {
             self.algorithms.all,
         )?;
         let certificate = EndEntityCert::try_from(end_entity).map_err(|_| CertificateError::BadEncoding)?;
-        match self.names.iter().any(|name| has_name(&certificate, name)) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::NotValidForName.into()),
+        if self.names.iter().any(|name| has_name(&certificate, name)) {
+            return Ok(ServerCertVerified::assertion());
         }
+        // This error lists the names that the certificate has.
+        let listed = self.names.iter().find_map(|name| match name {
+            AltName::Hostname { hostname } => {
+                verify_server_name(&parsed, &hostname.as_str().try_into().ok()?).err()
+            }
+            AltName::Uri { .. } => None,
+        });
+        Err(listed.unwrap_or(CertificateError::NotValidForName.into()))
     }
 
     fn verify_tls12_signature(

@@ -29,8 +29,7 @@ pub fn short_name(name: &str) -> Option<ServiceName> {
 }
 
 /// FNV-1a. Stored names depend on it, so it must never change.
-#[must_use]
-pub fn fingerprint(text: &str) -> u64 {
+fn fingerprint(text: &str) -> u64 {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }

@@ -9,8 +9,8 @@ use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
-use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
+use tombolo_install::shell::{edge_policies, node_agent};
 
 use super::Findings;
 use crate::operator::counting::ClusterAccess;
@@ -111,6 +111,16 @@ async fn check_gateways(
         }
     };
     findings.record_check(format!("Gateways of {context}"));
+    match edge_policies::review(cluster, only).await {
+        Ok(mistakes) => mistakes.into_iter().for_each(|mistake| {
+            findings.problem(
+                format!("{} in {context}", mistake.policy),
+                mistake.text,
+                mistake.advice,
+            );
+        }),
+        Err(error) => findings.warning(context, error.to_string(), "ask for the permission"),
+    }
     for gateway in gateways
         .iter()
         .filter(|one| only.is_none_or(|only| only.as_str() == one.namespace))

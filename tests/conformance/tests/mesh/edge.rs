@@ -62,6 +62,16 @@ fn a_client_outside_keeps_its_service() {
         checked.contains("Gateways of c1") && !checked.contains("door"),
         "{checked}"
     );
+    let misspelt = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: misspelt, namespace: shop}, \
+        spec: {targetRefs: [{kind: HTTPRoute, name: wep}], rules: [{addresses: [10.0.0.0/99]}]}}";
+    apply(one, &format!("---\n{misspelt}"));
+    let checked = tombolo(&["check"]);
+    assert!(
+        checked.contains("no HTTPRoute shop/wep") && checked.contains("10.0.0.0/99"),
+        "{checked}"
+    );
+    run(one, &["delete", "accesspolicy", "misspelt", "--namespace=shop"]);
+    await_status(&address, "200");
     failures_during(&address, || {
         let tapped = tombolo(&["tap", "shop/web", "--callers=door", "--count=1"]);
         assert!(tapped.contains("POST"), "{tapped}");
@@ -158,6 +168,21 @@ fn the_controller_keeps_to_its_objects(cluster: &Cluster) {
         let error = format!("{:#}", error.expect_err("the patch is refused"));
         assert!(error.contains(refusal), "{error}");
     }
+    let service = ["service/public-tombolo", DOOR];
+    let selector = || get(cluster, &service)["spec"]["selector"].clone();
+    let before = selector();
+    run(
+        cluster,
+        &[
+            "patch",
+            service[0],
+            DOOR,
+            r#"--patch={"spec": {"selector": {"app": "other"}}}"#,
+        ],
+    );
+    within(TIMEOUT, "an edit is undone", || {
+        (selector() == before).then_some(()).ok_or_else(selector)
+    });
     run(cluster, &["scale", EDGE, DOOR, "--replicas=1"]);
     let patch = r#"--patch={"spec": {"infrastructure": {"labels": {"team": "web"}}}}"#;
     run(
