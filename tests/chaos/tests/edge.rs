@@ -156,7 +156,7 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         "site",
         &manifests.replace("hostname: api", "hostnames: api"),
     );
-    let problem = "spec.listeners[2] cannot be read: unknown field `hostnames`";
+    let problem = "the listener api cannot be read: unknown field `hostnames`";
     eventually(LIMIT, "the edge names the mistake", || {
         clusterset.tombolo(&["get", "gateways"]).stdout.contains(problem)
     });
