@@ -19,7 +19,7 @@ const KEY: &str = "parameters";
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Parameters {
-    /// None: two at first, then whatever `kubectl scale` or an autoscaler sets.
+    /// Without a value, the Deployment starts with two pods. `kubectl scale` or an autoscaler can then change the number.
     pub(crate) replicas: Option<u16>,
     pub(crate) resources: Option<ResourceRequirements>,
     pub(crate) node_selector: BTreeMap<String, String>,

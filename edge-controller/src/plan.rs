@@ -10,9 +10,9 @@ use tombolo_traffic::edge::report::GatewayReport;
 
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY, ISTIO_GATEWAY, WORKLOAD};
 use crate::objects::{Id, Objects};
-use crate::served::{Built, Served};
+use crate::served::{Built, ServedGateway};
 use crate::status::{self, Progress, Status};
-use crate::workload::{self, Desired, Template};
+use crate::workload::{self, DesiredObject, Template};
 
 /// Why the objects of each Gateway could not be written.
 pub(crate) type Failures = BTreeMap<ServiceKey, String>;
@@ -27,7 +27,7 @@ pub(crate) enum Write {
     /// Creates a GatewayClass of this name.
     Class(&'static str),
     /// Applies objects of a Gateway in their order, until one fails.
-    Apply(ServiceKey, Vec<Desired>),
+    Apply(ServiceKey, Vec<DesiredObject>),
     /// Deletes the object if it still has this UID.
     Delete(Id, String),
     Status(Status),
@@ -65,7 +65,8 @@ impl Plan {
                 .filter_map(|served| apply(served, objects, template, applied)),
         );
         writes.extend(deletions(built, objects));
-        let progress = |served: &Served| Progress::of(served, objects, failures.get(&served.gateway.name));
+        let progress =
+            |served: &ServedGateway| Progress::of(served, objects, failures.get(&served.gateway.name));
         let progress: Vec<Progress> = built.served.iter().map(progress).collect();
         writes.extend(
             status::changes(built, &progress, objects, now)
@@ -85,7 +86,7 @@ impl Plan {
 }
 
 /// A Gateway with a mistake keeps the objects that it has, and so its address.
-fn apply(served: &Served, objects: &Objects, template: &Template, applied: &Applied) -> Option<Write> {
+fn apply(served: &ServedGateway, objects: &Objects, template: &Template, applied: &Applied) -> Option<Write> {
     let own = served.review.document.as_ref();
     let is_deleted = own.is_some_and(|own| {
         objects
@@ -98,7 +99,7 @@ fn apply(served: &Served, objects: &Objects, template: &Template, applied: &Appl
         .ok()
         .filter(|_| !is_deleted && !served.ports().is_empty())?;
     let mut desired = workload::objects(served, settings, template, objects);
-    desired.retain(|Desired { id, value }| {
+    desired.retain(|DesiredObject { id, value }| {
         let stored = objects
             .get(id.kind, &id.namespace, &id.name)
             .filter(|stored| stored.is_own);
@@ -138,7 +139,7 @@ fn deletions(built: &Built, objects: &Objects) -> Vec<Write> {
     deletions
 }
 
-fn report(served: &Served, progress: &Progress, objects: &Objects) -> GatewayReport {
+fn report(served: &ServedGateway, progress: &Progress, objects: &Objects) -> GatewayReport {
     let host = progress
         .addresses
         .first()

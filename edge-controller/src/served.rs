@@ -26,7 +26,7 @@ pub(crate) type Feeds = BTreeMap<(String, String), Arc<Feed>>;
 #[derive(Debug, Default)]
 pub(crate) struct Built {
     /// The oldest comes first.
-    pub(crate) served: Vec<Served>,
+    pub(crate) served: Vec<ServedGateway>,
     /// The parameters of Tombolo's classes.
     pub(crate) classes: BTreeMap<String, Result<Parameters, Fault>>,
     /// The Secrets and ConfigMaps that it depends on.
@@ -37,7 +37,7 @@ pub(crate) struct Built {
 
 /// One Gateway.
 #[derive(Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedGateway {
     pub(crate) gateway: Gateway,
     pub(crate) review: Review,
     pub(crate) class: String,
@@ -97,7 +97,7 @@ impl Built {
         built
     }
 
-    fn serve(&mut self, mut gateway: Gateway, mut review: Review, objects: &Objects) -> Served {
+    fn serve(&mut self, mut gateway: Gateway, mut review: Review, objects: &Objects) -> ServedGateway {
         self.wanted.append(&mut review.wanted);
         let admin = (Transport::Tcp, SIDECAR_ADMIN_PORT);
         let fault = Fault::new("PortUnavailable", "the edge has its admin server at this port");
@@ -141,7 +141,7 @@ impl Built {
             Some(fault) => Err(fault),
             None => parameters.and_then(|parameters| Ok((parameters, addresses(&spec["addresses"])?))),
         };
-        Served {
+        ServedGateway {
             gateway,
             review,
             class,
@@ -152,7 +152,7 @@ impl Built {
     }
 }
 
-impl Served {
+impl ServedGateway {
     pub(crate) fn namespace(&self) -> &str {
         self.gateway.name.namespace.as_str()
     }

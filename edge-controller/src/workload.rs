@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::kinds::{ACCOUNT, BUDGET, DEPLOYMENT, GATEWAY, Kind, SERVICE};
 use crate::objects::{Id, MANAGED_BY, Objects};
 use crate::parameters::{Parameters, ServiceType};
-use crate::served::Served;
+use crate::served::ServedGateway;
 
 /// Longest value of a label.
 const LABEL_MAX: usize = 63;
@@ -36,18 +36,18 @@ pub(crate) struct Template {
 
 /// An object as it should be.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Desired {
+pub(crate) struct DesiredObject {
     pub(crate) id: Id,
     pub(crate) value: Value,
 }
 
 /// The objects in the order of their creation.
 pub(crate) fn objects(
-    served: &Served,
+    served: &ServedGateway,
     (parameters, addresses): &(Parameters, Vec<IpAddr>),
     template: &Template,
     objects: &Objects,
-) -> Vec<Desired> {
+) -> Vec<DesiredObject> {
     let metadata = metadata(served);
     let owner = served.review.document.as_ref().and_then(|own| {
         let uid = &objects.get(GATEWAY, served.namespace(), &own.name)?.uid;
@@ -64,7 +64,7 @@ pub(crate) fn objects(
             own["annotations"][key] = json!(text);
         }
         remove_nulls(&mut value);
-        Desired {
+        DesiredObject {
             id: Id::new(kind, served.namespace(), name),
             value,
         }
@@ -95,7 +95,7 @@ pub(crate) fn objects(
 }
 
 /// Labels and annotations. Those of `spec.infrastructure` cannot replace those of the controller.
-fn metadata(served: &Served) -> Value {
+fn metadata(served: &ServedGateway) -> Value {
     let document = served.review.document.as_ref();
     let of_user = |field: &str| {
         let written = document.map(|own| &own.value()["spec"]["infrastructure"][field]);
@@ -125,7 +125,7 @@ fn metadata(served: &Served) -> Value {
     json!({ "labels": labels, "annotations": of_user("annotations") })
 }
 
-fn service(served: &Served, parameters: &Parameters, addresses: &[IpAddr]) -> Value {
+fn service(served: &ServedGateway, parameters: &Parameters, addresses: &[IpAddr]) -> Value {
     let ports = served.ports().into_iter().map(|(transport, port)| {
         let name = format!("{}-{port}", transport.as_str().to_ascii_lowercase());
         json!({ "name": name, "protocol": transport.as_str(), "port": port, "targetPort": port })
@@ -147,7 +147,7 @@ fn service(served: &Served, parameters: &Parameters, addresses: &[IpAddr]) -> Va
 }
 
 /// It meets the pod security profile `restricted`. Listeners and certificates do not appear in it, so they change no pod.
-fn pod(served: &Served, parameters: &Parameters, template: &Template, selector: &Value) -> Value {
+fn pod(served: &ServedGateway, parameters: &Parameters, template: &Template, selector: &Value) -> Value {
     let config = &template.config;
     let launch = Launch {
         controller: format!("{EDGE_CONTROLLER}.{}.svc:{PORT}", config.namespace),

@@ -37,12 +37,12 @@ pub(crate) struct Checks<'a> {
 
 /// A request that is denied.
 #[derive(Debug)]
-pub(crate) struct Denied {
+pub(crate) struct DeniedRequest {
     pub(crate) rejection: Rejection,
     pub(crate) answer: LocalResponse,
 }
 
-impl Denied {
+impl DeniedRequest {
     /// With the status 403.
     pub(crate) fn new(head: &RequestHead, rejection: Rejection) -> Box<Self> {
         let answer = answer::error(head, 403, DENIED);
@@ -65,7 +65,7 @@ impl Checks<'_> {
         call: &mut Call<'_>,
         head: &mut RequestHead,
         version: Version,
-    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<Denied>> {
+    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<DeniedRequest>> {
         let is_token_removed = self.token(call, head)?;
         let asked = self.authorizers(call, Some(head)).ask_all(version).await;
         let Approval { rule, changes } = asked.map_err(|refusal| {
@@ -74,7 +74,7 @@ impl Checks<'_> {
                 Some(answer) if answer.head.status == 401 => answer::error(head, 401, DENIED),
                 _ => answer::error(head, 403, DENIED),
             };
-            Denied {
+            DeniedRequest {
                 rejection: refusal.rejection,
                 answer: answer.because(Cause::Authorizer),
             }
@@ -85,14 +85,14 @@ impl Checks<'_> {
         changes.iter().for_each(|changes| changes.apply(head));
         let rule = self.rules(call, Some(head), rule, true);
         Ok((
-            rule.map_err(|rejection| Denied::new(head, rejection))?,
+            rule.map_err(|rejection| DeniedRequest::new(head, rejection))?,
             changes.into_iter().flat_map(|changes| changes.response).collect(),
         ))
     }
 
     /// Gives `call` the claims of the token; without any issuer, it keeps those that it has. True if the header `Authorization` is only
     /// left for the authorizers.
-    fn token(self, call: &mut Call<'_>, head: &mut RequestHead) -> Result<bool, Box<Denied>> {
+    fn token(self, call: &mut Call<'_>, head: &mut RequestHead) -> Result<bool, Box<DeniedRequest>> {
         if self.tokens.is_empty() {
             return Ok(false);
         }
@@ -103,7 +103,7 @@ impl Checks<'_> {
             // RFC 6750 §3.
             (answer.head.headers).set("www-authenticate", r#"Bearer error="invalid_token""#);
             let rejection = Rejection::new(Denial::Token, reason, object.to_string().into());
-            Denied { rejection, answer }
+            DeniedRequest { rejection, answer }
         })?;
         call.token = checked.claims;
         let token =

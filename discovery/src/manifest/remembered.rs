@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 pub struct RememberedPolicies(BTreeMap<String, Vec<StoredPolicy>>);
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct CacheFile {
     version: u32,
     files: BTreeMap<String, Vec<StoredPolicy>>,
 }
@@ -55,7 +55,7 @@ impl RememberedPolicies {
     /// # Errors
     /// If JSON cannot be written.
     pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
-        serde_json::to_vec(&Stored {
+        serde_json::to_vec(&CacheFile {
             version: VERSION,
             files: self.0.clone(),
         })
@@ -67,11 +67,13 @@ impl RememberedPolicies {
     /// Why it cannot be used.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         match serde_json::from_slice(bytes).map_err(|error| error.to_string())? {
-            Stored {
+            CacheFile {
                 version: VERSION,
                 files,
             } => Ok(Self(files)),
-            Stored { version, .. } => Err(format!("it has format {version}, but this build reads {VERSION}")),
+            CacheFile { version, .. } => {
+                Err(format!("it has format {version}, but this build reads {VERSION}"))
+            }
         }
     }
 

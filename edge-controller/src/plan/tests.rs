@@ -97,7 +97,7 @@ impl Cluster {
                         "{spec: {controllerName: tombolo.io/edge}}",
                     ),
                     Write::Apply(_, all) => {
-                        for Desired { id, value } in all {
+                        for DesiredObject { id, value } in all {
                             self.applied
                                 .insert(id.clone(), Arc::new((value.clone(), String::new())));
                             self.stored.insert(id, value);

@@ -47,7 +47,7 @@ struct Watch {
     has_listed: bool,
 }
 
-/// Sends the changes of `kind` until nobody receives them.
+/// Sends the changes of `kind` until the channel is closed.
 pub(super) async fn follow(
     client: Client,
     kind: &'static Kind,

@@ -26,7 +26,7 @@ use super::controller::Newest;
 use crate::kinds::{CLASS, DEPLOYMENT};
 use crate::objects::{Id, MANAGED_BY, Object, Objects};
 use crate::plan::{Applied, Failures, Plan, Write};
-use crate::workload::{Desired, Template};
+use crate::workload::{DesiredObject, Template};
 
 /// The least time between two plans. Meanwhile the watches deliver what was written.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -153,7 +153,7 @@ impl Writer {
     }
 
     /// It never takes over an object that another client has created.
-    async fn apply(&self, Desired { id, value }: &Desired) -> Result<(), String> {
+    async fn apply(&self, DesiredObject { id, value }: &DesiredObject) -> Result<(), String> {
         let (api, reason) = (api::of(&self.client, id, "v1"), |error| api::reason(&error));
         let stored = api.get_opt(&id.name).await.map_err(reason)?;
         if (stored.as_ref()).is_some_and(|stored| {

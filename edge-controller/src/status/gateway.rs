@@ -7,7 +7,7 @@ use tombolo_traffic::edge::{Document, GATEWAY_API};
 use super::conditions::{ACCEPTED, CONFLICTED, Condition, INSECURE, PROGRAMMED, RESOLVED, Stamp, items};
 use crate::kinds::{DEPLOYMENT, SERVICE};
 use crate::objects::Objects;
-use crate::served::Served;
+use crate::served::ServedGateway;
 
 /// Most addresses in a status (Gateway API).
 const ADDRESSES_MAX: usize = 16;
@@ -27,7 +27,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// `failure` tells why its objects could not be written.
-    pub(crate) fn of(served: &Served, objects: &Objects, failure: Option<&String>) -> Self {
+    pub(crate) fn of(served: &ServedGateway, objects: &Objects, failure: Option<&String>) -> Self {
         let own = |kind| {
             objects
                 .get(kind, served.namespace(), &served.name)
@@ -87,7 +87,7 @@ fn addresses(spec: &Value, status: &Value) -> Vec<(&'static str, String)> {
 }
 
 pub(super) fn of_gateway(
-    served: &Served,
+    served: &ServedGateway,
     own: &Document,
     progress: &Progress,
     before: &Value,
@@ -125,7 +125,7 @@ pub(super) fn of_gateway(
 }
 
 pub(super) fn of_set(
-    served: &Served,
+    served: &ServedGateway,
     (set, refusal): &(Document, Option<Fault>),
     progress: &Progress,
     before: &Value,
@@ -149,7 +149,7 @@ pub(super) fn of_set(
     })
 }
 
-fn of_owner<'s>(served: &'s Served, owner: &'s Document) -> impl Iterator<Item = &'s ListenerReview> {
+fn of_owner<'s>(served: &'s ServedGateway, owner: &'s Document) -> impl Iterator<Item = &'s ListenerReview> {
     served
         .review
         .listeners
@@ -158,7 +158,7 @@ fn of_owner<'s>(served: &'s Served, owner: &'s Document) -> impl Iterator<Item =
 }
 
 /// Names the listeners of `owner` that do not work.
-fn broken(served: &Served, owner: &Document) -> Option<Fault> {
+fn broken(served: &ServedGateway, owner: &Document) -> Option<Fault> {
     let names: Vec<&str> = of_owner(served, owner)
         .filter(|one| !one.works)
         .map(|one| one.name.as_str())
@@ -175,7 +175,13 @@ fn pending(progress: &Progress) -> Option<Fault> {
     (progress.delay.as_ref()).map(|fault| Fault::new("Pending", fault.text.as_str()))
 }
 
-fn listeners(served: &Served, owner: &Document, progress: &Progress, before: &Value, stamp: Stamp) -> Value {
+fn listeners(
+    served: &ServedGateway,
+    owner: &Document,
+    progress: &Progress,
+    before: &Value,
+    stamp: Stamp,
+) -> Value {
     let status = |listener: &ListenerReview| {
         let conflict = listener
             .refusal

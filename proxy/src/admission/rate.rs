@@ -95,7 +95,7 @@ impl Limiter {
         }
     }
 
-    /// Whether each sender has its own limit, whatever its requests contain.
+    /// Whether the limit depends only on the sender, and not on the content of its requests.
     pub(crate) fn is_by_sender(&self) -> bool {
         matches!(self.limit.by[..], [RateKey::Address | RateKey::Caller])
     }

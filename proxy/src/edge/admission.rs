@@ -11,7 +11,7 @@ use super::policy::Policy;
 use super::{Connection, Edge, GatewayState};
 use crate::access::{Call, Rejection};
 use crate::admission::rate::{self, Sender};
-use crate::admission::{Checks, Denied};
+use crate::admission::{Checks, DeniedRequest};
 use crate::codec::Version;
 use crate::codec::message::{REASON_HEADER, RequestHead};
 use crate::http::HeaderChange;
@@ -68,7 +68,7 @@ impl<'a> Admitter<'a> {
     ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
         let gateway = self
             .policy()
-            .map_err(|rejection| self.refuse(*Denied::new(head, rejection)))?;
+            .map_err(|rejection| self.refuse(*DeniedRequest::new(head, rejection)))?;
         let mut changes = self.pass(&gateway, head, version).await?;
         if !gateway.concerns_routes {
             return Ok(changes);
@@ -135,10 +135,10 @@ impl<'a> Admitter<'a> {
     /// The record gets the rule as the reason. The client gets no reason.
     fn refuse(
         &self,
-        Denied {
+        DeniedRequest {
             rejection,
             mut answer,
-        }: Denied,
+        }: DeniedRequest,
     ) -> Box<LocalResponse> {
         self.call.report(&rejection, true);
         if answer.head.headers.get(REASON_HEADER).is_some() {

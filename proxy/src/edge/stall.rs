@@ -13,7 +13,7 @@ use crate::stream::layer;
 
 /// The socket `stream`, whose writes fail if it accepts nothing for `limit`. A stream with nothing to send has no limit.
 pub(super) fn limited(stream: Stream, limit: Duration) -> Stream {
-    let limited = Limited {
+    let limited = TimedStream {
         stream,
         limit,
         stalled: None,
@@ -22,14 +22,14 @@ pub(super) fn limited(stream: Stream, limit: Duration) -> Stream {
 }
 
 #[derive(Debug)]
-struct Limited {
+struct TimedStream {
     stream: Stream,
     limit: Duration,
     /// Runs while a write waits.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-impl Limited {
+impl TimedStream {
     fn watch<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -55,7 +55,7 @@ impl Limited {
     }
 }
 
-impl AsyncRead for Limited {
+impl AsyncRead for TimedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -65,7 +65,7 @@ impl AsyncRead for Limited {
     }
 }
 
-impl AsyncWrite for Limited {
+impl AsyncWrite for TimedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.watch(cx, |stream, cx| stream.poll_write(cx, bytes))
     }

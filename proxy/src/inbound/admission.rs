@@ -11,7 +11,7 @@ use super::caller::Caller;
 use super::grant::Grant;
 use super::policy::InboundPolicy;
 use crate::access::{Call, Rejection};
-use crate::admission::{Checks, Denied};
+use crate::admission::{Checks, DeniedRequest};
 use crate::codec::Version;
 use crate::codec::message::{Length, RequestHead};
 use crate::http::HeaderChange;
@@ -86,7 +86,7 @@ impl<'a> Admitter<'a> {
             if self.call.is_foreign() || self.policy.is_none_or(InboundPolicy::restricts_callers) {
                 (admission.rule, changes) =
                     Box::pin(self.authorize(head, version)).await.map_err(|refusal| {
-                        let Denied { rejection, answer } = *refusal;
+                        let DeniedRequest { rejection, answer } = *refusal;
                         self.call.report(&rejection, true);
                         admission.rule = rejection.rule;
                         answer
@@ -161,10 +161,10 @@ impl<'a> Admitter<'a> {
         &mut self,
         head: &mut RequestHead,
         version: Version,
-    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<Denied>> {
+    ) -> Result<(Box<str>, Vec<HeaderChange>), Box<DeniedRequest>> {
         let policy = self
             .policy
-            .ok_or_else(|| Denied::new(head, Rejection::rules_unknown()))?;
+            .ok_or_else(|| DeniedRequest::new(head, Rejection::rules_unknown()))?;
         self.checks(policy).request(&mut self.call, head, version).await
     }
 

@@ -45,7 +45,7 @@ pub(super) struct EgressCheck<'c> {
     to: SocketAddr,
 }
 
-/// What an address is, whatever name a client sends.
+/// The class of an address. It does not depend on the name that a client sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Listing {
     /// It belongs to the clusterset.

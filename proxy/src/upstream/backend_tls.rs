@@ -1,4 +1,4 @@
-//! TLS from the edge to the application of a backend. It runs within whatever leads there, such as mTLS or a tunnel.
+//! TLS from the edge to the application of a backend. The connection below it can use mTLS or a tunnel.
 
 use std::io;
 use std::sync::Arc;

@@ -125,13 +125,13 @@ impl Feed {
 
 /// Skips the kinds that only a newer version knows.
 fn known<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    struct Known<T>(Option<T>);
-    impl<'de, T: DeserializeOwned> Deserialize<'de> for Known<T> {
+    struct OptionalItem<T>(Option<T>);
+    impl<'de, T: DeserializeOwned> Deserialize<'de> for OptionalItem<T> {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
             Ok(Self(T::deserialize(Value::deserialize(deserializer)?).ok()))
         }
     }
-    let all = Vec::<Known<T>>::deserialize(deserializer)?;
+    let all = Vec::<OptionalItem<T>>::deserialize(deserializer)?;
     Ok(all.into_iter().filter_map(|one| one.0).collect())
 }
 

@@ -302,8 +302,8 @@ impl Candidate {
     }
 }
 
-/// The time limit of a round. `rest` is how long this replica still leads. If the limit stayed short, nobody would lead while the API
-/// server is busy.
+/// Returns the time limit of a round. A slow round raises it, so that a busy API server does not prevent every election.
+/// `rest` is the remaining time of this replica's lease.
 fn round_limit(was_slow: bool, rest: Option<Duration>) -> Duration {
     match was_slow {
         true => rest.unwrap_or(RENEW_DEADLINE).max(REQUEST_TIMEOUT),

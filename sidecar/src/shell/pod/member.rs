@@ -50,7 +50,7 @@ pub(in crate::shell) struct Member {
 }
 
 impl Member {
-    /// The blocker stands for the first snapshot. None if the process was stopped before it had an identity.
+    /// The caller releases the returned blocker after the first snapshot. Returns None if the process was stopped before it had an identity.
     pub(in crate::shell) async fn start(
         config: &PodConfig,
         kind: Kind,
