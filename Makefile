@@ -179,7 +179,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge edge-scale applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -265,6 +265,10 @@ edge-conformance: programs release ## Gateway API's own suite for Gateways: all 
 .PHONY: edge
 edge: programs release ## The edge in two real clusters under traffic: its rollout, a lost controller, failover, Istio's Gateway; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge::
+
+.PHONY: egress
+egress: programs ## An egress gateway in a real cluster: source address, client certificate, its rollout under traffic; needs root
+	cargo test --workspace --locked --test mesh -- --ignored --nocapture egress::
 
 .PHONY: edge-scale
 edge-scale: programs release ## The edge with 5,000 routes: the time until a new one serves, changes under load, memory; needs root

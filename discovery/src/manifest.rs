@@ -414,8 +414,9 @@ impl Parser {
                 if let Some(problem) = &policy.problem {
                     self.error(file, policy.line, format!("{name}: {problem}"));
                 }
-                let route = EdgeDocument::of_route(&policy.object);
-                self.out.edge.extend(route.map(|route| (route.key(), route)));
+                let for_edge = EdgeDocument::of_route(&policy.object)
+                    .or_else(|| EdgeDocument::of_egress(&policy.object));
+                self.out.edge.extend(for_edge.map(|read| (read.key(), read)));
                 self.out.policies.insert(name, policy);
             }
             (version, kind) => {

@@ -57,6 +57,8 @@ pub(crate) const ROUTES: [&Kind; 5] = [
 ];
 pub(crate) const ISTIO_GATEWAY: &Kind = &kind(ISTIO, "Gateway", "gateways", Extent::Whole);
 const VIRTUAL_SERVICE: &Kind = &kind(ISTIO, "VirtualService", "virtualservices", Extent::Whole);
+const SERVICE_ENTRY: &Kind = &kind(ISTIO, "ServiceEntry", "serviceentries", Extent::Whole);
+const DESTINATION_RULE: &Kind = &kind(ISTIO, "DestinationRule", "destinationrules", Extent::Whole);
 const NAMESPACE: &Kind = &kind("", "Namespace", "namespaces", Extent::Metadata);
 pub(crate) const SECRET: &Kind = &kind("", "Secret", "secrets", Extent::Metadata);
 pub(crate) const CONFIG_MAP: &Kind = &kind("", "ConfigMap", "configmaps", Extent::Metadata);
@@ -84,7 +86,7 @@ pub(crate) const WORKLOAD: [&Kind; 4] = [SERVICE, ACCOUNT, DEPLOYMENT, BUDGET];
 
 /// The kinds to watch.
 pub(crate) fn watched(istio_kinds: bool) -> Vec<&'static Kind> {
-    let of_istio = [ISTIO_GATEWAY, VIRTUAL_SERVICE]
+    let of_istio = [ISTIO_GATEWAY, VIRTUAL_SERVICE, SERVICE_ENTRY, DESTINATION_RULE]
         .into_iter()
         .filter(|_| istio_kinds);
     let others = [

@@ -49,12 +49,13 @@ impl Plan {
         (applied, failures): (&Applied, &Failures),
         now: jiff::Timestamp,
     ) -> Self {
-        let classes = [Some(edge::CLASS), template.config.istio_kinds.then_some("istio")];
+        let of_istio = ["istio", edge::EGRESS_CLASS].map(|name| template.config.istio_kinds.then_some(name));
         let is_missing =
             |name: &&str| objects.version(CLASS).is_some() && objects.get(CLASS, "", name).is_none();
-        let mut writes: Vec<Write> = classes
+        let mut writes: Vec<Write> = of_istio
             .into_iter()
             .flatten()
+            .chain([edge::CLASS])
             .filter(is_missing)
             .map(Write::Class)
             .collect();

@@ -14,7 +14,7 @@ use tombolo_traffic::edge::{self, CONTROLLER, Document, GATEWAY_API, Gateway, Na
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
 use crate::objects::Objects;
-use crate::parameters::Parameters;
+use crate::parameters::{Parameters, ServiceType};
 
 /// Access rules name Istio's ingress gateway by this account.
 const ISTIO_ACCOUNT: &str = "istio-ingressgateway-service-account";
@@ -127,6 +127,13 @@ impl Built {
                 .unwrap_or_else(|| Ok(Parameters::default())),
             own => Parameters::read(own, Some(namespace), objects, &mut self.wanted),
         };
+        let parameters = parameters.map(|mut parameters| {
+            // Only sidecars of this cluster call it.
+            if class == edge::EGRESS_CLASS {
+                parameters.service.kind = ServiceType::ClusterIp;
+            }
+            parameters
+        });
         let mut older = self.served.iter();
         let taken =
             older.find(|one| one.namespace() == namespace && (one.name == name || one.account == account));

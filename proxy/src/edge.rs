@@ -8,6 +8,7 @@
 mod admission;
 mod any_client;
 mod backends;
+mod egress;
 mod forwarding;
 mod policy;
 pub mod proxy_header;
@@ -214,6 +215,10 @@ impl Edge {
         let Client::Connection(mut stream) = client else {
             return self.flow(client, limit, (&served, listener), &connection).await;
         };
+        if served.gateway.exits.is_some() {
+            drop(served);
+            return Box::pin(egress::serve(self, stream, &connection)).await;
+        }
         let _permit_of_client;
         if self.settings.proxy_protocol && self.is_proxy(connection.client) {
             (stream, _permit_of_client) =

@@ -177,23 +177,34 @@ impl Outbound {
         record: &mut FlowRecord<'_>,
     ) -> Result<ControlFlow<Box<(Stream, Backend)>, (Stream, Protocol)>, FlowError> {
         let (upstream, compiled) = (&self.upstream, self.upstream.process.policies());
-        let egress = compiled.as_ref().and_then(|compiled| compiled.policies.egress());
-        let Some(check) = egress.and_then(|egress| EgressCheck::new(upstream, egress, to)) else {
+        let check = compiled
+            .as_ref()
+            .and_then(|compiled| EgressCheck::new(upstream, &compiled.policies, to));
+        let Some(check) = check else {
             return Ok(Continue((stream, Protocol::Other)));
         };
-        match check.connection(stream).await? {
-            (stream, Passage::Unchanged) => Ok(Continue((stream, Protocol::Other))),
-            (stream, Passage::Requests(version)) => Ok(Continue((stream, Protocol::Http(version)))),
-            (stream, Passage::Servers(attempts)) => {
-                let route = Route::new(record.info.callee.clone(), record.info.client, attempts);
-                let connected = upstream.connect(&route).await?;
-                record.connected(
-                    connected.attempt.labels(&upstream.process.cluster),
-                    connected.attempts,
-                );
-                Ok(Break(Box::new((stream, connected.backend))))
+        let (mut stream, passage) = check.connection(stream).await?;
+        let (attempts, is_silent) = match passage {
+            Passage::Unchanged => return Ok(Continue((stream, Protocol::Other))),
+            Passage::Requests(version) => return Ok(Continue((stream, Protocol::Http(version)))),
+            Passage::Servers(attempts) => (attempts, false),
+            Passage::ServersOrRequests(attempts) => (attempts, true),
+        };
+        let route = Route::new(record.info.callee.clone(), record.info.client, attempts);
+        let mut connected = upstream.connect(&route).await?;
+        if is_silent {
+            let protocol;
+            (stream, connected.backend, protocol) =
+                detect::first_speaker(stream, connected.backend, Expectation::default()).await?;
+            if matches!(protocol, Protocol::Http(_)) {
+                return Ok(Continue((stream, protocol)));
             }
         }
+        record.connected(
+            connected.attempt.labels(&upstream.process.cluster),
+            connected.attempts,
+        );
+        Ok(Break(Box::new((stream, connected.backend))))
     }
 
     /// Connects a flow without HTTP. It continues if a client that was silent at first sends a request after all.

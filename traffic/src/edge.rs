@@ -7,6 +7,7 @@
 mod backend_tls;
 mod client;
 mod document;
+mod exits;
 pub mod feed;
 mod gateway_api;
 mod hostname;
@@ -30,7 +31,8 @@ use tombolo_clusterset::endpoint::Protocol as Transport;
 use self::backend_tls::BackendPolicies;
 pub use self::backend_tls::{AltName, BackendPolicy, BackendTls};
 pub use self::client::{client_address, is_trusted};
-pub use self::document::{CLASS, Document, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
+pub use self::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
+pub use self::exits::{Exit, Exits};
 pub use self::hostname::{Hostname, requested_host};
 pub use self::names::{CONTROLLER, short_name};
 use self::references::Index;
@@ -77,6 +79,8 @@ pub struct Gateway {
     pub listeners: Vec<Listener>,
     /// What is wrong with it or with its routes, each as a sentence.
     pub problems: Vec<String>,
+    /// Set for an egress gateway, whose clients are sidecars.
+    pub exits: Option<Arc<Exits>>,
     labels: BTreeMap<String, String>,
     is_of_istio: bool,
     backend_tls: BackendPolicies,
@@ -201,6 +205,7 @@ impl Gateway {
             name,
             listeners: Vec::new(),
             problems: Vec::new(),
+            exits: None,
             labels,
             is_of_istio,
             backend_tls: BackendPolicies::new(),

@@ -1,5 +1,7 @@
 //! Which servers outside the clusterset a workload may call.
 
+mod gateway;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -7,6 +9,8 @@ use ipnet::IpNet;
 use tombolo_clusterset::ServiceName;
 use tombolo_clusterset::egress::EgressProtocol;
 
+pub(crate) use self::gateway::GATEWAY_MARK;
+pub use self::gateway::{GATEWAY_LABEL, GatewayName};
 use crate::external::{Address, Endpoint};
 use crate::hosts::external_name;
 use crate::object::ObjectName;
@@ -30,19 +34,27 @@ pub struct Egress {
     pub is_enforced: bool,
     /// The object that sets the mode.
     pub object: ObjectName,
-    /// The ports of the entries that count, in the order of their precedence.
-    pub(crate) ports: Vec<ListedPort>,
+    /// The ports of the entries that count.
+    pub listed: Listings,
 }
+
+/// The ports of ServiceEntries, in the order of their precedence.
+#[derive(Debug, Clone, Default)]
+pub struct Listings(Arc<[ListedPort]>);
 
 /// A TCP port of a ServiceEntry.
 #[derive(Debug, Clone)]
-pub(crate) struct ListedPort {
+pub struct ListedPort {
+    /// The ServiceEntry.
+    pub object: ObjectName,
+    /// The gateway that all calls must pass.
+    pub gateway: Option<GatewayName>,
+    /// None: the entry does not say.
+    pub protocol: Option<EgressProtocol>,
     pub(crate) hosts: Arc<[ServiceName]>,
     pub(crate) addresses: Arc<[IpNet]>,
     pub(crate) number: u16,
     pub(crate) target: u16,
-    /// None: the entry does not say.
-    pub(crate) protocol: Option<EgressProtocol>,
     pub(crate) endpoints: Arc<[Endpoint]>,
 }
 
@@ -53,7 +65,25 @@ pub fn host_name(text: &str) -> Option<ServiceName> {
         .filter(|name| !name.as_str().starts_with('*') && name.as_str().parse::<IpAddr>().is_err())
 }
 
-impl Egress {
+impl Listings {
+    /// The entry that names `host` most exactly. `protocol` is that of the call, if it is known.
+    #[must_use]
+    pub fn of_host(
+        &self,
+        host: &ServiceName,
+        port: u16,
+        protocol: Option<EgressProtocol>,
+    ) -> Option<&ListedPort> {
+        let is_http = |protocol| protocol == EgressProtocol::Http;
+        let fits = |listed: &&ListedPort| {
+            let both = listed.protocol.zip(protocol);
+            both.is_none_or(|(own, of_call)| is_http(own) == is_http(of_call))
+        };
+        let matching = self.at(port).filter(fits);
+        let matching = matching.filter_map(|listed| Some((listed.pattern(host)?.0, listed)));
+        Some(matching.min_by_key(|(exactness, _)| *exactness)?.1)
+    }
+
     /// Where a call for `host` may go. None if no entry lists it. The client chooses the name, so the address that it called must not be
     /// used.
     #[must_use]
@@ -63,42 +93,32 @@ impl Egress {
         port: u16,
         protocol: EgressProtocol,
     ) -> Option<Vec<(Address, u16)>> {
-        let is_request = protocol == EgressProtocol::Http;
-        let fits = |listed: &&ListedPort| {
-            listed
-                .protocol
-                .is_none_or(|own| (own == EgressProtocol::Http) == is_request)
-        };
-        let matching = self.at(port).filter(fits).filter_map(|listed| {
-            let exactness = listed.hosts.iter().filter_map(|own| exactness(own, host)).min()?;
-            Some((exactness, listed))
-        });
-        let (_, listed) = matching.min_by_key(|(exactness, _)| *exactness)?;
-        let endpoints = listed.endpoints.iter();
-        Some(match listed.endpoints.is_empty() {
-            true => vec![(Address::Name(host.as_str().into()), listed.target)],
-            false => endpoints
-                .map(|endpoint| (endpoint.address.clone(), endpoint.port))
-                .collect(),
-        })
+        let listed = self.of_host(host, port, Some(protocol))?;
+        Some(listed.servers(Address::Name(host.as_str().into())))
     }
 
-    /// Whether the `addresses` of an entry contain `to`.
+    /// The first entry whose `addresses` contain `to`.
     #[must_use]
-    pub fn lists_address(&self, to: SocketAddr) -> bool {
-        let mut networks = self.at(to.port()).flat_map(|listed| listed.addresses.iter());
-        networks.any(|network| network.contains(&to.ip().to_canonical()))
+    pub fn of_address(&self, to: SocketAddr) -> Option<&ListedPort> {
+        let contains = |network: &IpNet| network.contains(&to.ip().to_canonical());
+        self.at(to.port())
+            .find(|listed| listed.addresses.iter().any(contains))
     }
 
     /// The hosts whose addresses may be called at `port` without a name. Ports for HTTP and TLS have none, because many sites can share an
     /// address.
-    pub fn hosts_without_name(&self, port: u16) -> impl Iterator<Item = &ServiceName> {
+    pub fn hosts_without_name(&self, port: u16) -> impl Iterator<Item = (&ServiceName, &ListedPort)> {
         let plain = self.at(port).filter(|listed| {
             listed.addresses.is_empty() && listed.protocol.is_none_or(|own| own == EgressProtocol::Tcp)
         });
         plain
-            .flat_map(|listed| listed.hosts.iter())
-            .filter(|host| !host.as_str().starts_with('*'))
+            .flat_map(|listed| listed.hosts.iter().map(move |host| (host, listed)))
+            .filter(|(host, _)| !host.as_str().starts_with('*'))
+    }
+
+    /// The entries that have `port`.
+    pub fn at(&self, port: u16) -> impl Iterator<Item = &ListedPort> {
+        self.0.iter().filter(move |listed| listed.number == port)
     }
 
     /// Whether an entry has `port`.
@@ -106,16 +126,32 @@ impl Egress {
     pub fn has_port(&self, port: u16) -> bool {
         self.at(port).next().is_some()
     }
+}
 
-    /// Whether an entry declares `port` as neither HTTP nor TLS.
-    #[must_use]
-    pub fn has_tcp_port(&self, port: u16) -> bool {
-        self.at(port)
-            .any(|listed| listed.protocol == Some(EgressProtocol::Tcp))
+impl FromIterator<ListedPort> for Listings {
+    fn from_iter<I: IntoIterator<Item = ListedPort>>(ports: I) -> Self {
+        Self(ports.into_iter().collect())
+    }
+}
+
+impl ListedPort {
+    /// Its endpoints, or `called` if it has none.
+    pub(crate) fn servers(&self, called: Address) -> Vec<(Address, u16)> {
+        let endpoints = self.endpoints.iter();
+        match self.endpoints.is_empty() {
+            true => vec![(called, self.target)],
+            false => endpoints
+                .map(|endpoint| (endpoint.address.clone(), endpoint.port))
+                .collect(),
+        }
     }
 
-    fn at(&self, port: u16) -> impl Iterator<Item = &ListedPort> {
-        self.ports.iter().filter(move |listed| listed.number == port)
+    /// The one of its hosts that means `host` most exactly, with that exactness.
+    pub(crate) fn pattern(&self, host: &ServiceName) -> Option<(usize, &ServiceName)> {
+        self.hosts
+            .iter()
+            .filter_map(|own| Some((exactness(own, host)?, own)))
+            .min()
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
+use crate::egress::GatewayName;
 use crate::hosts::{Host, external_name};
 use crate::kinds::service_entry::Entry;
 use crate::object::ObjectName;
@@ -26,6 +27,10 @@ pub struct ExternalPort {
     pub target_port: u16,
     /// Where requests go. Empty: to the address that the client called.
     pub endpoints: Arc<[Endpoint]>,
+    /// The gateway that all requests must pass.
+    pub gateway: Option<GatewayName>,
+    /// The `addresses` of the entry.
+    pub addresses: Arc<[IpNet]>,
     /// The certificate of a server must have one of these names. Empty: no restriction.
     pub(crate) subject_alt_names: Arc<[String]>,
 }

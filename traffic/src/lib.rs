@@ -26,6 +26,7 @@ pub mod external;
 pub mod finding;
 pub mod foreign;
 mod hosts;
+mod keys;
 mod kinds;
 pub mod locality;
 pub mod model;

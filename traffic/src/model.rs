@@ -11,8 +11,8 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::snapshot::Scope;
 
 pub use self::settings::{
-    Balancing, Budget, Ejection, HashOn, HostTrust, Limits, RateKey, RateLimit, ServicePolicy, Subset, Tls,
-    Warmup,
+    Balancing, Budget, Credential, Ejection, HashOn, HostKeys, HostTrust, Limits, RateKey, RateLimit,
+    ServicePolicy, Subset, Tls, Warmup,
 };
 use crate::object::{Kind, ObjectName};
 use crate::path::PathChange;

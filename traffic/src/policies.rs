@@ -22,10 +22,10 @@ pub use self::audience::Audience;
 pub use self::edge::{Ambiguous, EdgeRules};
 use self::index::Index;
 pub use self::routes::{Frontend, RouteTable};
-pub(crate) use self::settings::{Overrides, Settings, SubsetRule};
+pub(crate) use self::settings::{CREDENTIAL_NEEDS_GATEWAY, Overrides, Settings, SubsetRule};
 pub use self::settings::{ServiceSettings, SubsetSettings};
 use crate::access::{Policy, Rules};
-use crate::egress::Egress;
+use crate::egress::{Egress, Listings};
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
@@ -50,6 +50,7 @@ pub struct Policies {
     externals: Arc<Externals>,
     egress_rules: List<kinds::egress::EgressRule>,
     egress: Option<Arc<Egress>>,
+    listings: Listings,
     routes: Index<Routes>,
     settings: Index<Settings>,
     modes: List<ModeRule>,
@@ -91,6 +92,7 @@ impl Policies {
             entries,
             egress_rules: List::default(),
             egress: None,
+            listings: Listings::default(),
             caller,
             labels: BTreeMap::new(),
             routes: Index::default(),

@@ -9,7 +9,7 @@ use crate::hosts::Host;
 use crate::kinds::access::authorizer;
 use crate::model::Action;
 use crate::object::{Kind, Object, ObjectName};
-use crate::policies::{Conflict, Policies};
+use crate::policies::{CREDENTIAL_NEEDS_GATEWAY, Conflict, Policies};
 
 /// Most names that one finding lists.
 const NAMED_MAX: usize = 5;
@@ -46,6 +46,16 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
         findings.extend(policies.without_collector().map(|object| {
             let text = "traces no request, because no TelemetryPolicy names a collector";
             (object.clone(), warning(text.to_owned()))
+        }));
+        findings.extend(policies.credentials_without_gateway().map(|object| {
+            let severity = Severity::Unmet;
+            (
+                object.clone(),
+                Finding {
+                    severity,
+                    ..warning(CREDENTIAL_NEEDS_GATEWAY.to_owned())
+                },
+            )
         }));
         let undescribed = policies.undescribed();
         let own = undescribed.filter(|(object, _)| object.namespace == *namespace);

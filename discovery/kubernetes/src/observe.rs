@@ -176,7 +176,7 @@ pub fn policy(kind: Kind, policy: &DynamicObject) -> Result<PolicyManifest, Inva
     let mut annotations = meta.annotations.clone().unwrap_or_default();
     let applied = annotations.remove(LAST_APPLIED);
     let document = json!({
-        "metadata": {"name": meta.name, "namespace": meta.namespace, "annotations": annotations},
+        "metadata": {"name": meta.name, "namespace": meta.namespace, "annotations": annotations, "labels": meta.labels},
         "spec": policy.data.get("spec"),
     });
     let (object, findings) = Object::read(kind, document).map_err(|error| invalid(error.to_string()))?;

@@ -120,6 +120,17 @@ impl Cluster {
 }
 
 #[test]
+fn an_egress_gateway_gets_the_service_that_sidecars_look_for_and_no_balancer() {
+    let mut cluster = Cluster::new();
+    let spec =
+        "{spec: {gatewayClassName: tombolo-egress, listeners: [{name: mesh, protocol: TCP, port: 15008}]}}";
+    cluster.put(GATEWAY, "infra/exit", spec);
+    cluster.settle();
+    let service = cluster.get(SERVICE, "infra/exit-tombolo-egress").unwrap();
+    assert_eq!(service["spec"]["type"], "ClusterIP");
+}
+
+#[test]
 fn the_pods_of_a_gateway_have_no_way_to_the_api_server_and_their_number_is_left_to_autoscalers() {
     let mut cluster = Cluster::new();
     cluster.gateway("");

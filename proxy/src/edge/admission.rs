@@ -51,6 +51,12 @@ impl<'a> Admitter<'a> {
         }
     }
 
+    /// The same for a client that has proven the SPIFFE id `name`.
+    pub(super) fn of_caller(mut self, name: &'a str, peer: &'a Peer) -> Self {
+        (self.call.name, self.call.peer) = (Some(name), peer);
+        self
+    }
+
     /// Admits a flow without HTTP.
     pub(super) async fn connection(self) -> Result<(), Rejection> {
         let checked = match self.policy() {
@@ -121,7 +127,7 @@ impl<'a> Admitter<'a> {
             return Ok(());
         }
         let sender = Sender {
-            name: None,
+            name: self.call.name,
             address: self.call.client.ip(),
             source: source_of(self.call.client.ip()),
         };

@@ -1,4 +1,4 @@
-//! Calls to addresses outside the clusterset, while a policy sets `egress`.
+//! Calls to addresses outside the clusterset, while a policy sets `egress` or an entry with the same port names an egress gateway.
 //!
 //! ```text
 //! address of the clusterset, or of a TCP entry ─▶ as without a policy
@@ -9,23 +9,22 @@
 //! The client chooses `Host` and SNI. So a call that is allowed by its name goes to what that name resolves to.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tombolo_clusterset::ServiceName;
 use tombolo_clusterset::egress::{EgressCall, EgressProtocol, Outcome};
 use tombolo_daemon::seam::net::Stream;
-use tombolo_traffic::Request;
-use tombolo_traffic::egress::{Egress, host_name};
+use tombolo_traffic::egress::{Egress, GatewayName, ListedPort, Listings, host_name};
 use tombolo_traffic::external::Address;
 use tombolo_traffic::request::host_of;
+use tombolo_traffic::{Policies, Request};
 use tombolo_wire::local::Need;
 
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::flow::detect::{self, HELLO_TIMEOUT, PATIENCE, Protocol, SILENCE};
 use crate::telemetry::{ErrorKind, FlowError};
-use crate::upstream::{Attempt, Peer, Upstream};
+use crate::upstream::{Attempt, NoRoute, Peer, Upstream};
 
 /// How a connection goes on.
 pub(super) enum Passage {
@@ -35,13 +34,18 @@ pub(super) enum Passage {
     Requests(Version),
     /// To one of these servers, not to the address that was called.
     Servers(Vec<Attempt>),
+    /// The same for a client that has been silent. It can still send a request, which must follow the rules for requests.
+    ServersOrRequests(Vec<Attempt>),
 }
 
 /// Checks the calls to one address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EgressCheck<'c> {
     upstream: &'c Upstream,
-    egress: &'c Egress,
+    /// None with the mode `Any`.
+    egress: Option<&'c Egress>,
+    /// All entries, because each one can name a gateway.
+    listings: &'c Listings,
     to: SocketAddr,
 }
 
@@ -55,31 +59,67 @@ enum Listing {
     Unlisted,
 }
 
+/// The way of a call through an egress gateway.
+#[derive(Debug, Clone, Copy)]
+struct Detour<'d> {
+    listed: &'d ListedPort,
+    gateway: &'d GatewayName,
+    /// None: the gateway connects to the address that was called.
+    host: Option<&'d ServiceName>,
+}
+
+impl<'d> Detour<'d> {
+    /// None if the entry names no gateway.
+    fn new(listed: &'d ListedPort, host: Option<&'d ServiceName>) -> Option<Self> {
+        let gateway = listed.gateway.as_ref()?;
+        Some(Self {
+            listed,
+            gateway,
+            host,
+        })
+    }
+}
+
 impl<'c> EgressCheck<'c> {
-    /// None if `to` is known to belong to the clusterset.
-    pub(super) fn new(upstream: &'c Upstream, egress: &'c Egress, to: SocketAddr) -> Option<Self> {
-        Some(Self { upstream, egress, to }).filter(|check| !check.is_inside())
+    /// None if nothing concerns calls to `to`, or if it is known to belong to the clusterset.
+    pub(super) fn new(upstream: &'c Upstream, policies: &'c Policies, to: SocketAddr) -> Option<Self> {
+        let check = Self {
+            upstream,
+            egress: policies.egress(),
+            listings: policies.listings(),
+            to,
+        };
+        ((check.egress.is_some() || check.with_gateway().next().is_some()) && !check.is_inside())
+            .then_some(check)
     }
 
     /// Decides about a connection.
     pub(super) async fn connection(self, stream: Stream) -> Result<(Stream, Passage), FlowError> {
         let (process, port) = (&self.upstream.process, self.to.port());
-        if self.egress.has_tcp_port(port) && self.passes_unread().await {
-            return Ok((stream, Passage::Unchanged));
+        let is_tcp = |listed: &ListedPort| listed.protocol == Some(EgressProtocol::Tcp);
+        if self.listings.at(port).any(is_tcp) {
+            match self.gateway_of_address().await {
+                Some(detour) if is_tcp(detour.listed) => {
+                    let attempts = self.through_gateway(detour, EgressProtocol::Tcp).await?;
+                    return Ok((stream, Passage::Servers(attempts)));
+                }
+                None if self.passes_unread().await => return Ok((stream, Passage::Unchanged)),
+                _ => {}
+            }
         }
         let mut opening = detect::opening(process, stream, SILENCE).await?;
         if opening.protocol == Protocol::Silent {
-            if self.passes_unread().await {
+            if self.gateway_of_address().await.is_none() && self.passes_unread().await {
                 return Ok((opening.stream, Passage::Unchanged));
             }
-            // A busy client may still send a name. Only a connection that would be refused can wait long for it.
-            let can_wait = self.egress.is_enforced && self.egress.has_port(port);
-            opening = detect::opening(
-                process,
-                opening.stream,
-                if can_wait { HELLO_TIMEOUT } else { PATIENCE },
-            )
-            .await?;
+            // A busy client may still send a name. Only a connection that would be refused, or avoid its gateway, can wait long for it.
+            let has_name = |listed: &ListedPort| listed.protocol.is_some() && !is_tcp(listed);
+            let is_refused = self
+                .egress
+                .is_some_and(|egress| egress.is_enforced && egress.listed.has_port(port));
+            let can_wait = is_refused || self.with_gateway().any(has_name);
+            let silence = if can_wait { HELLO_TIMEOUT } else { PATIENCE };
+            opening = detect::opening(process, opening.stream, silence).await?;
         }
         if let Protocol::Http(version) = opening.protocol {
             return Ok((opening.stream, Passage::Requests(version)));
@@ -90,19 +130,42 @@ impl<'c> EgressCheck<'c> {
         } else {
             EgressProtocol::Tcp
         };
-        let passage = match self.call(host.as_ref(), protocol).await {
-            Ok(Some(servers)) => Passage::Servers(self.attempts(&servers).await),
-            Ok(None) => Passage::Unchanged,
-            Err(reason) => return Err(FlowError::new(ErrorKind::Denied, reason)),
+        let by_name = host
+            .as_ref()
+            .and_then(|host| self.listings.of_host(host, port, Some(protocol)));
+        let detour = match by_name {
+            Some(listed) => Detour::new(listed, host.as_ref()),
+            None => self.gateway_of_address().await,
+        };
+        let passage = match detour {
+            Some(detour) => {
+                let attempts = self.through_gateway(detour, protocol).await?;
+                match opening.protocol {
+                    Protocol::Silent => Passage::ServersOrRequests(attempts),
+                    _ => Passage::Servers(attempts),
+                }
+            }
+            None => match self.call(host.as_ref(), protocol).await {
+                Ok(Some(servers)) => Passage::Servers(self.attempts(&servers).await),
+                Ok(None) => Passage::Unchanged,
+                Err(reason) => return Err(FlowError::new(ErrorKind::Denied, reason)),
+            },
         };
         Ok((opening.stream, passage))
     }
 
-    /// Decides about a request. Returns whether it must go to its host instead of the address that was called.
+    /// Decides about a request. Returns whether it must go to its host instead of the address that was called. `is_described`: an entry
+    /// has rules for this request, which include its gateway.
     ///
     /// # Errors
     /// The reason to refuse it.
-    pub(super) async fn request(self, head: &RequestHead) -> Result<bool, String> {
+    pub(super) async fn request(self, head: &RequestHead, is_described: bool) -> Result<bool, String> {
+        if !is_described && let Some(detour) = self.gateway_of_address().await {
+            let (entry, to) = (&detour.listed.object, self.to);
+            return Err(format!(
+                "{entry} sends calls to {to} through an egress gateway, but has no HTTP port for the host of this request"
+            ));
+        }
         // The authority of a CONNECT is not the server, but what that proxy is to call.
         let host = host_name(host_of(head.authority())).filter(|_| !head.is("CONNECT"));
         Ok(self.call(host.as_ref(), EgressProtocol::Http).await?.is_some())
@@ -114,9 +177,12 @@ impl<'c> EgressCheck<'c> {
         host: Option<&ServiceName>,
         protocol: EgressProtocol,
     ) -> Result<Option<Vec<(Address, u16)>>, String> {
-        if let Some(servers) = host.and_then(|host| self.egress.servers(host, self.to.port(), protocol)) {
+        let Some(egress) = self.egress else {
+            return Ok(None);
+        };
+        if let Some(servers) = host.and_then(|host| egress.listed.servers(host, self.to.port(), protocol)) {
             self.count(host, protocol, Outcome::Listed);
-            return Ok(self.egress.is_enforced.then_some(servers));
+            return Ok(egress.is_enforced.then_some(servers));
         }
         let outcome = match self.listing().await {
             Listing::Inside => return Ok(None),
@@ -124,11 +190,11 @@ impl<'c> EgressCheck<'c> {
                 self.count(listed.as_ref(), protocol, Outcome::Listed);
                 return Ok(None);
             }
-            Listing::Unlisted if self.egress.is_enforced => Outcome::Refused,
+            Listing::Unlisted if egress.is_enforced => Outcome::Refused,
             Listing::Unlisted => Outcome::Unlisted,
         };
         self.count(host, protocol, outcome);
-        let (host, port, policy) = (self.shown(host), self.to.port(), &self.egress.object);
+        let (host, port, policy) = (self.shown(host), self.to.port(), &egress.object);
         let now = self.upstream.process.seams.clock.now();
         self.upstream.telemetry.access_lines.write(now, |suppressed| {
             let (protocol, outcome) = (protocol.as_str(), outcome.as_str());
@@ -142,6 +208,48 @@ impl<'c> EgressCheck<'c> {
         }
     }
 
+    /// The entries with this port that name a gateway.
+    fn with_gateway(self) -> impl Iterator<Item = &'c ListedPort> {
+        self.listings
+            .at(self.to.port())
+            .filter(|listed| listed.gateway.is_some())
+    }
+
+    /// The entry of the address, if it names a gateway.
+    async fn gateway_of_address(self) -> Option<Detour<'c>> {
+        self.with_gateway().next()?;
+        let (listed, host) = self.entry_of_address(self.listings).await?;
+        let found = Detour::new(listed, host)?;
+        (!self.proves_inside().await).then_some(found)
+    }
+
+    /// Counts a call, and returns its attempts at the gateway.
+    async fn through_gateway(
+        self,
+        Detour {
+            listed,
+            gateway,
+            host,
+        }: Detour<'_>,
+        protocol: EgressProtocol,
+    ) -> Result<Vec<Attempt>, NoRoute> {
+        let port = self.to.port();
+        if let Some(egress) = self.egress {
+            let counts = egress.listed.at(port).any(|own| own.object == listed.object);
+            self.count(
+                host,
+                protocol,
+                if counts {
+                    Outcome::Listed
+                } else {
+                    Outcome::Unlisted
+                },
+            );
+        }
+        let authority = host.map_or_else(|| self.to.to_string(), |host| format!("{host}:{port}"));
+        self.upstream.through_gateway(gateway, authority).await
+    }
+
     /// Whether the address alone allows a connection. It is counted then.
     async fn passes_unread(self) -> bool {
         let listing = self.listing().await;
@@ -152,30 +260,39 @@ impl<'c> EgressCheck<'c> {
     }
 
     async fn listing(self) -> Listing {
-        if self.egress.lists_address(self.to) {
-            return Listing::Listed(None);
+        let listings = self.egress.map_or(self.listings, |egress| &egress.listed);
+        match self.entry_of_address(listings).await {
+            Some((_, host)) => Listing::Listed(host.cloned()),
+            None if self.proves_inside().await => Listing::Inside,
+            None => Listing::Unlisted,
         }
-        let resolved = self
-            .egress
+    }
+
+    /// The entry that has the address, or that has this host which resolves to it.
+    async fn entry_of_address(
+        self,
+        listings: &'c Listings,
+    ) -> Option<(&'c ListedPort, Option<&'c ServiceName>)> {
+        if let Some(listed) = listings.of_address(self.to) {
+            return Some((listed, None));
+        }
+        let resolved = listings
             .hosts_without_name(self.to.port())
-            .map(|host| async move {
+            .map(|(host, listed)| async move {
                 let addresses = self.upstream.addresses_of(&host.as_str().into()).await;
-                addresses.contains(&self.to.ip()).then_some(host)
+                addresses.contains(&self.to.ip()).then_some((listed, Some(host)))
             });
-        if let Some(host) = join_all(resolved).await.into_iter().flatten().next() {
-            return Listing::Listed(Some(host.clone()));
-        }
-        // A sidecar knows the pods without a sidecar only after it has asked.
+        join_all(resolved).await.into_iter().flatten().next()
+    }
+
+    /// A sidecar knows the pods without a sidecar only after it has asked.
+    async fn proves_inside(self) -> bool {
         self.upstream
             .process
             .snapshots
             .know(&Need::Address(self.to.ip()))
             .await;
-        if self.is_inside() {
-            Listing::Inside
-        } else {
-            Listing::Unlisted
-        }
+        self.is_inside()
     }
 
     fn is_inside(self) -> bool {
@@ -189,14 +306,7 @@ impl<'c> EgressCheck<'c> {
 
     /// The address that the client called comes first, if it is among `servers`.
     async fn attempts(self, servers: &[(Address, u16)]) -> Vec<Attempt> {
-        let mut addresses = Vec::new();
-        for (address, port) in servers {
-            let found = match address {
-                Address::Ip(ip) => Arc::from([*ip]),
-                Address::Name(name) => self.upstream.addresses_of(name).await,
-            };
-            addresses.extend(found.iter().map(|ip| SocketAddr::new(*ip, *port)));
-        }
+        let mut addresses = self.upstream.addresses_of_servers(servers).await;
         addresses.sort_by_key(|address| address.ip() != self.to.ip());
         let attempt = |address| Attempt::Endpoint {
             address,
@@ -206,6 +316,9 @@ impl<'c> EgressCheck<'c> {
     }
 
     fn count(self, host: Option<&ServiceName>, protocol: EgressProtocol, outcome: Outcome) {
+        if self.egress.is_none() {
+            return;
+        }
         count(
             self.upstream,
             (self.shown(host), self.to.port()),
@@ -221,7 +334,7 @@ impl<'c> EgressCheck<'c> {
 
 /// Counts a request to a service that a route sends to `host`. With `Registered`, routes only find listed hosts.
 pub(super) fn count_routed(upstream: &Upstream, egress: &Egress, host: &ServiceName, port: u16) {
-    let outcome = match egress.servers(host, port, EgressProtocol::Http) {
+    let outcome = match egress.listed.servers(host, port, EgressProtocol::Http) {
         Some(_) => Outcome::Listed,
         None => Outcome::Unlisted,
     };

@@ -71,17 +71,18 @@ impl<'r> Router<'r> {
             // The host of each request tells which policies apply.
             Callee::Address(to) | Callee::Application(to) => {
                 let mut called = Some(*to);
-                if let Some(check) = egress
-                    .filter(|_| follows_routes)
-                    .and_then(|egress| EgressCheck::new(upstream, egress, *to))
-                {
-                    match Box::pin(check.request(head)).await {
+                let policies = &self.policies.policies;
+                let described = policies
+                    .externals()
+                    .called(head.authority(), *to)
+                    .filter(|_| follows_routes);
+                if follows_routes && let Some(check) = EgressCheck::new(upstream, policies, *to) {
+                    match Box::pin(check.request(head, described.is_some())).await {
                         Ok(goes_to_host) => called = called.filter(|_| !goes_to_host),
                         Err(reason) => return Err(answer::error(head, 403, &reason).into()),
                     }
                 }
-                let externals = self.policies.policies.externals();
-                match externals.called(head.authority(), *to).filter(|_| follows_routes) {
+                match described {
                     Some((entry, host)) => {
                         record.labels.service = Some(entry.service.clone());
                         self.routed(

@@ -1,7 +1,7 @@
 //! Hosts outside the clusterset, which ServiceEntries describe, as HTTP requests see them.
 //!
 //! Applications resolve such a host themselves. Requests go to the address that was called, unless the ServiceEntry has endpoints, or
-//! the egress mode is `Registered`.
+//! the egress mode is `Registered`. If the entry names an egress gateway, the pods of that gateway are the endpoints.
 
 mod names;
 
@@ -18,11 +18,11 @@ use tombolo_traffic::external::{Address, ExternalPort};
 use tombolo_traffic::model::HostTrust;
 
 use self::names::Names;
-use super::Upstream;
 use super::backends::{Backends, unlisted};
 use super::health::{Health, Members};
 use super::port::{Lookup, Port};
 use super::route::{NoRoute, Peer};
+use super::{Upstream, egress_gateway};
 use crate::callee::PortId;
 use crate::policies::PolicySet;
 use crate::process::Process;
@@ -61,7 +61,7 @@ struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Sources {
     /// Each address with the number of its endpoint in the ServiceEntry.
-    addresses: Vec<(SocketAddr, usize)>,
+    addresses: Vec<(SocketAddr, Option<usize>)>,
     ejected: Option<Arc<Members>>,
     /// Names whose addresses are not known yet.
     unresolved: Vec<Arc<str>>,
@@ -80,6 +80,9 @@ impl Upstream {
             .externals()
             .find(id.service.name.as_str(), id.port);
         let (entry, service) = found.ok_or_else(|| NoRoute::UnknownHost(id.service.name.to_string()))?;
+        // A gateway connects only to addresses that the entry lists.
+        let is_listed = |to: &SocketAddr| entry.addresses.iter().any(|network| network.contains(&to.ip()));
+        let called = called.filter(|to| entry.gateway.is_none() || is_listed(to));
         let (now, follows_client) = (self.process.now(), entry.endpoints.is_empty() && called.is_some());
         let key = Key {
             host: service.name.clone(),
@@ -87,7 +90,10 @@ impl Upstream {
             called: called.map(|called| called.ip()).filter(|_| follows_client),
         };
         let own_id = PortId::tcp(Scope::Cluster, entry.service.clone(), id.port);
-        let mut from = self.external.sources(&self.process, entry, &service.name, called);
+        let mut from = match &entry.gateway {
+            Some(gateway) => Sources::of_gateway(self.gateway_pods(gateway)),
+            None => self.external.sources(&self.process, entry, &service.name, called),
+        };
         from.ejected = self.health.ejected_of(&own_id);
         let mut ports = self.external.ports.lock();
         if let Some(entry) = ports.get_mut(&key) {
@@ -99,7 +105,18 @@ impl Upstream {
             }
         }
         let policies_of = PortId::tcp(Scope::Cluster, service, id.port);
-        let backends = from.backends(self.process.cluster.clone(), entry, peer(compiled, &policies_of)?);
+        let peer = match (&entry.gateway, peer(compiled, &policies_of)?) {
+            (Some(gateway), server) => {
+                let authority = match key.called.filter(|_| server.is_some()) {
+                    Some(ip) => SocketAddr::new(ip, id.port).to_string(),
+                    None => format!("{}:{}", key.host, id.port),
+                };
+                egress_gateway::peer(gateway, authority, server)?
+            }
+            // The settings refuse the requests of a Secret without a gateway. TLS stays required nevertheless.
+            (None, server) => server.unwrap_or_else(|| Peer::Host(key.host.as_str().into())),
+        };
+        let backends = from.backends(self.process.cluster.clone(), entry, peer);
         let old = ports.get(&key).map(|entry| entry.port.as_ref());
         let mut port = Port::new(
             &policies_of,
@@ -118,7 +135,16 @@ impl Upstream {
             port.counts = Arc::clone(&other.counts);
         }
         let (id, names) = (id.clone(), from.unresolved.clone());
-        port.lookup = (!names.is_empty()).then(|| Box::new(Lookup { id, called, names }));
+        let gateway = entry.gateway.clone().filter(|_| from.addresses.is_empty());
+        let is_incomplete = !names.is_empty() || gateway.is_some();
+        port.lookup = is_incomplete.then(|| {
+            Box::new(Lookup {
+                id,
+                called,
+                names,
+                gateway,
+            })
+        });
         port.id = own_id;
         Ok(keep(
             &mut ports,
@@ -163,8 +189,24 @@ impl Upstream {
         names.get(name, clock).unwrap_or_default()
     }
 
+    /// The addresses of `servers`.
+    pub(crate) async fn addresses_of_servers(&self, servers: &[(Address, u16)]) -> Vec<SocketAddr> {
+        let mut addresses = Vec::new();
+        for (address, port) in servers {
+            let found = match address {
+                Address::Ip(ip) => Arc::from([*ip]),
+                Address::Name(name) => self.addresses_of(name).await,
+            };
+            addresses.extend(found.iter().map(|ip| SocketAddr::new(*ip, *port)));
+        }
+        addresses
+    }
+
     /// The port after its addresses were resolved.
     pub(crate) async fn resolve(&self, lookup: &Lookup) -> Result<Arc<Port>, NoRoute> {
+        if let Some(gateway) = &lookup.gateway {
+            self.await_gateway(gateway).await?;
+        }
         for name in &lookup.names {
             self.external.names.learn(name, &self.process.seams.clock).await;
         }
@@ -195,9 +237,11 @@ impl External {
         let (mut addresses, mut unresolved) = (Vec::new(), Vec::new());
         for (at, (address, port)) in own.chain(endpoints).enumerate() {
             match address {
-                Address::Ip(ip) => addresses.push((SocketAddr::new(*ip, port), at)),
+                Address::Ip(ip) => addresses.push((SocketAddr::new(*ip, port), Some(at))),
                 Address::Name(name) => match self.names.get(name, &process.seams.clock) {
-                    Some(found) => addresses.extend(found.iter().map(|ip| (SocketAddr::new(*ip, port), at))),
+                    Some(found) => {
+                        addresses.extend(found.iter().map(|ip| (SocketAddr::new(*ip, port), Some(at))))
+                    }
                     None => unresolved.push(Arc::clone(name)),
                 },
             }
@@ -229,9 +273,19 @@ impl External {
 }
 
 impl Sources {
+    fn of_gateway(pods: Vec<SocketAddr>) -> Self {
+        Self {
+            addresses: pods.into_iter().map(|pod| (pod, None)).collect(),
+            ejected: None,
+            unresolved: Vec::new(),
+        }
+    }
+
     fn backends(&self, cluster: ClusterId, entry: &ExternalPort, peer: Peer) -> Backends {
         let endpoints = self.addresses.iter().map(|(address, at)| {
-            let labels = entry.endpoints.get(*at).map(|endpoint| endpoint.labels.clone());
+            let labels = at
+                .and_then(|at| entry.endpoints.get(at))
+                .map(|endpoint| endpoint.labels.clone());
             (*address, labels.unwrap_or_default())
         });
         let nobody = Members::new();
@@ -244,19 +298,19 @@ impl Sources {
     }
 }
 
-/// Who must answer at the port `id` of a host.
-fn peer(compiled: &PolicySet, id: &PortId) -> Result<Peer, NoRoute> {
+/// Who must answer at the port `id` of a host. None if an egress gateway checks that.
+fn peer(compiled: &PolicySet, id: &PortId) -> Result<Option<Peer>, NoRoute> {
     let settings = compiled.policies.settings(&id.service, id.port);
     let Some(tls) = &settings.policy.tls else {
-        return Ok(Peer::Anyone);
+        return Ok(Some(Peer::Anyone));
     };
     let name = tls.name.as_deref().unwrap_or(id.service.name.as_str());
     ServerName::try_from(name).map_err(|_| NoRoute::NoServerName(name.to_owned()))?;
-    Ok(match tls.spiffe_ids.is_empty() {
+    Ok(tls.credential.is_none().then(|| match tls.spiffe_ids.is_empty() {
         true if *tls.trust == HostTrust::default() => Peer::Host(name.into()),
         true => Peer::PrivateHost(name.into(), Arc::clone(&tls.trust)),
         false => Peer::Foreign(name.into(), Arc::clone(&tls.spiffe_ids)),
-    })
+    }))
 }
 
 fn keep(

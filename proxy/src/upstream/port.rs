@@ -8,6 +8,7 @@ use std::time::Instant;
 use tombolo_traffic::Policies;
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
+use tombolo_traffic::egress::GatewayName;
 use tombolo_traffic::model::{Backend, Balancing, ServicePolicy, Subset};
 use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 
@@ -40,12 +41,14 @@ pub(crate) struct Port {
     pub(crate) lookup: Option<Box<Lookup>>,
 }
 
-/// Names that must be resolved before a request to a host can be sent.
+/// What this process must ask for before a request to a host can be sent.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     pub(super) id: PortId,
     pub(super) called: Option<SocketAddr>,
     pub(super) names: Vec<Arc<str>>,
+    /// An egress gateway without known pods.
+    pub(super) gateway: Option<GatewayName>,
 }
 
 impl Port {

@@ -82,6 +82,19 @@ pub enum Peer {
     PrivateHost(Arc<str>, Arc<HostTrust>),
     /// A host with one of these ids of other trust domains, over mTLS.
     Foreign(Arc<str>, Arc<[ForeignId]>),
+    /// An egress gateway, over mTLS. It connects to the server.
+    Gateway(Arc<EgressTarget>),
+}
+
+/// A server behind an egress gateway.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EgressTarget {
+    /// The namespace of the gateway's pods.
+    pub(crate) namespace: Namespace,
+    /// `HOST:PORT`, where the host is a name or an IP address.
+    pub(crate) authority: String,
+    /// The identity that the server must prove to this process. None: the gateway begins TLS.
+    pub(crate) server: Option<Peer>,
 }
 
 impl Attempt {
@@ -137,6 +150,10 @@ pub(crate) enum NoRoute {
     UnknownHost(String),
     #[error("'{0}' is not a name that a certificate can have; set `tls.sni` in the DestinationRule")]
     NoServerName(String),
+    #[error(
+        "the egress gateway {0} has no ready pod; it must be a Gateway of the class tombolo-egress, see `tombolo get gateways`"
+    )]
+    NoEgressGateway(String),
     #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
     NoEndpoint(String),
     #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]

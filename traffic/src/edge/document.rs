@@ -10,7 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use tombolo_clusterset::Namespace;
 
-use crate::kinds;
+use crate::egress::GatewayName;
+use crate::finding::Findings;
+use crate::kinds::{self, destination_rule};
 use crate::object::{Kind, Object};
 
 /// The group of Gateway API.
@@ -21,8 +23,11 @@ pub const ISTIO: &str = "networking.istio.io";
 /// The `gatewayClassName` of Tombolo.
 pub const CLASS: &str = "tombolo";
 
+/// The `gatewayClassName` of an egress gateway.
+pub const EGRESS_CLASS: &str = "tombolo-egress";
+
 /// The kinds that the edge reads, with their groups.
-const KINDS: [(&str, &str); 15] = [
+const KINDS: [(&str, &str); 17] = [
     ("", "ConfigMap"),
     ("", "Namespace"),
     ("", "Secret"),
@@ -36,7 +41,9 @@ const KINDS: [(&str, &str); 15] = [
     (GATEWAY_API, "TCPRoute"),
     (GATEWAY_API, "TLSRoute"),
     (GATEWAY_API, "UDPRoute"),
+    (ISTIO, "DestinationRule"),
     (ISTIO, "Gateway"),
+    (ISTIO, "ServiceEntry"),
     (ISTIO, "VirtualService"),
 ];
 
@@ -95,6 +102,11 @@ impl Document {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         KINDS.contains(&(group, kind)).then_some(())?;
         let mut value = value()?;
+        let of_egress = [Kind::ServiceEntry, Kind::DestinationRule];
+        if let Some(kind) = of_egress.into_iter().find(|one| one.as_str() == kind) {
+            let (object, findings) = Object::read(kind, value).ok()?;
+            return Self::of_egress(&object).filter(|_| !findings.has_problems());
+        }
         let text = |name: &str| value["metadata"][name].as_str();
         let created = text("creationTimestamp").and_then(|time| time.parse::<jiff::Timestamp>().ok());
         let name = Name::new(group, kind, text("namespace").unwrap_or("default"), text("name")?)?;
@@ -117,19 +129,34 @@ impl Document {
         let mut parents = object.spec["parentRefs"].as_array().into_iter().flatten();
         let names_gateway =
             object.spec.get("gateways").is_some() || parents.any(kinds::gateway_api::is_parent_of_others);
-        names_gateway.then(|| {
-            let name = Name {
-                group: object.name.kind.group(),
-                kind: object.name.kind.as_str(),
-                namespace: object.name.namespace.clone(),
-                name: object.name.name.to_string(),
-            };
-            Self::new(
-                name,
-                object.created_ms,
-                json!({ "spec": object.spec }).to_string(),
-            )
-        })
+        names_gateway.then(|| Self::of_object(object, json!({ "spec": object.spec }).to_string()))
+    }
+
+    /// The document of a ServiceEntry that names a gateway, or of a DestinationRule that names a Secret. None for other objects.
+    #[must_use]
+    pub fn of_egress(object: &Object) -> Option<Self> {
+        let is_needed = match object.name.kind {
+            Kind::ServiceEntry => GatewayName::of(object).is_some(),
+            Kind::DestinationRule => destination_rule::settings(object, &mut Findings::default())
+                .is_some_and(|rule| rule.credentials().next().is_some()),
+            _ => false,
+        };
+        is_needed.then(|| Self::of_object(object, object.encode()))
+    }
+
+    /// The object of [`Self::of_egress`].
+    pub(super) fn object(&self) -> Option<Arc<Object>> {
+        Arc::unwrap_or_clone(self.derived(|own| Object::decode(&own.0.text, own.0.created_ms).map(Arc::new)))
+    }
+
+    fn of_object(object: &Object, text: String) -> Self {
+        let name = Name {
+            group: object.name.kind.group(),
+            kind: object.name.kind.as_str(),
+            namespace: object.name.namespace.clone(),
+            name: object.name.name.to_string(),
+        };
+        Self::new(name, object.created_ms, text)
     }
 
     fn new(name: Name, created_ms: u64, text: String) -> Self {
@@ -142,10 +169,15 @@ impl Document {
         }))
     }
 
-    /// Whether it is a Gateway of Tombolo's class.
+    /// Whether it is a Gateway of one of Tombolo's classes.
     #[must_use]
     pub fn is_own_gateway(&self) -> bool {
         self.is(GATEWAY_API, "Gateway") && self.value()["spec"]["gatewayClassName"] == CLASS
+            || self.is_egress_gateway()
+    }
+
+    pub(super) fn is_egress_gateway(&self) -> bool {
+        self.is(GATEWAY_API, "Gateway") && self.value()["spec"]["gatewayClassName"] == EGRESS_CLASS
     }
 
     /// Its name as a text that no other object has.

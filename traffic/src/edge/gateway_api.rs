@@ -1,6 +1,7 @@
 //! Gateways and ListenerSets of Gateway API, and the routes that attach to them.
 
 mod allowed;
+mod egress;
 mod listener;
 mod routes;
 mod tls;
@@ -18,14 +19,14 @@ use self::routes::{Children, Route};
 use self::tls::GatewayTls;
 use super::Gateway;
 use super::backend_tls::{self, Targets};
-use super::document::{CLASS, Document, GATEWAY_API};
+use super::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API};
 use super::names::{CONTROLLER, short_name};
 use super::references::{Index, Key, Parent, References, key};
 use super::review::{Fault, Review};
 use crate::kinds::selection::GATEWAY_LABEL;
 
 /// The classes that the edge serves if no GatewayClass has their name. The samples of Istio name the second one.
-const CLASSES: [&str; 2] = [CLASS, "istio"];
+const CLASSES: [&str; 3] = [CLASS, "istio", EGRESS_CLASS];
 
 /// The fields of a Gateway or a ListenerSet.
 #[derive(Debug, Default, Deserialize)]
@@ -101,6 +102,13 @@ fn gateway<'d>(document: &'d Document, context: &Context<'d>) -> Option<(Gateway
         references.uses(class);
     }
     match document.spec::<Spec>() {
+        Ok(spec) if document.is_egress_gateway() => {
+            egress::build(
+                (&mut gateway, &mut review),
+                (document, &spec.listeners),
+                &references,
+            );
+        }
         Ok(spec) => build(
             (&mut gateway, &mut review),
             (document, &spec),

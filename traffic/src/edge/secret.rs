@@ -1,6 +1,5 @@
 //! Certificates and keys in Secrets and ConfigMaps.
 
-use std::fmt;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
@@ -13,14 +12,8 @@ use rustls::sign::CertifiedKey;
 use super::document::Document;
 use super::references::{Reference, References};
 use super::review::Fault;
-
-/// A certificate with its issuers and its key. An expired one is served, because its clients can tell the cause better than a closed port does.
-#[derive(Clone)]
-pub struct KeyPair(pub Arc<CertifiedKey>);
-
-/// The certificates of authorities, each in DER. There is at least one.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Authorities(Arc<[Vec<u8>]>);
+pub use crate::keys::{Authorities, KeyPair};
+use crate::model::HostKeys;
 
 impl KeyPair {
     /// Reads a Secret of type `kubernetes.io/tls`. An error says why it cannot be used.
@@ -88,13 +81,21 @@ impl Authorities {
         });
         Self::read(&found.collect::<Result<Vec<_>, _>>()?).map_err(|text| Fault::new(INVALID, text))
     }
+}
 
-    /// The certificates as roots of trust.
-    #[must_use]
-    pub fn roots(&self) -> RootCertStore {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.0.iter().map(|der| CertificateDer::from(der.as_slice())));
-        roots
+impl HostKeys {
+    /// Reads the Secret of a DestinationRule. Only one for mutual TLS may lack `ca.crt`.
+    pub(super) fn read(secret: &Document, is_mutual: bool) -> Result<Self, String> {
+        let value = secret.parse();
+        let has_authorities = ["data", "stringData"]
+            .iter()
+            .any(|field| value[field].get("ca.crt").is_some());
+        Ok(Self {
+            client: is_mutual.then(|| KeyPair::read(secret)).transpose()?,
+            authorities: (has_authorities || !is_mutual)
+                .then(|| Authorities::read(&[secret]))
+                .transpose()?,
+        })
     }
 }
 
@@ -121,27 +122,4 @@ fn entry(document: &Document, key: &str) -> Result<Vec<u8>, String> {
 
 fn described(document: &Document) -> String {
     format!("the {} {}/{}", document.kind, document.namespace, document.name)
-}
-
-/// The key belongs to the certificate, so the certificates decide.
-impl PartialEq for KeyPair {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0.cert == other.0.cert
-    }
-}
-
-impl Eq for KeyPair {}
-
-impl std::hash::Hash for KeyPair {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        // A certificate ends with its signature.
-        let first = self.0.cert.first();
-        first.and_then(|der| der.last_chunk::<16>()).hash(state);
-    }
-}
-
-impl fmt::Debug for KeyPair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyPair").finish_non_exhaustive()
-    }
 }

@@ -3,6 +3,7 @@
 use super::document::{Document, GATEWAY_API, ISTIO};
 use super::references::Index;
 use super::{gateway_api, istio};
+use crate::egress::GatewayName;
 
 /// The Gateways that the edge does not serve, and the routes that name no Gateway at all, each as a sentence.
 #[must_use]
@@ -21,10 +22,22 @@ pub fn strays(documents: &[Document]) -> Vec<String> {
         (ISTIO, "VirtualService") if istio::names_only_others(one, &parents) => {
             Some("no Gateway has the namespace and the name in its gateways")
         }
+        (ISTIO, "ServiceEntry") if !has_gateway(one, &index) => {
+            Some("its label names no Gateway of the class tombolo-egress, so its calls fail")
+        }
         _ => None,
     };
     let found = documents
         .iter()
         .filter_map(|one| Some(format!("the edge does not serve {one}: {}", reason(one)?)));
     found.collect()
+}
+
+fn has_gateway(entry: &Document, index: &Index<'_>) -> bool {
+    let named = entry.object().and_then(|object| GatewayName::of(&object));
+    named.is_some_and(|named| {
+        let (namespace, name) = named.parts();
+        let gateway = index.get([GATEWAY_API, "Gateway", namespace, name]);
+        gateway.is_some_and(Document::is_egress_gateway)
+    })
 }

@@ -11,7 +11,7 @@ use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 use super::callers::Callers;
 use super::spec;
-use crate::egress::ListedPort;
+use crate::egress::{GatewayName, ListedPort};
 use crate::external::{Address, Endpoint, ExternalPort};
 use crate::finding::Findings;
 use crate::hosts::external_name;
@@ -152,6 +152,13 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             "needs 1 to 32 names of hosts or IP addresses; requests with `tls.mode: SIMPLE` or `MUTUAL` fail";
         findings.unmet("spec.subjectAltNames", text);
     }
+    let gateway = GatewayName::of(object);
+    if let Some(name) = gateway.as_ref().filter(|name| name.service().is_none()) {
+        let text = format!(
+            "name the egress gateway {name}, which cannot exist, so the calls fail; write NAME or NAME.NAMESPACE"
+        );
+        findings.unmet("metadata.labels", text);
+    }
     let (mut ports, mut listed) = (Vec::new(), Vec::new());
     for (at, port) in spec.ports.iter().enumerate() {
         if !port.is_tcp(&format!("spec.ports[{at}]"), findings) {
@@ -166,6 +173,8 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         let endpoints: Arc<[Endpoint]> = endpoints.collect();
         let protocol = port.egress_protocol();
         listed.push(ListedPort {
+            object: object.name.clone(),
+            gateway: gateway.clone(),
             hosts: Arc::clone(&hosts),
             addresses: Arc::clone(&addresses),
             number: port.number,
@@ -181,6 +190,8 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             service: ServiceKey::new(object.name.namespace.clone(), host.clone()),
             port: port.number,
             target_port: target,
+            gateway: gateway.clone(),
+            addresses: Arc::clone(&addresses),
             endpoints: Arc::clone(&endpoints),
             subject_alt_names: Arc::clone(&subject_alt_names),
         }));

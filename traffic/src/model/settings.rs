@@ -9,6 +9,7 @@ use tombolo_clusterset::health::OutlierPolicy;
 use tombolo_clusterset::{ClusterId, Endpoint};
 
 use super::{Retry, Share, Timeouts};
+use crate::keys::{Authorities, KeyPair};
 use crate::locality::Localities;
 use crate::object::ObjectName;
 
@@ -52,6 +53,26 @@ pub struct Tls {
     pub spiffe_ids: Arc<[tombolo_clusterset::foreign::ForeignId]>,
     /// Whom the sidecar trusts, and how it proves itself.
     pub trust: Arc<HostTrust>,
+    /// With it, the egress gateway begins TLS instead of the sidecar.
+    pub credential: Option<Credential>,
+}
+
+/// A Secret in the namespace of a DestinationRule.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Credential {
+    /// Its name.
+    pub secret: Arc<str>,
+    /// Whether it must have a client certificate.
+    pub is_mutual: bool,
+}
+
+/// The content of a [`Credential`]. Only an egress gateway has it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostKeys {
+    /// The authorities that replace the public ones.
+    pub authorities: Option<Authorities>,
+    /// The certificate of the client.
+    pub client: Option<KeyPair>,
 }
 
 /// The certificates of a TLS connection to a host. By default, the server needs one for its name from a public authority.
@@ -63,6 +84,8 @@ pub struct HostTrust {
     pub client: Option<(Arc<str>, Arc<str>)>,
     /// The certificate of the server must be valid for one of these, instead of its name.
     pub names: Arc<[String]>,
+    /// They replace the files.
+    pub keys: HostKeys,
 }
 
 impl HostTrust {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::Policies;
-use crate::egress::{Egress, EgressMode};
+use crate::egress::{Egress, EgressMode, Listings};
 use crate::external::Externals;
 use crate::kinds::access::is_root;
 use crate::kinds::access_policy::ROOT_NAMESPACE;
@@ -18,8 +18,15 @@ impl Policies {
         self.egress.as_deref()
     }
 
+    /// The ports of all entries that exist for the pod of [`Self::for_pod`], whether they count for its mode or not.
+    #[must_use]
+    pub fn listings(&self) -> &Listings {
+        &self.listings
+    }
+
     /// Applies the mode. With `Registered`, the other entries do not exist for the pod, so that no route can lead to them either.
     pub(super) fn with_egress(mut self) -> Self {
+        self.listings = listings(&self.entries);
         let Some((mode, object)) = self.egress_mode().filter(|(mode, _)| *mode != EgressMode::Any) else {
             return self;
         };
@@ -34,9 +41,10 @@ impl Policies {
         self.egress = Some(Arc::new(Egress {
             is_enforced,
             object,
-            ports: entries.iter().flat_map(|entry| entry.listed.clone()).collect(),
+            listed: listings(&entries),
         }));
         if is_enforced {
+            self.listings = listings(&entries);
             self.externals = Arc::new(Externals::new(entries));
         }
         self
@@ -53,4 +61,8 @@ impl Policies {
             .min_by_key(|(_, rule)| (rule.is_for_cluster, rule.labels.is_empty(), Reverse(rule.mode)))?;
         Some((rule.mode, origin.name.clone()))
     }
+}
+
+fn listings(entries: &[Entry]) -> Listings {
+    entries.iter().flat_map(|entry| entry.listed.clone()).collect()
 }

@@ -12,8 +12,12 @@ use crate::hosts::Host;
 use crate::kinds::access::is_root;
 use crate::kinds::callers::Callers;
 use crate::kinds::service_entry::can_check;
-use crate::model::{ServicePolicy, Subset};
-use crate::object::Kind;
+use crate::model::{Credential, ServicePolicy, Subset};
+use crate::object::{Kind, ObjectName};
+
+/// Why the requests of a DestinationRule with a Secret can fail.
+pub(crate) const CREDENTIAL_NEEDS_GATEWAY: &str = "has `credentialName`, but only an egress gateway reads Secrets; give a ServiceEntry of \
+    the same namespace the label tombolo.io/egress-gateway, or name files in `caCertificates`, `clientCertificate` and `privateKey`";
 
 /// The settings of a service port.
 #[derive(Debug, Clone, Default)]
@@ -136,6 +140,29 @@ impl Policies {
             })
     }
 
+    /// The rules of the callers' namespace that name a Secret, but no host of an entry with a gateway.
+    pub(crate) fn credentials_without_gateway(&self) -> impl Iterator<Item = &ObjectName> {
+        let own = self
+            .settings
+            .iter()
+            .filter(|(origin, _)| origin.name.namespace == self.caller);
+        let unusable = own.filter(|(_, rule)| {
+            let mut ports = self.externals.ports();
+            rule.credentials().next().is_some()
+                && !ports.any(|port| {
+                    // A rule can name one host of an entry for a whole domain.
+                    let is_below = |host: &Host| {
+                        matches!(host, Host::External(name) if self.externals.find(name.as_str(), port.port).is_some_and(|(found, _)| found == port))
+                    };
+                    let mut hosts = rule.hosts.iter();
+                    port.gateway.is_some()
+                        && port.object.namespace == self.caller
+                        && hosts.any(|host| host.covers(&port.service).is_some() || is_below(host))
+                })
+        });
+        unusable.map(|(origin, _)| &origin.name)
+    }
+
     fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = Candidate<'_>> {
         self.settings.of(service).filter_map(move |(origin, settings)| {
             let exactness = settings
@@ -174,6 +201,9 @@ impl Policies {
             return Some(format!("{} {text}", origin.name).into());
         }
         let (entry, _) = self.externals.find(host, port)?;
+        if tls.credential.is_some() && (entry.gateway.is_none() || entry.object.namespace != *namespace) {
+            return Some(format!("{} {CREDENTIAL_NEEDS_GATEWAY}", origin.name).into());
+        }
         let is_accepted =
             !tls.spiffe_ids.is_empty() || !tls.trust.names.is_empty() || can_check(&entry.subject_alt_names);
         (!is_accepted).then(|| {
@@ -187,6 +217,12 @@ impl Policies {
 }
 
 impl Settings {
+    /// The Secrets that the object names.
+    pub(crate) fn credentials(&self) -> impl Iterator<Item = &Credential> {
+        let policies = self.ports.values().chain([&self.policy]);
+        policies.filter_map(|policy| policy.tls.as_ref()?.credential.as_ref())
+    }
+
     /// Whether the object sets more than subsets.
     fn has_policy(&self) -> bool {
         let nothing = ServicePolicy {

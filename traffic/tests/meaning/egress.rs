@@ -114,7 +114,7 @@ fn only_entries_of_the_namespace_of_the_policy_or_the_system_count() {
         assert_eq!(
             hosts
                 .each_ref()
-                .map(|host| egress.servers(host, 80, Http).is_some()),
+                .map(|host| egress.listed.servers(host, 80, Http).is_some()),
             expected
         );
         let routable = hosts.map(|host| policies.externals().find(host.as_str(), 80).is_some());
@@ -154,7 +154,7 @@ fn an_entry_opens_only_what_it_names() {
         let name = host_name(host);
         let servers = name
             .as_ref()
-            .and_then(|name| egress.servers(name, port, protocol));
+            .and_then(|name| egress.listed.servers(name, port, protocol));
         let expected = name
             .filter(|_| is_listed)
             .map(|name| vec![(Address::Name(name.as_str().into()), 8443)]);
@@ -166,13 +166,15 @@ fn an_entry_opens_only_what_it_names() {
     }
     let without_name = |port| {
         egress
+            .listed
             .hosts_without_name(port)
+            .map(|(host, _)| host)
             .map(ToString::to_string)
             .collect::<Vec<_>>()
             .join(" ")
     };
     assert_eq!([5432, 443, 25].map(without_name), ["db.example", "", ""]);
-    let lists = |to: &str| egress.lists_address(to.parse().unwrap());
+    let lists = |to: &str| egress.listed.of_address(to.parse().unwrap()).is_some();
     assert_eq!(
         ["192.0.2.7:25", "192.0.3.7:25", "192.0.2.7:5432"].map(lists),
         [true, false, false]

@@ -6,6 +6,7 @@ mod connections;
 mod edge;
 mod edge_policies;
 mod egress;
+mod egress_gateway;
 mod findings;
 mod gateway_api;
 mod settings;

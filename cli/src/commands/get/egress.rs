@@ -193,7 +193,15 @@ mod tests {
             policies.egress().expect("a mode"),
             host_name("api.example").expect("a name"),
         );
-        assert!(egress.servers(&host, 443, Tls).is_some() && egress.servers(&host, 80, Http).is_some());
-        assert!(egress.lists_address("[2001:db8::]:5432".parse().expect("an address")));
+        assert!(
+            egress.listed.servers(&host, 443, Tls).is_some()
+                && egress.listed.servers(&host, 80, Http).is_some()
+        );
+        assert!(
+            egress
+                .listed
+                .of_address("[2001:db8::]:5432".parse().expect("an address"))
+                .is_some()
+        );
     }
 }

@@ -68,13 +68,18 @@ pub const EDGE: &[Permission] = &[
         GATEWAY_API,
         &["gatewayclasses"],
         &["create"],
-        "creates the class tombolo",
+        "creates the classes of Tombolo",
     ),
     everywhere(
         "networking.istio.io",
-        &["gateways", "virtualservices"],
+        &[
+            "gateways",
+            "virtualservices",
+            "serviceentries",
+            "destinationrules",
+        ],
         READ_VERBS,
-        "reads Istio's Gateways, if Istio's kinds apply",
+        "reads Istio's Gateways and the hosts of egress gateways, if Istio's kinds apply",
     ),
     everywhere(
         "multicluster.x-k8s.io",

@@ -17,8 +17,8 @@ use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::mtls::{Options, Origin};
-use crate::upstream::Upstream;
 use crate::upstream::route::{Peer, Route};
+use crate::upstream::{Upstream, egress_gateway};
 use crate::{foreign, mtls};
 
 /// Time limit for a connection to an address that belongs to no service. There is nothing else to try, and the client has a limit of its
@@ -51,6 +51,7 @@ pub(super) async fn tcp(
     // The sidecar of this pod does not catch its own connections, so the application answers.
     let namespace = match peer {
         Peer::Workload(namespace) if !upstream.process.pod.contains(&address.ip()) => Some(namespace.clone()),
+        Peer::Gateway(target) => Some(target.namespace.clone()),
         _ => None,
     };
     let turn = match namespace {
@@ -58,7 +59,7 @@ pub(super) async fn tcp(
         None => None,
     };
     let (own, callee, source) = (Arc::clone(upstream), route.callee.clone(), route.source.clone());
-    let may_share = route.version == Some(Version::Http1);
+    let may_share = route.version == Some(Version::Http1) && !matches!(peer, Peer::Gateway(_));
     let may_nest = route.client_hello.is_some();
     let connecting = tokio::spawn(async move {
         let (upstream, _turn) = (own, turn);
@@ -108,6 +109,11 @@ pub(super) async fn tcp(
         };
         sent.await
             .map_err(|error| failed(address, &format!("mTLS to {address}"), &error))?;
+    }
+    let mut peer = peer;
+    if let Peer::Gateway(target) = peer {
+        stream = Box::pin(egress_gateway::open(stream, target, route.version)).await?;
+        peer = target.server.as_ref().unwrap_or(&Peer::Anyone);
     }
     let is_http2 = route.version == Some(Version::Http2);
     if let Peer::Foreign(name, ids) = peer {

@@ -10,6 +10,7 @@ use tombolo_tunnel::{OpenError, Refusal};
 
 use crate::callee::Callee;
 use crate::telemetry::{ErrorKind, FlowError};
+use crate::upstream::egress_gateway::GatewayError;
 
 /// Time limit for a connection within the cluster. A lost SYN packet is sent again after 1 s (RFC 6298 §2.1). Meanwhile other
 /// endpoints are tried.
@@ -63,6 +64,9 @@ pub(super) enum ConnectError {
         /// Why.
         source: io::Error,
     },
+    /// An egress gateway gave no connection to the server.
+    #[error(transparent)]
+    Egress(#[from] GatewayError),
     /// There is no tunnel to the cluster.
     #[error(transparent)]
     NoTunnel(#[from] NoTunnel),
@@ -93,6 +97,7 @@ impl ConnectError {
         match self {
             Self::Tunnel(OpenError::Refused { refusal, .. }) => refusal.may_move(),
             Self::Tunnel(error) => error.is_of_tunnel(),
+            Self::Egress(error) => matches!(error, GatewayError::Failure(_)),
             Self::Endpoint { .. }
             | Self::Silent { .. }
             | Self::LocalResources { .. }
@@ -107,7 +112,10 @@ impl ConnectError {
 
 /// The error of a flow to `callee` whose first attempts failed for these `reasons`.
 pub(super) fn not_connected(callee: &Callee, reasons: &[ConnectError]) -> FlowError {
-    let denies = |reason: &ConnectError| matches!(reason, ConnectError::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::NotGranted);
+    let denies = |reason: &ConnectError| match reason {
+        ConnectError::Tunnel(OpenError::Refused { refusal, .. }) => *refusal == Refusal::NotGranted,
+        _ => matches!(reason, ConnectError::Egress(GatewayError::Refusal(_))),
+    };
     let mut texts: Vec<String> = reasons.iter().map(ToString::to_string).collect();
     texts.dedup();
     let (kind, text) = match reasons {

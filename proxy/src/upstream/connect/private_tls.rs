@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tombolo_traffic::edge::AltName;
 use tombolo_traffic::model::HostTrust;
@@ -53,9 +54,10 @@ impl PrivateConfigs {
 }
 
 fn load(trust: &HostTrust) -> io::Result<Configs> {
-    let roots = match &trust.authorities {
-        Some(path) => authorities(path)?,
-        None => public_roots()?,
+    let roots = match (&trust.keys.authorities, &trust.authorities) {
+        (Some(own), _) => own.roots(),
+        (None, Some(path)) => authorities(path)?,
+        (None, None) => public_roots()?,
     };
     let builder = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
@@ -74,8 +76,11 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
                 .with_custom_certificate_verifier(Verifier::new(roots, names.collect()))
         }
     };
-    let config = match &trust.client {
-        Some((chain, key)) => {
+    let config = match (&trust.keys.client, &trust.client) {
+        (Some(pair), _) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.0))))
+        }
+        (None, Some((chain, key))) => {
             // The error of the parser can quote the file.
             let private = PrivateKeyDer::from_pem_slice(&read(key)?)
                 .map_err(|_| unusable(key, "it has no private key in PEM"))?;
@@ -83,7 +88,7 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
                 .with_client_auth_cert(certificates(chain)?, private)
                 .map_err(|error| unusable(key, error))?
         }
-        None => builder.with_no_client_auth(),
+        (None, None) => builder.with_no_client_auth(),
     };
     Ok(Configs::of(&config))
 }

@@ -20,7 +20,7 @@ const FAILED: Duration = Duration::from_secs(5);
 /// Time limit of a question. The resolver itself asks again after 5 s (resolv.conf(5)).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Most names, which come from ServiceEntries. Further ones have no addresses.
+/// Most names, which come from ServiceEntries. A further one replaces the name that was not used for the longest time.
 const NAMES_MAX: usize = 1024;
 
 /// Most addresses of one name that are used.
@@ -50,9 +50,7 @@ impl Names {
     /// again.
     pub(super) fn get(&self, name: &Arc<str>, clock: &Arc<dyn Clock>) -> Option<Arc<[IpAddr]>> {
         let now = clock.now().into_std();
-        let Some(known) = self.entry(name, now) else {
-            return Some(Arc::new([]));
-        };
+        let known = self.entry(name, now);
         let (addresses, is_fresh) = {
             let mut state = known.state.lock();
             state.used = now;
@@ -70,9 +68,7 @@ impl Names {
 
     /// Waits for the first answer about `name`.
     pub(super) async fn learn(&self, name: &Arc<str>, clock: &Arc<dyn Clock>) {
-        let Some(known) = self.entry(name, clock.now().into_std()) else {
-            return;
-        };
+        let known = self.entry(name, clock.now().into_std());
         let _turn = known.asking.lock().await;
         let is_known = known.state.lock().addresses.is_some();
         if !is_known {
@@ -80,12 +76,13 @@ impl Names {
         }
     }
 
-    /// None if there are too many names.
-    fn entry(&self, name: &Arc<str>, now: Instant) -> Option<Arc<Name>> {
+    fn entry(&self, name: &Arc<str>, now: Instant) -> Arc<Name> {
         let mut names = self.0.lock();
         if !names.contains_key(name) && names.len() >= NAMES_MAX {
-            tracing::debug!(%name, "too many names of hosts; this one is not resolved");
-            return None;
+            let oldest = names.iter().min_by_key(|(_, known)| known.state.lock().used);
+            if let Some(oldest) = oldest.map(|(name, _)| Arc::clone(name)) {
+                names.remove(&oldest);
+            }
         }
         let new = || {
             Arc::new(Name {
@@ -97,7 +94,7 @@ impl Names {
                 asking: Arc::default(),
             })
         };
-        Some(Arc::clone(names.entry(Arc::clone(name)).or_insert_with(new)))
+        Arc::clone(names.entry(Arc::clone(name)).or_insert_with(new))
     }
 
     /// Forgets names that were last used at an old time.

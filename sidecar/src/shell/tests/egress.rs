@@ -25,24 +25,30 @@ use super::site::ask_admin;
 
 const APPLICATION_UID: u32 = 1000;
 
-const LISTED: &str = "192.0.2.1";
-const UNLISTED: &str = "192.0.2.2";
-const IN_RANGE: &str = "192.0.2.130";
+pub(super) const LISTED: &str = "192.0.2.1";
+pub(super) const UNLISTED: &str = "192.0.2.2";
+pub(super) const IN_RANGE: &str = "192.0.2.130";
 const ENDPOINT: &str = "10.1.0.7";
 const CLUSTER_IP: &str = "10.96.0.1";
 
 /// At this port, servers speak first.
-const SMTP: u16 = 25;
+pub(super) const SMTP: u16 = 25;
 
 /// The servers that have accepted a connection.
-type Reached = Arc<Mutex<BTreeSet<&'static str>>>;
+pub(super) type Reached = Arc<Mutex<BTreeSet<&'static str>>>;
 
 /// Runs `test` with a sidecar whose namespace has this egress mode.
 fn in_pod(mode: &'static str, test: impl AsyncFnOnce(Pod, Reached) + Send + 'static) {
+    in_network(async move |reached| test(Pod::capturing(snapshot(mode)).await, reached).await);
+}
+
+/// Runs `test` as the sidecar's user, in a network with the servers and with the rules of a pod.
+pub(super) fn in_network(test: impl AsyncFnOnce(Reached) + Send + 'static) {
     let run = move || {
         let hosts = tempfile::NamedTempFile::new().unwrap();
-        let names =
-            format!("{LISTED} listed.example a.wild.example\n{UNLISTED} unlisted.example foreign.example\n");
+        let names = format!(
+            "{LISTED} listed.example a.wild.example\n{UNLISTED} unlisted.example foreign.example\n{ENDPOINT} inner.wild.example\n127.0.0.1 own.wild.example\n"
+        );
         std::fs::write(&hosts, names).unwrap();
         std::fs::set_permissions(&hosts, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
         // It concerns this thread and those that it starts.
@@ -63,9 +69,7 @@ fn in_pod(mode: &'static str, test: impl AsyncFnOnce(Pod, Reached) + Send + 'sta
             .worker_threads(2)
             .enable_all()
             .build();
-        runtime
-            .unwrap()
-            .block_on(async { test(Pod::capturing(snapshot(mode)).await, reached).await });
+        runtime.unwrap().block_on(test(reached));
         setfsuid(own);
     };
     thread::spawn(run).join().unwrap();
@@ -104,7 +108,7 @@ fn serve(address: &'static str, port: u16, reached: Reached) {
     });
 }
 
-fn snapshot(mode: &str) -> tombolo_clusterset::Snapshot {
+pub(super) fn snapshot(mode: &str) -> tombolo_clusterset::Snapshot {
     let port = |number: u16, protocol: &str| json!({ "number": number, "protocol": protocol });
     let web = [port(80, "HTTP"), port(443, "TLS")];
     let detour = json!([{ "match": [{ "uri": { "prefix": "/detour" } }], "route": [{ "destination": { "host": "foreign.example" } }] },
@@ -152,7 +156,7 @@ fn snapshot(mode: &str) -> tombolo_clusterset::Snapshot {
 }
 
 /// Sends `bytes` as the application. Returns what arrives before the connection ends in any way.
-fn call(address: &str, port: u16, bytes: &[u8]) -> String {
+pub(super) fn call(address: &str, port: u16, bytes: &[u8]) -> String {
     let to = SocketAddr::new(address.parse::<IpAddr>().unwrap(), port);
     let exchange = || {
         setfsuid(Uid::from_raw(APPLICATION_UID));
@@ -173,12 +177,12 @@ fn request(line: &str, host: &str) -> Vec<u8> {
     format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").into_bytes()
 }
 
-fn get(host: &str) -> Vec<u8> {
+pub(super) fn get(host: &str) -> Vec<u8> {
     request("GET /", host)
 }
 
 /// A ClientHello. For an address it has no SNI.
-fn hello(name: &'static str) -> Vec<u8> {
+pub(super) fn hello(name: &'static str) -> Vec<u8> {
     let config = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
         .unwrap();
@@ -193,7 +197,7 @@ fn hello(name: &'static str) -> Vec<u8> {
     bytes
 }
 
-const BINARY: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
+pub(super) const BINARY: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
 /// The rows of `tombolo get egress`.
 async fn counted(pod: &Pod) -> Vec<String> {

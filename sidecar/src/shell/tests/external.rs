@@ -1,8 +1,8 @@
 //! Requests of a pod to hosts outside the clusterset, which ServiceEntries describe.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty};
@@ -61,6 +61,62 @@ pub(super) fn snapshot_with(policies: &[(&str, Kind, Value)]) -> Snapshot {
     snapshot
 }
 
+/// A process with an identity and a snapshot. It does not run yet.
+pub(super) struct Process {
+    pub(super) core: Core,
+    snapshots: SnapshotFeed,
+    admin: SocketAddr,
+    pub(super) feeds: Box<dyn std::any::Any>,
+}
+
+impl Process {
+    pub(super) async fn start(snapshot: Snapshot, (namespace, account): (&str, &str)) -> Self {
+        static WORLD: LazyLock<World> = LazyLock::new(World::new);
+        static PODS: AtomicU8 = AtomicU8::new(1);
+        let number = PODS.fetch_add(1, Ordering::Relaxed);
+        let (snapshots, newest) = watch::channel(Some(Arc::new(snapshot)));
+        let (links, links_feed) = watch::channel(Arc::default());
+        let (drills, drills_feed) = watch::channel(None);
+        let feeds = Feeds {
+            snapshots: SnapshotFeed::from_receiver(newest),
+            links: LinksFeed::from_receiver(links_feed),
+            drills: DrillFeed::from_receiver(drills_feed),
+        };
+        let (subject, feed) = (format!("ns/{namespace}/sa/{account}"), feeds.snapshots.clone());
+        let identity = WORLD.identity("home", &subject);
+        let admin = SocketAddr::from(([127, 103, number, 1], 7442));
+        let setup = Setup {
+            workload: tombolo_observability::workload::Workload::of_account(account),
+            labels: [("app".to_owned(), account.to_owned())].into(),
+            way: Topology::Local,
+            site: ClusterSite {
+                cluster: cluster("home"),
+                locality: Locality::default(),
+                network: "home".parse().unwrap(),
+                data_dir: "unused".into(),
+            },
+            subject,
+            namespace: namespace.parse().unwrap(),
+            admin,
+            profile: LinkProfile::LAN,
+            own: None,
+            pod: Vec::new(),
+            probed: [].into(),
+            gateways: None,
+        };
+        let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));
+        let core = Core::start(setup, feeds, async { Ok(identity) }, seams, shutdown);
+        let (core, has_snapshot) = core.await.unwrap().unwrap();
+        has_snapshot.mark_ready();
+        Self {
+            core,
+            snapshots: feed,
+            admin,
+            feeds: Box::new((snapshots, links, drills)),
+        }
+    }
+}
+
 impl Pod {
     pub(super) async fn start(called: SocketAddr, policies: &[(Kind, Value)]) -> Self {
         let policies: Vec<_> = policies
@@ -76,42 +132,17 @@ impl Pod {
     }
 
     async fn serving(snapshot: Snapshot, called: Option<SocketAddr>) -> Self {
-        static PODS: AtomicU8 = AtomicU8::new(1);
-        let number = PODS.fetch_add(1, Ordering::Relaxed);
-        let (snapshots, newest) = watch::channel(Some(Arc::new(snapshot)));
-        let (links, links_feed) = watch::channel(Arc::default());
-        let (drills, drills_feed) = watch::channel(None);
-        let feeds = Feeds {
-            snapshots: SnapshotFeed::from_receiver(newest),
-            links: LinksFeed::from_receiver(links_feed),
-            drills: DrillFeed::from_receiver(drills_feed),
-        };
-        let destinations = Destinations::new(feeds.snapshots.clone(), OwnConnections::default());
-        let admin = SocketAddr::from(([127, 103, number, 1], 7442));
-        let setup = Setup {
-            workload: tombolo_observability::workload::Workload::of_account("client"),
-            labels: [("app".to_owned(), "client".to_owned())].into(),
-            way: Topology::Local,
-            site: ClusterSite {
-                cluster: cluster("home"),
-                locality: Locality::default(),
-                network: "home".parse().unwrap(),
-                data_dir: "unused".into(),
-            },
-            subject: "ns/shop/sa/client".to_owned(),
-            namespace: "shop".parse().unwrap(),
+        let process = Process::start(snapshot, ("shop", "client")).await;
+        let Process {
+            mut core,
+            snapshots,
             admin,
-            profile: LinkProfile::LAN,
-            own: None,
-            pod: Vec::new(),
-            probed: [].into(),
-            gateways: None,
-        };
-        let identity = World::new().identity("home", "ns/shop/sa/client");
-        let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));
-        let core = Core::start(setup, feeds, async { Ok(identity) }, seams.clone(), shutdown);
-        let (mut core, has_snapshot) = core.await.unwrap().unwrap();
-        has_snapshot.mark_ready();
+            feeds,
+        } = process;
+        let (destinations, seams) = (
+            Destinations::new(snapshots, OwnConnections::default()),
+            Seams::host(),
+        );
         let listener = seams
             .network
             .listen(([127, 0, 0, 1], called.map_or(OUTBOUND_PORT, |_| 0)).into())
@@ -131,7 +162,7 @@ impl Pod {
         Self {
             listen,
             admin,
-            _feeds: Box::new((snapshots, links, drills)),
+            _feeds: feeds,
         }
     }
 

@@ -4,6 +4,7 @@
 mod access;
 mod drills;
 mod egress;
+mod egress_gateway;
 mod end_to_end;
 mod external;
 mod faults;

@@ -12,6 +12,7 @@ mod drains;
 mod earlier;
 mod edge;
 mod edge_scale;
+mod egress;
 mod flagger;
 mod ingress;
 mod istio;

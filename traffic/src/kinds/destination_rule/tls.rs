@@ -8,7 +8,7 @@ use tombolo_clusterset::foreign::ForeignId;
 use crate::finding::Findings;
 use crate::hosts::{Host, external_name};
 use crate::kinds::service_entry::can_check;
-use crate::model::{HostTrust, Tls as Origination};
+use crate::model::{Credential, HostKeys, HostTrust, Tls as Origination};
 
 /// Values of `caCertificates` that mean the public authorities, which sidecars trust.
 const PUBLIC_AUTHORITIES: [&str; 3] = ["", "system", "/etc/ssl/certs/ca-certificates.crt"];
@@ -99,26 +99,36 @@ impl Tls {
             None => Ok(begins_tls.then(|| Origination {
                 trust: Arc::new(self.trust(mode)),
                 spiffe_ids: spiffe_ids.into(),
+                credential: self.credential(mode),
                 name: self.sni.as_deref().map(Into::into),
             })),
         }
     }
 
-    /// With ISTIO_MUTUAL, Istio does not read the files.
+    fn credential(&self, mode: &str) -> Option<Credential> {
+        (mode != "ISTIO_MUTUAL" && !self.credential_name.is_empty()).then(|| Credential {
+            secret: self.credential_name.as_str().into(),
+            is_mutual: mode == "MUTUAL",
+        })
+    }
+
+    /// With ISTIO_MUTUAL or a Secret, Istio does not read the files.
     fn trust(&self, mode: &str) -> HostTrust {
         if mode == "ISTIO_MUTUAL" {
             return HostTrust::default();
         }
-        let authorities = self.ca_certificates.as_str();
+        let (authorities, has_files) = (self.ca_certificates.as_str(), self.credential_name.is_empty());
         HostTrust {
-            authorities: (!PUBLIC_AUTHORITIES.contains(&authorities)).then(|| authorities.into()),
-            client: (mode == "MUTUAL").then(|| {
+            authorities: (has_files && !PUBLIC_AUTHORITIES.contains(&authorities))
+                .then(|| authorities.into()),
+            client: (has_files && mode == "MUTUAL").then(|| {
                 (
                     self.client_certificate.as_str().into(),
                     self.private_key.as_str().into(),
                 )
             }),
             names: self.subject_alt_names.as_slice().into(),
+            keys: HostKeys::default(),
         }
     }
 
@@ -142,8 +152,9 @@ impl Tls {
             ("ISTIO_MUTUAL", Scope::External(_)) if !is_foreign => {
                 Some("hosts outside the clusterset need SIMPLE, or their SPIFFE ids in `subjectAltNames`")
             }
+            ("MUTUAL", _) if !self.credential_name.is_empty() => None,
             ("MUTUAL", _) if self.client_certificate.is_empty() || self.private_key.is_empty() => {
-                Some("MUTUAL needs the files `clientCertificate` and `privateKey`")
+                Some("MUTUAL needs `credentialName`, or the files `clientCertificate` and `privateKey`")
             }
             _ => None,
         };
@@ -167,8 +178,6 @@ impl Tls {
             path.is_some_and(|path| is_invalid(&path))
                 .then_some("it is not the absolute path of a file")
         };
-        let no_secrets =
-            "sidecars read no Secrets; name files in `caCertificates`, `clientCertificate` and `privateKey`";
         let all = [
             ("mode", of_mode),
             ("sni", has_invalid_sni.then_some("it is not the name of a host")),
@@ -180,12 +189,10 @@ impl Tls {
             ("clientCertificate", of_file(chain)),
             ("privateKey", of_file(key)),
             (
-                "credentialName",
-                (is_own && !self.credential_name.is_empty()).then_some(no_secrets),
-            ),
-            (
                 "caCertCredentialName",
-                (is_own && !self.ca_cert_credential_name.is_empty()).then_some(no_secrets),
+                (is_own && !self.ca_cert_credential_name.is_empty()).then_some(
+                    "put `ca.crt` into the Secret of `credentialName`, or name a file in `caCertificates`",
+                ),
             ),
             (
                 "caCrl",

@@ -1,0 +1,216 @@
+//! An egress gateway: it connects sidecars to servers outside the clusterset.
+//!
+//! ```text
+//! mTLS ─▶ CONNECT ─▶ admission ─▶ entry ─▶ addresses ─▶ connect ─▶ copy
+//! ```
+
+use std::io;
+use std::net::SocketAddr;
+
+use bytes::{Bytes, BytesMut};
+use rand::seq::SliceRandom;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_daemon::seam::net::Stream;
+use tombolo_traffic::Request;
+use tombolo_traffic::edge::Exit;
+use tombolo_trust::{SpiffeId, Subject};
+use tombolo_tunnel::ReadAhead;
+
+use super::admission::Admitter;
+use super::{Connection, Edge};
+use crate::callee::{Callee, PortId};
+use crate::codec::Version;
+use crate::codec::h1::head::{self, Search, take_request, write_response};
+use crate::codec::message::{REASON_HEADER, RequestHead};
+use crate::flow::{self, detect::HELLO_TIMEOUT};
+use crate::http::answer;
+use crate::stream::rewound;
+use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
+use crate::upstream::egress_gateway::{TLS_HEADER, VERSIONS};
+use crate::upstream::{Attempt, Peer, Route, Upstream};
+use crate::{access, mtls};
+
+/// Most addresses that one connection tries.
+const ATTEMPTS_MAX: usize = 5;
+
+/// The status of a refusal, and its reason.
+type Refusal = (u16, String);
+
+/// Serves one connection of a sidecar until it ends. Each call gets a line in the log.
+pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) -> Result<(), FlowError> {
+    let (upstream, client) = (&edge.outbound.upstream, connection.client);
+    let opened = timeout(HELLO_TIMEOUT, Box::pin(accept(upstream, stream))).await;
+    let opened = opened.map_err(io::Error::from).flatten();
+    let (mut stream, caller, mut head) =
+        opened.map_err(|error| FlowError::new(ErrorKind::Unauthenticated, error))?;
+    let host = head.authority().to_owned();
+    let log_refusal =
+        |reason: &str| tracing::warn!(%caller, client = %client.ip(), host, reason, "egress call failed");
+    let route = match Box::pin(route(edge, connection, &caller, &mut head)).await {
+        Ok(route) => route,
+        Err(refusal) => {
+            log_refusal(&refusal.1);
+            return refuse(stream, refusal).await;
+        }
+    };
+    let mut record = FlowRecord::begin(
+        &upstream.telemetry,
+        Direction::Outbound,
+        route.callee.clone(),
+        client,
+    );
+    let connected = match Box::pin(upstream.connect(&route)).await {
+        Ok(connected) => connected,
+        Err(error) => {
+            log_refusal(&error.detail);
+            let refusal = (502, error.detail.clone());
+            record.end(Err(error));
+            return refuse(stream, refusal).await;
+        }
+    };
+    let server = connected.attempt.address().map(tracing::field::display);
+    tracing::info!(%caller, client = %client.ip(), host, server, "egress call");
+    record.connected(
+        connected.attempt.labels(&upstream.process.cluster),
+        connected.attempts,
+    );
+    let end = match send(&mut stream, b"HTTP/1.1 200 OK\r\n\r\n").await {
+        Ok(()) => Ok(flow::relay(stream, connected.backend, &record).await),
+        Err(_) => Err(FlowError::abandoned()),
+    };
+    record.end(end);
+    Ok(())
+}
+
+/// Accepts mTLS from this cluster, and reads the request.
+async fn accept(upstream: &Upstream, stream: Stream) -> io::Result<(Stream, SpiffeId, RequestHead)> {
+    let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+    let session = mtls::accept(&upstream.process.identity, start, |_| false).await?;
+    let is_own_call = session.origin == mtls::Origin::Direct && !session.is_shared;
+    let caller = session.caller.filter(|_| is_own_call);
+    let caller = caller.ok_or_else(|| io::Error::other("only a workload may call, and only for itself"))?;
+    let (mut stream, mut input, mut search) = (session.stream, BytesMut::new(), Search::default());
+    loop {
+        if let Some((head, _)) = take_request(&mut input, &mut search).map_err(io::Error::other)? {
+            return Ok((rewound(input, stream), caller, head));
+        }
+        if stream.read_buf(&mut input).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
+
+/// Checks the request against the access rules and the entries of the gateway.
+async fn route(
+    edge: &Edge,
+    connection: &Connection,
+    caller: &SpiffeId,
+    head: &mut RequestHead,
+) -> Result<Route, Refusal> {
+    let Subject::Workload { namespace, .. } = caller.subject() else {
+        return Err((403, "only workloads may use an egress gateway".to_owned()));
+    };
+    let (host, port, version) =
+        wish(head).ok_or_else(|| (400, "the request must be CONNECT HOST:PORT".to_owned()))?;
+    let served = edge.served(&connection.gateway.service);
+    let found = served
+        .as_ref()
+        .and_then(|served| Some((served, served.gateway.exits.as_ref()?)));
+    let (served, exits) = found.ok_or_else(|| (503, "the Gateway was deleted".to_owned()))?;
+    let (name, peer) = (caller.to_string(), access::peer(caller, false));
+    let admitter = Admitter::new(edge, served, connection, connection.client).of_caller(&name, &peer);
+    admitter
+        .request(head, Version::Http1)
+        .await
+        .map_err(|answer| match answer.head.status {
+            429 => (429, "the rate limit of the Gateway is reached".to_owned()),
+            _ => (
+                403,
+                "the access rules of the Gateway deny it; the log of its pods names the rule".to_owned(),
+            ),
+        })?;
+    let exit = exits.find(namespace, (&host, port), version.is_some());
+    let exit = exit.map_err(|reason| (403, reason))?;
+    let attempts = attempts(&edge.outbound.upstream, &exit, &host).await?;
+    let callee = Callee::Service(PortId::tcp(Scope::Cluster, exit.service, port));
+    Ok(Route {
+        version,
+        ..Route::new(callee, connection.client, attempts)
+    })
+}
+
+/// Host and port of a CONNECT, and the version of HTTP if the gateway is to begin TLS.
+fn wish(head: &RequestHead) -> Option<(String, u16, Option<Version>)> {
+    let (host, port) = head.authority().rsplit_once(':').filter(|_| head.is("CONNECT"))?;
+    let version = match head.headers.get(TLS_HEADER) {
+        Some(wanted) => Some(
+            VERSIONS
+                .into_iter()
+                .find(|(_, name)| name.as_bytes() == wanted)?
+                .0,
+        ),
+        None => None,
+    };
+    Some((
+        host.trim_matches(['[', ']']).to_owned(),
+        port.parse().ok()?,
+        version,
+    ))
+}
+
+async fn attempts(upstream: &Upstream, exit: &Exit, host: &str) -> Result<Vec<Attempt>, Refusal> {
+    let process = &upstream.process;
+    let snapshot = process.snapshots.current();
+    let mut addresses = upstream.addresses_of_servers(&exit.servers).await;
+    let Some(first) = addresses.first().map(SocketAddr::ip) else {
+        return Err((502, format!("it finds no address for {host}")));
+    };
+    let is_of_cluster = |to: &SocketAddr| {
+        let to = SocketAddr::new(to.ip().to_canonical(), to.port());
+        process.pod.contains(&to.ip()) || snapshot.as_ref().is_none_or(|snapshot| snapshot.has_address(to))
+    };
+    addresses.retain(|to| exit.allows(to.ip(), is_of_cluster(to)));
+    if addresses.is_empty() {
+        let advice = "name this address in `addresses` or `endpoints` of the ServiceEntry";
+        return Err((
+            403,
+            format!("{host} leads to {first}, which is local or belongs to the cluster; {advice}"),
+        ));
+    }
+    addresses.shuffle(&mut process.rng());
+    let peer = (exit.tls.clone()).map_or(Peer::Anyone, |(name, trust)| Peer::PrivateHost(name, trust));
+    let attempt = |address| Attempt::Endpoint {
+        address,
+        peer: peer.clone(),
+    };
+    Ok(addresses.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
+}
+
+async fn refuse(mut stream: Stream, (status, reason): Refusal) -> Result<(), FlowError> {
+    let (mut answer, mut bytes) = (answer::plain(status, Bytes::new()), BytesMut::new());
+    answer
+        .head
+        .headers
+        .set(REASON_HEADER, reason.replace(char::is_control, " "));
+    let last = head::Connection {
+        keeps_alive: false,
+        is_old: false,
+        is_chunked: false,
+    };
+    write_response(&answer.head, last, &mut bytes);
+    let sent = async {
+        send(&mut stream, &bytes).await?;
+        stream.reset_on_drop(false)?;
+        stream.shutdown().await
+    };
+    sent.await.map_err(|_| FlowError::abandoned())
+}
+
+async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}

@@ -1,0 +1,71 @@
+//! The egress gateway that the labels of a ServiceEntry name.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tombolo_clusterset::{Namespace, ServiceKey};
+
+use crate::edge::{EGRESS_CLASS, short_name};
+use crate::object::Object;
+
+/// The label of a ServiceEntry that names its gateway: `NAME` or `NAME.NAMESPACE`.
+pub const GATEWAY_LABEL: &str = "tombolo.io/egress-gateway";
+
+/// Istio's labels for the same purpose.
+const WAYPOINT_LABEL: &str = "istio.io/use-waypoint";
+const WAYPOINT_NAMESPACE_LABEL: &str = "istio.io/use-waypoint-namespace";
+
+/// Carries the result of these labels to sidecars, which get no labels of policies.
+pub(crate) const GATEWAY_MARK: &str = "mesh.tombolo.io/egress-gateway";
+
+/// `NAMESPACE/NAME` of a Gateway. It can be invalid. Calls then fail, because they must not avoid the gateway.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GatewayName(Arc<str>);
+
+impl GatewayName {
+    /// The gateway that the `labels` of an entry in the namespace `own` name.
+    pub(crate) fn of_labels(labels: &Value, own: &Namespace) -> Option<Self> {
+        let text = |label: &str| {
+            let value = labels.get(label)?;
+            Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        };
+        let (name, namespace) = match text(GATEWAY_LABEL) {
+            Some(both) => match both.rsplit_once('.') {
+                Some((name, namespace)) => (name.to_owned(), Some(namespace.to_owned())),
+                None => (both, None),
+            },
+            None => (text(WAYPOINT_LABEL)?, text(WAYPOINT_NAMESPACE_LABEL)),
+        };
+        let is_off = matches!(name.as_str(), "" | "none") && namespace.is_none();
+        let namespace = namespace.as_deref().unwrap_or(own.as_str());
+        (!is_off).then(|| Self(format!("{namespace}/{name}").into()))
+    }
+
+    /// The gateway of a ServiceEntry that was read.
+    pub(crate) fn of(entry: &Object) -> Option<Self> {
+        entry
+            .annotations
+            .get(GATEWAY_MARK)
+            .map(|text| Self(text.as_str().into()))
+    }
+
+    /// Namespace and name.
+    pub(crate) fn parts(&self) -> (&str, &str) {
+        self.0.split_once('/').unwrap_or_default()
+    }
+
+    /// The Service of its pods. None if no Gateway can have this name.
+    #[must_use]
+    pub fn service(&self) -> Option<ServiceKey> {
+        let (namespace, name) = self.parts();
+        let name = short_name(&format!("{name}-{EGRESS_CLASS}"))?;
+        Some(ServiceKey::new(Namespace::parse(namespace).ok()?, name))
+    }
+}
+
+impl fmt::Display for GatewayName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.escape_debug().fmt(f)
+    }
+}
