@@ -283,7 +283,7 @@ pub(crate) struct NetworkPolicy {
     #[arg(long)]
     pub(crate) exporter: ClusterId,
     /// A label of the Service's selector, for example app=web; repeatable
-    #[arg(long, required = true, value_name = "NAME=VALUE", value_parser = parse_label)]
+    #[arg(long, required = true, value_name = "NAME=VALUE", value_delimiter = ',', value_parser = parse_label)]
     pub(crate) selector: Vec<(String, String)>,
     /// The addresses of a cluster's pods, for example west=10.2.0.0/16; repeatable
     #[arg(long = "range", value_name = "CLUSTER=CIDR", value_parser = parse_range)]

@@ -38,7 +38,7 @@ pub enum ChainError {
     )]
     MissingIssuer { name: String, issuer: String },
     #[error(
-        "the key of '{issuer}' has not signed '{name}', or used a weak algorithm such as SHA-1; pass the right certificate of the issuer, or sign with SHA-256"
+        "the key of '{issuer}' has not signed '{name}', or the signature is not supported: SHA-1, RSA below 2048 bits, or RSA-PSS whose salt is not as long as its hash; pass the right certificate of the issuer, or sign again"
     )]
     Signature { name: String, issuer: String },
     #[error(

@@ -30,6 +30,8 @@ pub enum ForeignError {
     Id(#[from] ForeignNameError),
     #[error("the trust domain {0} is not trusted; see `tombolo trust list`")]
     UnknownDomain(ForeignDomain),
+    #[error("the bundle of {0} is empty or has expired; replace it with `tombolo trust add`")]
+    NoRoot(ForeignDomain),
     #[error(
         "the certificate of {id} is not valid under the bundle of its domain ({reason}); see `tombolo trust list`, and check both clocks"
     )]
@@ -86,7 +88,12 @@ pub fn verify(
             "more than {INTERMEDIATES_MAX} certificates follow it"
         )));
     }
-    let roots: Vec<CertificateDer<'_>> = roots.iter().map(|root| root.as_slice().into()).collect();
+    // webpki does not look at the dates of a root.
+    let roots = roots.iter().map(|root| CertificateDer::from(root.as_slice()));
+    let roots: Vec<_> = roots.filter(|root| is_unexpired(root, now)).collect();
+    if roots.is_empty() {
+        return Err(ForeignError::NoRoot(id.domain().clone()));
+    }
     let anchors = roots
         .iter()
         .map(webpki::anchor_from_trusted_cert)
@@ -114,6 +121,12 @@ pub fn verify(
         .find(|(anchor, _)| *anchor == path.anchor());
     let root = used.ok_or_else(|| invalid(&"its root is unknown"))?.1.to_vec();
     Ok(Proof { id, root })
+}
+
+/// Whether `root` can still verify a chain.
+#[must_use]
+pub fn is_unexpired(root: &CertificateDer<'_>, now: SystemTime) -> bool {
+    cert::validity(root).is_ok_and(|validity| now <= validity.not_after)
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ const END: &str = "-----END CERTIFICATE-----";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SavedError {
     /// The file is a PKCS#7 container.
-    #[error("it is a PKCS#7 file; convert it with `openssl pkcs7 -print_certs`")]
+    #[error(
+        "it is a PKCS#7 file; convert it with `openssl pkcs7 -print_certs`, and add `-inform DER` for a binary file"
+    )]
     Pkcs7,
     /// The file has a signing request instead of the answer.
     #[error("it contains a certificate request; let the CA sign it, and pass the certificate")]
@@ -40,7 +42,7 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, SavedEr
         }
     }
     match sections.is_empty() {
-        true if text.contains("-----BEGIN PKCS7-----") => Err(SavedError::Pkcs7),
+        true if text.contains("-----BEGIN PKCS7-----") || is_binary_pkcs7(file) => Err(SavedError::Pkcs7),
         true if text.contains("CERTIFICATE REQUEST-----") => Err(SavedError::Request),
         _ => Ok(certs_from_pem(sections.concat().as_bytes())?),
     }
@@ -58,6 +60,14 @@ pub fn text(file: &[u8]) -> String {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
+}
+
+fn is_binary_pkcs7(file: &[u8]) -> bool {
+    /// The object identifier `signedData` (RFC 2315 §14). It follows a header of at most six bytes.
+    const SIGNED_DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07, 0x02];
+    file.windows(SIGNED_DATA.len())
+        .take(9)
+        .any(|bytes| bytes == SIGNED_DATA)
 }
 
 /// The PEM section that begins with `rest`, without white space and escapes.

@@ -132,7 +132,7 @@ fn a_chain_is_accepted_only_if_openssl_verifies_a_workload_with_it() {
             "",
             "keyCertSign",
         ),
-        (free(), free(), free(), "-sha1", "weak algorithm"),
+        (free(), free(), free(), "-sha1", "not supported: SHA-1"),
         (
             free(),
             with("extendedKeyUsage = serverAuth"),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tombolo_clusterset::foreign::ForeignDomain;
 use tombolo_daemon::{Seams, Shutdown, download};
@@ -35,21 +36,25 @@ pub(super) async fn fetch(
     known: &[Bytes],
     seams: &Seams,
 ) -> Result<Bundle, String> {
-    let verifier = endpoint.id.as_ref().map(|id| {
+    let last: Mutex<Option<Arc<Verifier>>> = Mutex::default();
+    let tls = endpoint.id.as_ref().map(|id| {
         let roots = known.iter().map(|root| root.to_vec()).collect();
-        let bundles = Arc::new([(id.domain().clone(), roots)].into());
+        let (bundles, last) = (Arc::new([(id.domain().clone(), roots)].into()), &last);
         move || {
-            Verifier::new(
+            let verifier = Verifier::new(
                 Arc::clone(&bundles),
                 [id.clone()].into(),
                 WallClock::new(seams.wall()),
-            )
+            );
+            last.lock().insert(verifier).client_config(None, &[])
         }
     });
-    let tls = verifier.map(|verifier| move || verifier().client_config(None, &[]));
     let tls = tls.as_ref().map(|config| config as download::Tls<'_>);
     let answer =
-        download::in_time(async { download::document(endpoint.url.parse()?, tls, seams).await }).await?;
+        download::in_time(async { download::document(endpoint.url.parse()?, tls, seams).await }).await;
+    // The error of the handshake has the verdict only in a form for programmers.
+    let refusal = || Some(last.lock().as_ref()?.verdict()?.as_ref().err()?.to_string());
+    let answer = answer.map_err(|failure| refusal().unwrap_or(failure))?;
     Bundle::parse(answer.as_bytes()).map_err(|error| error.to_string())
 }
 

@@ -442,6 +442,28 @@ mod tests {
     }
 
     #[test]
+    fn endpoints_that_cannot_give_mtls_from_pod_to_pod_are_named() {
+        let observed = fixtures::west();
+        let mut records = BrokerRecords::from_agent(&observed.snapshot, &observed.inspect.records);
+        let mut findings_with = |name: &str| {
+            for record in records.exports.values_mut() {
+                record
+                    .export
+                    .spec
+                    .annotations
+                    .insert(name.to_owned(), "required".to_owned());
+            }
+            services::ineffective_annotations(&records, None)
+        };
+        assert!(
+            findings_with("tombolo.io/end-to-end")[0]
+                .line()
+                .contains("without a sidecar")
+        );
+        assert!(findings_with("tombolo.io/mtls").is_empty());
+    }
+
+    #[test]
     fn dns_names_and_keys_are_parsed() {
         let table = [
             ("shop/checkout", Some(("shop/checkout", None))),

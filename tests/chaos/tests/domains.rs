@@ -298,7 +298,7 @@ fn the_brokers_follow_a_bundle_endpoint() {
     });
 
     let with_id = |id| [&add[..], &["--bundle", &first, "--endpoint-id", id]].concat();
-    refused(clusterset, &with_id(LEDGER), "cannot fetch the bundle");
+    refused(clusterset, &with_id(LEDGER), "which is not the expected id");
     world.run(&with_id(PUBLISHER));
     world.allow("Strict", BILLING);
     let (old, new) = (workload(BILLING, &world.root), workload(BILLING, &next));

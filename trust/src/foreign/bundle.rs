@@ -6,11 +6,15 @@ use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use x509_parser::extensions::GeneralName;
+use x509_parser::public_key::PublicKey;
 
-use crate::bundle::PEM_CERTS_MAX;
+use crate::bundle::{PEM_CERTS_MAX, PemError};
 use crate::cert;
 use crate::chain::{CERTS_MAX_BYTES, is_too_large};
 use crate::saved::{self, SavedError};
+
+/// webpki verifies no signature of a shorter key.
+const RSA_BITS_MIN: usize = 2048;
 
 /// Why a bundle cannot be used. No message quotes the input, which may come from any server that a broker reaches.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +56,10 @@ impl Bundle {
                 .filter(|key| key["use"] == "x509-svid")
                 .map(certificate)
                 .collect::<Result<_, _>>()?,
-            None => saved::certificates(file)?,
+            None => saved::certificates(file).map_err(|error| match error {
+                SavedError::Pem(PemError::TooMany { .. }) => BundleError::TooLarge,
+                other => other.into(),
+            })?,
         };
         if is_too_large(&roots) {
             return Err(BundleError::TooLarge);
@@ -84,6 +91,9 @@ fn check(root: &CertificateDer<'_>) -> Result<(), &'static str> {
         return Err("is not that of a CA");
     }
     // webpki refuses every chain below these.
+    if matches!(parsed.public_key().parsed(), Ok(PublicKey::RSA(key)) if key.key_size() < RSA_BITS_MIN) {
+        return Err("has an RSA key of less than 2048 bits");
+    }
     let constraints = parsed.name_constraints().map_err(|_| "is damaged")?;
     let lists = constraints
         .iter()

@@ -76,6 +76,53 @@ fn a_root_counts_only_for_its_own_domain() {
 }
 
 #[test]
+fn a_root_ends_with_its_date_even_if_its_leaf_lasts_longer() {
+    let root = new_root();
+    let trusted = bundles(&[("a.example", &root)]);
+    let leaf = leaf(&root, &["spiffe://a.example/web"], |_| ());
+    let end = cert::validity(root.cert()).unwrap().not_after;
+    verify(&leaf, &[], &trusted, end, Usage::Client).unwrap();
+    let error = verify(&leaf, &[], &trusted, end + Duration::from_secs(1), Usage::Client).unwrap_err();
+    assert_eq!(error, ForeignError::NoRoot("a.example".parse().unwrap()));
+}
+
+#[test]
+fn files_of_openssl_that_cannot_work_are_refused_with_the_reason() {
+    let folder = tempfile::tempdir().unwrap();
+    let openssl = |line: &str| {
+        let mut command = std::process::Command::new("openssl");
+        let output = command
+            .args(line.split(' '))
+            .current_dir(folder.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let root = |bits: u32| {
+        openssl(&format!(
+            "req -x509 -nodes -subj /CN=a -keyout key.pem -newkey rsa:{bits}"
+        ))
+    };
+    let strong = root(2048);
+    assert_eq!(Bundle::parse(&strong).unwrap().roots.len(), 1);
+    std::fs::write(folder.path().join("root.pem"), strong).unwrap();
+    let many: Vec<Root> = (0..17).map(|_| new_root()).collect();
+    let many = certs_to_pem(many.iter().map(Root::cert));
+    for (file, expected) in [
+        (root(1024), "less than 2048 bits"),
+        (
+            openssl("crl2pkcs7 -nocrl -certfile root.pem -outform DER"),
+            "-inform DER",
+        ),
+        (many.into(), "at most 16 certificates"),
+    ] {
+        let error = Bundle::parse(&file).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn a_foreign_root_never_signs_a_member() {
     let (own, other) = (new_root(), new_root());
     let trusted = bundles(&[(other.trust_domain().as_str(), &other)]);

@@ -74,13 +74,33 @@ fn policy(args: &NetworkPolicy, importers: &[&ClusterId], slices: &[EndpointSlic
         );
         ingress.push(json!({ "from": from, "ports": ports }));
     }
-    let labels: BTreeMap<_, _> = args.selector.iter().cloned().collect();
+    let labels = labels(&args.selector)?;
     Ok(json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
         "metadata": { "name": format!("tombolo-{}", args.service.name), "namespace": args.service.namespace.as_str() },
         "spec": { "podSelector": { "matchLabels": labels }, "policyTypes": ["Ingress"], "ingress": ingress },
     }))
+}
+
+fn labels(selector: &[(String, String)]) -> Result<BTreeMap<&str, &str>> {
+    let consists_of = |text: &str, signs: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+    };
+    let mut labels = BTreeMap::new();
+    for (name, value) in selector {
+        ensure!(
+            !name.is_empty() && consists_of(name, "-_./") && consists_of(value, "-_."),
+            "--selector {name:?}={value:?} is not a label of Kubernetes; write, for example, app=web"
+        );
+        let other = labels.insert(name.as_str(), value.as_str());
+        ensure!(
+            other.is_none_or(|other| other == value),
+            "--selector gives the label {name} two values; pass one"
+        );
+    }
+    Ok(labels)
 }
 
 #[cfg(test)]
@@ -131,6 +151,19 @@ mod tests {
             .by_export
             .insert((key(), id("west")), BTreeSet::new());
         assert_eq!(ingress(&shared, &ranges).expect("a policy"), json!([own]));
+    }
+
+    #[test]
+    fn a_selector_has_one_valid_value_for_each_label() {
+        for (selector, is_valid) in [
+            ([("app", "web"), ("example.org/tier", "")], true),
+            ([("app", "web"), ("app", "db")], false),
+            ([("app", "web"), ("tier!", "db")], false),
+            ([("app", "web"), ("tier", "=db")], false),
+        ] {
+            let selector = selector.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            assert_eq!(labels(&selector).is_ok(), is_valid, "{selector:?}");
+        }
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use tombolo_clusterset::policy::ineffective_annotation;
+use tombolo_clusterset::mesh::SIDECAR_LABEL;
+use tombolo_clusterset::policy::{
+    END_TO_END_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED, ineffective_annotation, requires_end_to_end,
+};
 use tombolo_clusterset::{Export, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 
@@ -46,13 +49,14 @@ pub(crate) fn unserved_exports(records: &BrokerRecords, only: Option<&ServiceKey
     limited(findings.collect(), "see `tombolo get exports`")
 }
 
-/// Exports with an annotation that should move calls, but has no effect.
+/// Exports with an annotation that should move calls but has no effect, or that their endpoints cannot fulfil.
 pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&ServiceKey>) -> Vec<Finding> {
     let exports = records.exports.values().map(|record| &record.export);
     let findings = exports
         .filter(|export| only.is_none_or(|key| *key == export.key))
         .filter_map(|export| {
-            let (message, advice) = ineffective_annotation(&export.spec.annotations)?;
+            let (message, advice) =
+                ineffective_annotation(&export.spec.annotations).or_else(|| lacks_sidecars(export))?;
             Some(Finding::warning(
                 format!("export {} in {}", export.key, export.cluster),
                 message,
@@ -60,6 +64,22 @@ pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&Ser
             ))
         });
     limited(findings.collect(), "correct these first")
+}
+
+fn lacks_sidecars(export: &Export) -> Option<(String, &'static str)> {
+    let all_have_one = export
+        .spec
+        .annotations
+        .get(MTLS_ANNOTATION)
+        .is_some_and(|value| value == MTLS_REQUIRED);
+    let endpoints = export.slices.iter().flat_map(|slice| &slice.endpoints);
+    let count = endpoints
+        .filter(|endpoint| !endpoint.labels.contains_key(SIDECAR_LABEL))
+        .count();
+    (requires_end_to_end(&export.spec) && !all_have_one && count > 0).then(|| {
+        let message = format!("it has {END_TO_END_ANNOTATION}, so sidecars of other clusters do not call its endpoints without a sidecar ({count})");
+        (message, "give these pods a sidecar, or remove the annotation")
+    })
 }
 
 /// Ports of imports that the gateway or a sidecar of `cluster` cannot serve.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tombolo_clusterset::foreign::{ForeignDomain, ForeignId, ForeignNameError};
 use tombolo_trust::OperatorName;
-use tombolo_trust::foreign::Bundle;
+use tombolo_trust::foreign::{Bundle, is_unexpired};
 use tombolo_wire::v1;
 use tonic::Status;
 use tonic::transport::Uri;
@@ -31,16 +31,28 @@ impl OperatorService {
             ),
         };
         if let Some(endpoint) = &endpoint {
-            let fetched = fetch(endpoint, &roots, &self.broker.seams).await.map_err(|failure| {
-                Status::failed_precondition(format!(
-                    "the broker cannot fetch the bundle: {failure}; check the URL. A server with a SPIFFE certificate needs --endpoint-id and --bundle"
-                ))
-            })?;
+            let advice = match endpoint.id {
+                Some(_) => "check the URL, --endpoint-id and --bundle",
+                None => "check the URL. A server with a SPIFFE certificate needs --endpoint-id and --bundle",
+            };
+            let fetched = fetch(endpoint, &roots, &self.broker.seams)
+                .await
+                .map_err(|failure| {
+                    Status::failed_precondition(format!(
+                        "the broker cannot fetch the bundle: {failure}; {advice}"
+                    ))
+                })?;
             roots = self::roots(&fetched);
         }
         if roots.is_empty() {
             return Err(Status::invalid_argument(
                 "the bundle has no key with the use x509-svid; pass one with X.509 roots",
+            ));
+        }
+        let now = self.broker.seams.clock.wall();
+        if !roots.iter().any(|root| is_unexpired(&root.as_ref().into(), now)) {
+            return Err(Status::invalid_argument(
+                "all roots of the bundle have expired; ask the owner of the domain for a current one",
             ));
         }
         let added = described(&domain, &roots, endpoint.as_ref());
