@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use imbl::OrdMap;
 use serde_json::{Value, json};
 use tombolo_kubernetes::api::well_known::EDGE_MANAGER;
+use tombolo_traffic::edge::review::Fault;
 use tombolo_traffic::edge::{Document, Name};
 
 use crate::kinds::{ACCOUNT, CLASS, CONFIG_MAP, Kind, SECRET};
@@ -39,6 +40,17 @@ pub(crate) struct Object {
     /// `parentRefs` of a route; `type` and `clusterIPs` of a Service.
     pub(crate) spec: Value,
     pub(crate) status: Value,
+    /// What the status of a route was found to say. Comparing this costs far less than writing the status again.
+    pub(crate) stated: OnceLock<Vec<ParentStatus>>,
+}
+
+/// What the status of a route says about one entry of its `parentRefs`.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ParentStatus {
+    /// The position of the entry.
+    pub(crate) parent: usize,
+    pub(crate) refusal: Option<Fault>,
+    pub(crate) unresolved: Option<Fault>,
 }
 
 /// What a watch has seen.
@@ -107,6 +119,7 @@ impl Object {
             document: None,
             spec: json!(kept.collect::<BTreeMap<_, _>>()),
             status,
+            stated: OnceLock::new(),
         };
         if !kind.is_fetched() {
             object.document = Document::read(&kind.api_version("v1"), kind.name, || Some(value));

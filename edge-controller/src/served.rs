@@ -9,7 +9,7 @@ use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_ADMIN_PORT};
 use tombolo_traffic::edge::feed::Feed;
 use tombolo_traffic::edge::review::{Fault, Review};
-use tombolo_traffic::edge::{self, CONTROLLER, Document, GATEWAY_API, Gateway, Name, reviewed, short_name};
+use tombolo_traffic::edge::{self, Builder, CONTROLLER, Document, GATEWAY_API, Gateway, Name, short_name};
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
@@ -49,7 +49,7 @@ pub(crate) struct ServedGateway {
 }
 
 impl Built {
-    pub(crate) fn new(objects: &Objects, config: &Config) -> Self {
+    pub(crate) fn new(objects: &Objects, config: &Config, builder: &mut Builder) -> Self {
         let mut built = Self::default();
         for class in objects.of(CLASS).filter_map(|(_, class)| class.document.as_ref()) {
             let spec = &class.value()["spec"];
@@ -65,7 +65,7 @@ impl Built {
             .filter(|one| !is_foreign(one))
             .cloned()
             .collect();
-        let mut gateways = reviewed(&documents);
+        let mut gateways = builder.build(documents);
         gateways.sort_by_cached_key(|(_, review)| {
             let own = review.document.as_ref()?;
             Some(

@@ -34,10 +34,11 @@ pub(crate) fn changes(
     now: jiff::Timestamp,
 ) -> Vec<Status> {
     let mut changes = Vec::new();
+    // It returns whether the stored status is right.
     let mut write =
         |kind: &'static Kind, (namespace, name): (&str, &str), next: &dyn Fn(&Object, Stamp) -> Value| {
             let Some(object) = objects.get(kind, namespace, name) else {
-                return;
+                return false;
             };
             let generation = object.generation;
             let fields = next(object, Stamp { generation, now });
@@ -45,13 +46,15 @@ pub(crate) fn changes(
                 Value::Null => value.is_null() || *value == json!([]),
                 stored => stored == value,
             };
-            if !fields.as_object().into_iter().flatten().all(is_stored) {
+            let is_right = fields.as_object().into_iter().flatten().all(is_stored);
+            if !is_right {
                 changes.push(Status {
                     id: Id::new(kind, namespace, name),
                     resource_version: object.resource_version.clone(),
                     fields,
                 });
             }
+            is_right
         };
     for (class, parameters) in &built.classes {
         write(CLASS, ("", class), &|object, stamp| {
@@ -73,7 +76,10 @@ pub(crate) fn changes(
             });
         }
         for one in &review.routes {
-            routes.entry(&one.route).or_default().push(one);
+            routes
+                .entry(&one.route)
+                .or_default()
+                .push(entries::of_parent(one, objects));
         }
         for one in &review.policies {
             policies.entry(&one.policy).or_default().push((own, one));
@@ -83,17 +89,18 @@ pub(crate) fn changes(
     let documents = |kind| {
         objects
             .of(kind)
-            .filter_map(|(_, object)| object.document.as_deref())
+            .filter_map(|(_, object)| Some((object.document.as_deref()?, object)))
     };
     for kind in ROUTES {
-        for route in documents(kind) {
-            let reviews = routes.remove(route).unwrap_or_default();
-            write(kind, place(route), &|object, stamp| {
-                entries::of_route(object, &reviews, objects, stamp)
-            });
+        for (route, object) in documents(kind) {
+            let own = routes.remove(route).unwrap_or_default();
+            let next = |object: &Object, stamp| entries::of_route(object, &own, stamp);
+            if object.stated.get() != Some(&own) && write(kind, place(route), &next) {
+                object.stated.get_or_init(|| own);
+            }
         }
     }
-    for policy in documents(POLICY) {
+    for (policy, _) in documents(POLICY) {
         let reviews = policies.remove(policy).unwrap_or_default();
         write(POLICY, place(policy), &|object, stamp| {
             entries::of_policy(object, &reviews, stamp)

@@ -5,6 +5,7 @@
 //! ```
 
 mod backend_tls;
+mod builder;
 mod client;
 mod document;
 mod exits;
@@ -25,17 +26,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 
 use self::backend_tls::BackendPolicies;
 pub use self::backend_tls::{AltName, BackendPolicy, BackendTls};
+pub use self::builder::Builder;
 pub use self::client::{client_address, is_trusted};
 pub use self::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
 pub use self::exits::{Exit, Exits};
 pub use self::hostname::{Hostname, requested_host};
 pub use self::names::{CONTROLLER, short_name};
-use self::references::Index;
 use self::review::{Fault, Review};
 pub use self::secret::{Authorities, KeyPair};
 pub use self::settings::Settings;
@@ -61,13 +63,7 @@ pub fn gateways(documents: &[Document]) -> Vec<Gateway> {
 /// The same Gateways, each with the review of its objects.
 #[must_use]
 pub fn reviewed(documents: &[Document]) -> Vec<(Gateway, Review)> {
-    let mut documents: Vec<&Document> = documents.iter().collect();
-    documents.sort_by_key(|document| document.age());
-    let index = Index::new(&documents);
-    let mut all = gateway_api::gateways(&documents, &index);
-    all.extend(istio::gateway(&index));
-    all.sort_by(|a, b| a.0.name.cmp(&b.0.name));
-    all
+    Builder::default().build(documents.to_vec())
 }
 
 /// An address with its listeners.
@@ -142,8 +138,8 @@ pub struct Listener {
     redirects: bool,
     /// Whether an earlier listener has its place.
     has_conflict: bool,
-    requests: Arc<BTreeMap<Hostname, RouteTable>>,
-    flows: BTreeMap<Hostname, Arc<[Backend]>>,
+    requests: OrdMap<Hostname, Arc<RouteTable>>,
+    flows: OrdMap<Hostname, Arc<[Backend]>>,
 }
 
 /// What decides about a request.
@@ -270,7 +266,7 @@ impl Gateway {
             |one: &&Listener| one.hostname == best.hostname || is_shared && one.hostname.matches(&host);
         let path = normalized(request.path());
         let matches =
-            |table: &&RouteTable| table.entries.iter().any(|entry| entry.when.holds(request, &path));
+            |table: &&Arc<RouteTable>| table.entries.iter().any(|entry| entry.when.holds(request, &path));
         let found = Hostname::covering(&host).find_map(|name| {
             let listeners = self.at(Transport::Tcp, port).filter(serves);
             listeners.filter_map(|one| one.requests.get(&*name)).find(matches)
@@ -340,17 +336,6 @@ impl Gateway {
         self.listeners.push(new);
         conflict
     }
-
-    /// Puts the entries of each host into the order of their precedence. The oldest route decides between equals.
-    fn sort(&mut self) {
-        for table in self
-            .listeners
-            .iter_mut()
-            .flat_map(|one| Arc::make_mut(&mut one.requests).values_mut())
-        {
-            table.entries.sort_by_key(|entry| Reverse(entry.precedence));
-        }
-    }
 }
 
 impl Listener {
@@ -365,8 +350,8 @@ impl Listener {
             routes: 0,
             redirects: false,
             has_conflict: false,
-            requests: Arc::default(),
-            flows: BTreeMap::new(),
+            requests: OrdMap::new(),
+            flows: OrdMap::new(),
         }
     }
 
@@ -381,15 +366,27 @@ impl Listener {
         drawn(backends, availability, rng)
     }
 
-    fn add_requests(&mut self, host: Hostname, entries: impl IntoIterator<Item = Entry>) {
-        let table = Arc::make_mut(&mut self.requests).entry(host).or_default();
-        table.is_routed = true;
-        let entries = entries.into_iter();
-        if table.entries.is_empty() {
-            // Most hosts have one route.
-            table.entries.reserve_exact(entries.size_hint().0);
+    /// Most hosts have one route, and share its table.
+    fn add_requests(&mut self, host: Hostname, new: &Arc<RouteTable>) {
+        match self.requests.get_mut(&host) {
+            Some(table) => Arc::make_mut(table).entries.extend_from_slice(&new.entries),
+            None => drop(self.requests.insert(host, Arc::clone(new))),
         }
-        table.entries.extend(entries);
+    }
+
+    /// Puts the entries of a host into the order of their precedence. The one that was added first decides between equals.
+    fn sort(&mut self, host: &Hostname) {
+        let order = |entry: &Entry| Reverse(entry.precedence);
+        if let Some(table) = self.requests.get_mut(host)
+            && !table.entries.is_sorted_by_key(order)
+        {
+            Arc::make_mut(table).entries.sort_by_key(order);
+        }
+    }
+
+    fn remove(&mut self, host: &Hostname) {
+        self.requests.remove(host);
+        self.flows.remove(host);
     }
 
     /// The oldest route for a host counts.

@@ -61,7 +61,8 @@ impl Cluster {
                 .collect();
             objects.apply(Change::Listed(kind, Some("v1"), all), &BTreeSet::new());
         }
-        let wanted = Built::new(&objects, &self.template.config).wanted;
+        let mut builder = edge::Builder::default();
+        let wanted = Built::new(&objects, &self.template.config, &mut builder).wanted;
         for (name, version) in objects.outdated(&wanted) {
             let value = self.stored.get(&Id::fetched(&name)).cloned();
             objects.set_content(
@@ -70,7 +71,7 @@ impl Cluster {
                 edge::Document::read("v1", name.kind, || value),
             );
         }
-        let built = Built::new(&objects, &self.template.config);
+        let built = Built::new(&objects, &self.template.config, &mut builder);
         (objects, built)
     }
 
@@ -222,6 +223,55 @@ fn a_route_keeps_the_entries_of_other_controllers_and_loses_its_own_with_its_par
         parents(&cluster),
         json!([{ "controllerName": "other", "parentRef": { "name": "door" } }])
     );
+}
+
+#[test]
+fn a_plan_after_a_change_equals_a_first_plan() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    let route = "{spec: {parentRefs: [{name: door}], rules: [{backendRefs: [{name: web, port: 80}]}]}}";
+    cluster.put(ROUTES[0], "shop/route", route);
+    cluster.put(SERVICE, "shop/web", "{spec: {}}");
+    cluster.settle();
+    let writes = |objects: &Objects| {
+        let built = Built::new(objects, &cluster.template.config, &mut edge::Builder::default());
+        let state = (&cluster.applied, &Failures::new());
+        Plan::new(
+            &built,
+            objects,
+            &cluster.template,
+            state,
+            jiff::Timestamp::UNIX_EPOCH,
+        )
+        .writes
+    };
+    let id = Id::new(ROUTES[0], "shop", "route");
+    let mut without_status = cluster.stored[&id].clone();
+    without_status["status"] = Value::Null;
+    for (changed, object) in [
+        (Id::new(SERVICE, "shop", "web"), None),
+        (Id::new(GATEWAY, "shop", "door"), None),
+        (id.clone(), Some(Object::read(id.kind, without_status).1)),
+    ] {
+        let mut both = [cluster.built().0, cluster.built().0];
+        assert_eq!(writes(&both[0]), []);
+        for objects in &mut both {
+            let change = Change::Changed(changed.clone(), object.clone().map(Box::new));
+            objects.apply(change, &BTreeSet::new());
+        }
+        let [later, first] = both.each_ref().map(writes);
+        assert_eq!(later, first, "{changed}");
+        assert!(
+            later
+                .iter()
+                .any(|one| matches!(one, Write::Status(status) if status.id == id))
+        );
+        assert_eq!(
+            writes(&both[0]),
+            later,
+            "a write is planned until it has succeeded"
+        );
+    }
 }
 
 #[test]

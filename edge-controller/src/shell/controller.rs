@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::supervise::{TaskError, TaskResult};
-use tombolo_traffic::edge::{Document, Name};
+use tombolo_traffic::edge::{Builder, Document, Name};
 
 use super::QUEUE_MAX;
 use super::api::{self, REQUESTS_MAX};
@@ -29,6 +29,7 @@ pub(super) struct Controller {
     client: Client,
     config: Arc<Config>,
     objects: Objects,
+    builder: Builder,
     built: Arc<Built>,
     published: watch::Sender<Option<(Objects, Arc<Built>)>>,
     is_ready: Blocker,
@@ -45,6 +46,7 @@ impl Controller {
             client,
             config: Arc::new(config),
             objects: Objects::default(),
+            builder: Builder::default(),
             built: Arc::default(),
             published,
             is_ready,
@@ -74,7 +76,9 @@ impl Controller {
     async fn build(&mut self) -> TaskResult {
         loop {
             let (objects, config) = (self.objects.clone(), Arc::clone(&self.config));
-            self.built = spawn_blocking(move || Arc::new(Built::new(&objects, &config))).await?;
+            let mut builder = std::mem::take(&mut self.builder);
+            let build = move || (Arc::new(Built::new(&objects, &config, &mut builder)), builder);
+            (self.built, self.builder) = spawn_blocking(build).await?;
             let outdated = self.objects.outdated(&self.built.wanted);
             if outdated.is_empty() {
                 self.objects.keep_content(&self.built.wanted);

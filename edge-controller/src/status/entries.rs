@@ -7,20 +7,27 @@ use tombolo_traffic::model::BackendKind;
 
 use super::conditions::{ACCEPTED, Condition, RESOLVED, Stamp, items};
 use crate::kinds::{IMPORT, SERVICE};
-use crate::objects::{Object, Objects};
+use crate::objects::{Object, Objects, ParentStatus};
 
 /// Most entries of a route and of a policy (Gateway API).
 const PARENTS_MAX: usize = 32;
 const ANCESTORS_MAX: usize = 16;
 
-pub(super) fn of_route(route: &Object, reviews: &[&RouteReview], objects: &Objects, stamp: Stamp) -> Value {
-    let own = reviews.iter().map(|review| {
-        let unresolved = review.unresolved.clone().or_else(|| missing(review, objects));
+pub(super) fn of_parent(review: &RouteReview, objects: &Objects) -> ParentStatus {
+    ParentStatus {
+        parent: review.parent,
+        refusal: review.refusal.clone(),
+        unresolved: review.unresolved.clone().or_else(|| missing(review, objects)),
+    }
+}
+
+pub(super) fn of_route(route: &Object, own: &[ParentStatus], stamp: Stamp) -> Value {
+    let own = own.iter().map(|one| {
         let conditions = [
-            Condition::unless(ACCEPTED, review.refusal.as_ref()),
-            Condition::unless(RESOLVED, unresolved.as_ref()),
+            Condition::unless(ACCEPTED, one.refusal.as_ref()),
+            Condition::unless(RESOLVED, one.unresolved.as_ref()),
         ];
-        (route.spec["parentRefs"][review.parent].clone(), conditions)
+        (route.spec["parentRefs"][one.parent].clone(), conditions)
     });
     let mut parents = merged(&route.status["parents"], "parentRef", own.collect(), stamp);
     parents.truncate(PARENTS_MAX);

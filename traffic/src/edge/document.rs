@@ -94,6 +94,11 @@ impl Name {
     pub fn is(&self, group: &str, kind: &str) -> bool {
         (self.group, self.kind) == (group, kind)
     }
+
+    /// Whether the object is a route of Gateway API.
+    pub(super) fn is_route(&self) -> bool {
+        self.kind.ends_with("Route")
+    }
 }
 
 impl Document {
@@ -202,6 +207,11 @@ impl Document {
         let kept = self.0.derived.get_or_init(|| Arc::new(compute(self)));
         let kept = Arc::clone(kept).downcast();
         kept.unwrap_or_else(|_| Arc::new(compute(self)))
+    }
+
+    /// A number that only its clones have, as long as one of them exists.
+    pub(super) fn identity(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
     }
 
     /// The oldest object comes first; of equally old ones, the first by name.

@@ -1,12 +1,13 @@
 //! Gateways and ListenerSets of Gateway API, and the routes that attach to them.
 
 mod allowed;
+mod attachments;
 mod egress;
 mod listener;
 mod routes;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -14,12 +15,13 @@ use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
 
 use self::allowed::AttachmentRule;
+pub(super) use self::attachments::Attachments;
 use self::listener::Section;
 use self::routes::{Children, Route};
 use self::tls::GatewayTls;
 use super::Gateway;
 use super::backend_tls::{self, Targets};
-use super::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API};
+use super::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, Name};
 use super::names::{CONTROLLER, short_name};
 use super::references::{Index, Key, Parent, References, key};
 use super::review::{Fault, Review};
@@ -43,14 +45,21 @@ struct Spec {
 struct Context<'d> {
     index: &'d Index<'d>,
     sets: Vec<(&'d Document, Arc<Result<Spec, String>>)>,
+    /// The routes that are not attached yet.
     children: Children<'d>,
+    /// The routes whose attachments are outdated.
+    changed: &'d BTreeSet<&'d Name>,
     targets: Targets<'d>,
 }
 
-/// `documents` begin with the oldest.
-pub(super) fn gateways(documents: &[&Document], index: &Index<'_>) -> Vec<(Gateway, Review)> {
+/// `documents` begin with the oldest. They lack the routes that stay in `attachments`, which has one item for each Gateway or is empty.
+pub(super) fn gateways(
+    documents: &[&Document],
+    index: &Index<'_>,
+    (attachments, changed): (&mut Vec<Attachments>, &BTreeSet<&Name>),
+) -> Vec<(Gateway, Review)> {
     let routes: Vec<_> = (documents.iter().copied())
-        .filter(|one| one.group == GATEWAY_API && one.kind.ends_with("Route"))
+        .filter(|one| one.is_route())
         .map(|one| (one, one.derived(Route::read)))
         .collect();
     let sets = index.all(GATEWAY_API, "ListenerSet");
@@ -60,12 +69,17 @@ pub(super) fn gateways(documents: &[&Document], index: &Index<'_>) -> Vec<(Gatew
             .map(|set| (set, set.derived(Document::spec::<Spec>)))
             .collect(),
         children: routes::children(&routes),
+        changed,
         targets: backend_tls::targets(index),
     };
     let served = index
         .all(GATEWAY_API, "Gateway")
         .filter(|one| is_served(one, index));
-    served.filter_map(|one| gateway(one, &context)).collect()
+    let served: Vec<_> = served.collect();
+    attachments.resize_with(served.len(), Attachments::default);
+    let all = served.into_iter().zip(attachments);
+    all.filter_map(|(one, attachments)| gateway(one, &context, attachments))
+        .collect()
 }
 
 pub(super) fn is_served(gateway: &Document, index: &Index<'_>) -> bool {
@@ -87,7 +101,11 @@ pub(super) fn has_parent(route: &Document, index: &Index<'_>) -> bool {
     parents.any(|parent| index.get(parent.key(route)).is_some())
 }
 
-fn gateway<'d>(document: &'d Document, context: &Context<'d>) -> Option<(Gateway, Review)> {
+fn gateway<'d>(
+    document: &'d Document,
+    context: &Context<'d>,
+    attachments: &mut Attachments,
+) -> Option<(Gateway, Review)> {
     let references = References::new(context.index);
     let labels = BTreeMap::deserialize(&references.uses(document).value()["metadata"]["labels"]);
     let mut labels = labels.unwrap_or_default();
@@ -114,6 +132,7 @@ fn gateway<'d>(document: &'d Document, context: &Context<'d>) -> Option<(Gateway
             (document, &spec),
             context,
             &references,
+            attachments,
         ),
         Err(problem) => {
             review.refusal = Some(Fault::new("Invalid", problem.as_str()));
@@ -129,6 +148,7 @@ fn build<'d>(
     (document, spec): (&'d Document, &Spec),
     context: &Context<'d>,
     references: &References<'d>,
+    attachments: &mut Attachments,
 ) {
     let mut owners = vec![(document, spec.listeners.as_slice())];
     for (set, own) in &context.sets {
@@ -158,7 +178,8 @@ fn build<'d>(
             .map(|one| Section::add(gateway, (owner, one), clients, references));
         parents.push((owner, sections.collect::<Vec<_>>()));
     }
-    review.routes = routes::attach(gateway, &parents, context, references);
+    let new = routes::attach(gateway, &parents, context);
+    attachments.update((gateway, review), context.changed, new);
     let sections = parents.into_iter().flat_map(|(_, sections)| sections);
     review.listeners = sections.map(|section| section.review(gateway)).collect();
     review.accepts_any_client = spec.tls.accepts_any_client();
@@ -179,5 +200,4 @@ fn build<'d>(
     of_client
         .chain(of_policies)
         .for_each(|problem| gateway.note(problem));
-    gateway.sort();
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
+use std::sync::Arc;
 
 use crate::request::host_of;
 
@@ -10,11 +11,11 @@ const NAME_MAX: usize = 253;
 
 /// One host, all hosts below a domain (`*.example.com`), or all hosts (`*`). It is in lower case.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hostname(String);
+pub struct Hostname(Arc<str>);
 
 impl Hostname {
     pub(super) fn any() -> Self {
-        Self("*".to_owned())
+        Self("*".into())
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -25,7 +26,7 @@ impl Hostname {
         };
         let is_valid = name == "*" || name.strip_prefix("*.").unwrap_or(&name).split('.').all(is_label);
         match is_valid && name.len() <= NAME_MAX {
-            true => Ok(Self(name)),
+            true => Ok(Self(name.into())),
             false => Err(format!(
                 "'{}' is not a host name; write a name such as shop.example.com or *.example.com, without a port",
                 tombolo_clusterset::name::excerpt(text)
@@ -38,7 +39,7 @@ impl Hostname {
         match self.0.strip_prefix('*') {
             Some("") => true,
             Some(domain) => host.len() > domain.len() && host.ends_with(domain),
-            None => self.0 == host,
+            None => *self.0 == *host,
         }
     }
 

@@ -10,7 +10,7 @@ use tombolo_clusterset::ServiceKey;
 use super::document::{Document, ISTIO};
 use super::references::{Index, References};
 use super::review::Review;
-use super::route::translate;
+use super::route::{table, translate};
 use super::{Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
 use crate::kinds::Routes;
 use crate::object::Kind;
@@ -273,7 +273,7 @@ fn attach(listener: &mut Listener, hosts: &[Hostname], routes: &Routes) {
     for host in hosts {
         if matches!(protocol, Protocol::Http | Protocol::Https) {
             let entries = routes.entries.iter().filter(|entry| is_for_port(entry.port));
-            listener.add_requests(host.clone(), entries.cloned());
+            listener.add_requests(host.clone(), &table(entries.cloned().collect()));
             continue;
         }
         for entry in routes.connections.iter().filter(|entry| is_for_port(entry.port)) {

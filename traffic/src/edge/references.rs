@@ -85,7 +85,7 @@ impl<'d> Index<'d> {
                 .entry((document.group, document.kind))
                 .or_default()
                 .push(document);
-            if !document.kind.ends_with("Route") {
+            if !document.is_route() {
                 by_name.entry(key(document)).or_insert(document);
             }
         }
@@ -117,12 +117,16 @@ impl<'d> References<'d> {
         document
     }
 
-    /// Writes the notes into `review`.
+    /// The documents that were used.
+    pub(super) fn used(&self) -> impl Iterator<Item = Document> {
+        self.used.take().into_iter().cloned()
+    }
+
+    /// Adds the notes to `review`.
     pub(super) fn finish(self, review: &mut Review) {
-        let mut used = self.used.into_inner();
-        used.sort_by(|a, b| Name::cmp(a, b));
-        used.dedup();
-        review.documents = used.into_iter().cloned().collect();
+        review.documents.extend(self.used());
+        review.documents.sort_by(|a, b| Name::cmp(a, b));
+        review.documents.dedup();
         review.wanted = self.wanted.into_inner();
     }
 

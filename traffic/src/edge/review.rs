@@ -1,6 +1,7 @@
 //! How the objects of a Gateway have fared, in the terms of Gateway API's status.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
@@ -33,7 +34,7 @@ pub struct Review {
     /// The ListenerSets that name it, each with the reason why it may not.
     pub sets: Vec<(Document, Option<Fault>)>,
     /// One for each reference of a route to it or to a ListenerSet.
-    pub routes: Vec<RouteReview>,
+    pub routes: Vec<Arc<RouteReview>>,
     /// The BackendTLSPolicies of its backends.
     pub policies: Vec<PolicyReview>,
     /// All that an edge needs to build the same Gateway, by name. It has only the Secrets that the Gateway may use.

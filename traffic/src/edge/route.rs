@@ -10,6 +10,7 @@ use crate::finding::{Finding, Findings, Severity};
 use crate::kinds::{self, Entry, Routes};
 use crate::model::{Action, Rule};
 use crate::object::{Kind, Object};
+use crate::policies::RouteTable;
 use crate::schema::valid_part;
 
 /// The rules of `document`, which has this `spec` for the edge. Its problems are added to `problems`.
@@ -49,6 +50,16 @@ pub(super) fn translate(
         }
     }
     Some((routes, !findings.has_problems()))
+}
+
+/// A table with these entries in their order.
+pub(super) fn table(mut entries: Vec<Entry>) -> Arc<RouteTable> {
+    entries.shrink_to_fit();
+    Arc::new(RouteTable {
+        entries,
+        is_routed: true,
+        conflicts: Vec::new(),
+    })
 }
 
 pub(super) fn change_rules(entries: &mut [Entry], mut change: impl FnMut(&mut Rule)) {

@@ -17,7 +17,7 @@ use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::edge::Edge;
 use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
 use tombolo_traffic::edge::report::GatewayReport;
-use tombolo_traffic::edge::{Document, Gateway, gateways};
+use tombolo_traffic::edge::{Builder, Document, Gateway};
 use tombolo_wire::local::SnapshotFeed;
 
 use crate::edge::Placement;
@@ -80,12 +80,14 @@ impl GatewayTask {
         // The backends and the access rules come with the first snapshot.
         self.snapshots.first().await.ok_or("the snapshots have ended")?;
         let (mut served, mut rebind_at, mut report_at) = (Vec::new(), None, None);
-        let mut snapshots = self.snapshots.receiver();
+        let (mut snapshots, mut builder) = (self.snapshots.receiver(), Builder::default());
         loop {
             tokio::select! {
                 next = documents.next() => {
                     let next = next.ok_or("the documents are no longer read")?;
-                    let all = spawn_blocking(move || gateways(&next)).await?;
+                    let build = move || (builder.build(next).into_iter().map(|(one, _)| one).collect(), builder);
+                    let all: Vec<Gateway>;
+                    (all, builder) = spawn_blocking(build).await?;
                     self.await_backends(&all).await;
                     let edge = Arc::clone(&self.edge);
                     let apply = move || {

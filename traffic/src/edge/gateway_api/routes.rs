@@ -1,7 +1,7 @@
 //! Attaches routes to the listeners of a Gateway.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -12,26 +12,42 @@ use super::listener::Section;
 use crate::edge::document::Document;
 use crate::edge::references::{Key, Parent, References, key};
 use crate::edge::review::{Fault, RouteReview};
-use crate::edge::route::{change_rules, translate};
-use crate::edge::{Gateway, Hostname};
-use crate::kinds::Entry;
+use crate::edge::route::{change_rules, table, translate};
+use crate::edge::{Gateway, Hostname, Listener};
 use crate::model::{Action, Backend, BackendKind};
 use crate::object::Kind;
+use crate::policies::RouteTable;
 
 /// What a route means by itself.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) parents: Vec<Parent>,
     hosts: Vec<Hostname>,
-    entries: Vec<Entry>,
+    table: Arc<RouteTable>,
     /// Its findings, each as a sentence.
     problems: Vec<String>,
     /// Whether one of them stops its rules.
     is_invalid: bool,
 }
 
+/// What a route means to a Gateway or to one of its ListenerSets.
+#[derive(Debug)]
+pub(super) struct Attachment {
+    pub(super) document: Document,
+    route: Arc<Route>,
+    /// The positions of the listeners that take it.
+    pub(super) places: Box<[usize]>,
+    /// Its rules, in which the backends that it may not use fail.
+    table: Arc<RouteTable>,
+    pub(super) reviews: Box<[Arc<RouteReview>]>,
+    /// Each as a sentence.
+    pub(super) problems: Box<[String]>,
+    /// The grants and namespaces that it depends on.
+    pub(super) used: Box<[Document]>,
+}
+
 /// The routes that name each parent, the oldest first.
-pub(super) type Children<'d> = BTreeMap<Key<'d>, Vec<(&'d Document, &'d Route)>>;
+pub(super) type Children<'d> = BTreeMap<Key<'d>, Vec<(&'d Document, &'d Arc<Route>)>>;
 
 pub(super) fn children<'d>(routes: &'d [(&'d Document, Arc<Route>)]) -> Children<'d> {
     let mut all = Children::new();
@@ -74,68 +90,104 @@ impl Route {
         let translated = translate(document, kind, &spec, &mut problems);
         let is_invalid = hosts.is_err() || translated.as_ref().is_none_or(|(_, is_valid)| !is_valid);
         let mut entries = translated.map(|(routes, _)| routes.entries).unwrap_or_default();
-        entries.shrink_to_fit();
+        entries.sort_by_key(|entry| Reverse(entry.precedence));
         Self {
             parents: parents.unwrap_or_default(),
             hosts: hosts.unwrap_or_default(),
-            entries,
+            table: table(entries),
             problems,
             is_invalid,
         }
     }
 }
 
-/// `owners` are the Gateway and its ListenerSets, each with its listeners.
-pub(super) fn attach<'d>(
-    gateway: &mut Gateway,
-    owners: &[(&'d Document, Vec<Section>)],
-    context: &Context<'d>,
-    references: &References<'d>,
-) -> Vec<RouteReview> {
-    let mut reviews = Vec::new();
+/// Attaches the routes in `context`. `owners` are the Gateway and its ListenerSets, each with its listeners.
+pub(super) fn attach(
+    gateway: &Gateway,
+    owners: &[(&Document, Vec<Section>)],
+    context: &Context<'_>,
+) -> Vec<Arc<Attachment>> {
+    let mut all = Vec::new();
     for (owner, sections) in owners {
-        for (document, route) in context.children.get(&key(owner)).into_iter().flatten() {
-            let mut review = RouteReview {
-                route: references.uses(document).clone(),
-                parent: 0,
-                refusal: None,
-                unresolved: None,
-                backends: Vec::new(),
-            };
-            let entries = usable_entries(route, &mut review, context, references);
-            let mut all_places = Vec::new();
-            for (at, parent) in route.parents.iter().enumerate() {
-                if parent.key(document) != key(owner) {
-                    continue;
-                }
-                let found = places((document, route, parent), (owner, sections), gateway, references);
-                let refusal = match found {
-                    Err(fault) if !route.hosts.is_empty() => {
-                        gateway.note(format!("{document} is not attached: {}", fault.text));
-                        Some(fault)
-                    }
-                    found => {
-                        all_places.extend(found.unwrap_or_default());
-                        (route.is_invalid).then(|| Fault::new("UnsupportedValue", route.problems.join("; ")))
-                    }
-                };
-                reviews.push(RouteReview {
-                    parent: at,
-                    refusal,
-                    ..review.clone()
-                });
-            }
-            let unresolved = review
-                .unresolved
-                .map(|fault| format!("{document}: {}", fault.text));
-            let problems = route.problems.iter().cloned().chain(unresolved);
-            problems.for_each(|problem| gateway.note(problem));
-            all_places.sort_unstable();
-            all_places.dedup();
-            add(gateway, (document, route), &all_places, &entries);
+        for child in context.children.get(&key(owner)).into_iter().flatten() {
+            all.push(Attachment::new(*child, (owner, sections), gateway, context).into());
         }
     }
-    reviews
+    all
+}
+
+impl Attachment {
+    fn new(
+        (document, route): (&Document, &Arc<Route>),
+        (owner, sections): (&Document, &[Section]),
+        gateway: &Gateway,
+        context: &Context<'_>,
+    ) -> Self {
+        let references = &References::new(context.index);
+        let mut review = RouteReview {
+            route: document.clone(),
+            parent: 0,
+            refusal: None,
+            unresolved: None,
+            backends: Vec::new(),
+        };
+        let table = usable_rules(route, &mut review, context, references);
+        let (mut all_places, mut reviews, mut problems) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (at, parent) in route.parents.iter().enumerate() {
+            if parent.key(document) != key(owner) {
+                continue;
+            }
+            let found = places((document, route, parent), (owner, sections), gateway, references);
+            let refusal = match found {
+                Err(fault) if !route.hosts.is_empty() => {
+                    problems.push(format!("{document} is not attached: {}", fault.text));
+                    Some(fault)
+                }
+                found => {
+                    all_places.extend(found.unwrap_or_default());
+                    (route.is_invalid).then(|| Fault::new("UnsupportedValue", route.problems.join("; ")))
+                }
+            };
+            reviews.push(Arc::new(RouteReview {
+                parent: at,
+                refusal,
+                ..review.clone()
+            }));
+        }
+        problems.extend_from_slice(&route.problems);
+        problems.extend(
+            review
+                .unresolved
+                .map(|fault| format!("{document}: {}", fault.text)),
+        );
+        Self {
+            document: document.clone(),
+            route: Arc::clone(route),
+            places: all_places.into_iter().collect(),
+            table,
+            reviews: reviews.into(),
+            problems: problems.into(),
+            used: references.used().collect(),
+        }
+    }
+
+    /// Each of its hosts, with the position of each listener.
+    pub(super) fn places_and_hosts(&self) -> impl Iterator<Item = (usize, &Hostname)> {
+        let places = self.places.iter();
+        places.flat_map(|at| self.route.hosts.iter().map(|host| (*at, host)))
+    }
+
+    pub(super) fn add_to(&self, listener: &mut Listener, host: &Hostname) {
+        if matches!(self.document.kind, "HTTPRoute" | "GRPCRoute") {
+            return listener.add_requests(host.clone(), &self.table);
+        }
+        let backends = self
+            .table
+            .entries
+            .iter()
+            .flat_map(|entry| entry.rule.action.backends());
+        listener.add_flows(host.clone(), &backends.cloned().collect());
+    }
 }
 
 /// The positions of the listeners that take a route by its reference `parent`.
@@ -191,12 +243,12 @@ fn places(
 }
 
 /// The rules of a route, in which the backends that it may not use fail. `review` gets the backends.
-fn usable_entries<'r>(
-    route: &'r Route,
+fn usable_rules(
+    route: &Route,
     review: &mut RouteReview,
     context: &Context<'_>,
     references: &References<'_>,
-) -> Cow<'r, [Entry]> {
+) -> Arc<RouteTable> {
     let document = review.route.clone();
     let check = |backend: &Backend| {
         let (namespace, name) = (backend.service.namespace.as_str(), backend.service.name.as_str());
@@ -222,7 +274,7 @@ fn usable_entries<'r>(
         }
         false => check(backend),
     };
-    for rule in route.entries.iter().map(|entry| &entry.rule) {
+    for rule in route.table.entries.iter().map(|entry| &entry.rule) {
         let backends = rule.action.backends().iter().map(|one| (one, check(one)));
         let mirrors = rule
             .mirrors
@@ -237,9 +289,9 @@ fn usable_entries<'r>(
     }
     review.backends.dedup();
     if review.unresolved.is_none() {
-        return route.entries.as_slice().into();
+        return Arc::clone(&route.table);
     }
-    let mut entries = route.entries.clone();
+    let mut entries = route.table.entries.clone();
     change_rules(&mut entries, |rule| {
         rule.mirrors
             .retain(|mirror| check_mirror(&mirror.backend).is_ok());
@@ -249,23 +301,5 @@ fn usable_entries<'r>(
             }
         }
     });
-    entries.into()
-}
-
-fn add(gateway: &mut Gateway, (document, route): (&Document, &Route), places: &[usize], entries: &[Entry]) {
-    let backends = entries.iter().flat_map(|entry| entry.rule.action.backends());
-    let has_requests = matches!(document.kind, "HTTPRoute" | "GRPCRoute");
-    let backends: Option<Arc<[Backend]>> = (!has_requests).then(|| backends.cloned().collect());
-    for at in places {
-        let listener = &mut gateway.listeners[*at];
-        listener.routes += 1;
-        // The hosts of the route decide about precedence, so they are not narrowed to those of the listener.
-        for host in &route.hosts {
-            match &backends {
-                _ if !host.overlaps(&listener.hostname) => {}
-                None => listener.add_requests(host.clone(), entries.iter().cloned()),
-                Some(backends) => listener.add_flows(host.clone(), backends),
-            }
-        }
-    }
+    table(entries)
 }
