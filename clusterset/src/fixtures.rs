@@ -144,13 +144,13 @@ impl World {
 
     /// Adds endpoints of a cluster that serve http/80 on port 8080.
     pub(crate) fn serves(mut self, cluster: &str, endpoints: Vec<Endpoint>) -> Self {
-        let imported = ImportedCluster {
+        let imported = Box::new(ImportedCluster {
             ports: vec![port("http", 80)],
             slices: vec![slice(&[("http", 8080)], endpoints)],
             loss_policy: LossPolicy::default(),
             stand_ins: BTreeMap::new(),
             steering: Default::default(),
-        };
+        });
         self.import.clusters.insert(id(cluster), imported);
         self
     }

@@ -99,8 +99,9 @@ pub struct Import {
     pub spec: ServiceSpec,
     /// Clusterset IPs, in the order of `spec.ip_families`; empty for headless.
     pub ips: Vec<IpAddr>,
-    /// The clusters that serve it: all that export it and grant it to this cluster, which may include this cluster itself.
-    pub clusters: BTreeMap<ClusterId, ImportedCluster>,
+    /// The clusters that serve it: all that export it and grant it to this cluster, which may include this cluster itself. Most
+    /// services have one, but the map reserves room for eleven values, so these are boxed.
+    pub clusters: BTreeMap<ClusterId, Box<ImportedCluster>>,
     /// The listener ports of this cluster's gateways for this import, where they are used instead of `ips` and stand-ins.
     pub gateway_ports: BTreeMap<GatewayPort, u16>,
     /// Whether kube-proxy sends all flows to these ports, also those for endpoints of this cluster.

@@ -75,10 +75,8 @@ fn with_other_clusters(service: &Import, import: &Import) -> Import {
     for (id, remote) in &import.clusters {
         let ports = service.spec.ports.iter().filter(|port| remote.exposes(port));
         let ports: Vec<ServicePort> = ports.cloned().collect();
-        service
-            .clusters
-            .entry(id.clone())
-            .or_insert_with(|| ImportedCluster {
+        service.clusters.entry(id.clone()).or_insert_with(|| {
+            Box::new(ImportedCluster {
                 slices: translate_port_names(&remote.slices, &remote.ports, &ports).into_owned(),
                 ports,
                 loss_policy: remote.loss_policy,
@@ -89,7 +87,8 @@ fn with_other_clusters(service: &Import, import: &Import) -> Import {
                     cost: None,
                     ..remote.steering
                 },
-            });
+            })
+        });
     }
     service
 }
@@ -101,13 +100,13 @@ fn is_callable(service: &ServiceManifest) -> bool {
 fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> Import {
     let slices = manifests.slices.get(&service.key).into_iter().flatten();
     let slices: Vec<EndpointSlice> = slices.map(|(_, slice)| slice.slice.clone()).collect();
-    let own = ImportedCluster {
+    let own = Box::new(ImportedCluster {
         ports: service.ports.clone(),
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
         steering: Steering::default(),
         slices: slices.clone(),
-    };
+    });
     let mut spec = spec(service, &slices);
     // Outside Kubernetes, only the export tells that the endpoints have sidecars.
     let export = manifests

@@ -83,14 +83,14 @@ pub(crate) fn view(id: &str, gateways: &[&str]) -> ClusterView {
     }
 }
 
-pub(crate) fn imported(ports: Vec<ServicePort>, slices: Vec<EndpointSlice>) -> ImportedCluster {
-    ImportedCluster {
+pub(crate) fn imported(ports: Vec<ServicePort>, slices: Vec<EndpointSlice>) -> Box<ImportedCluster> {
+    Box::new(ImportedCluster {
         ports,
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
-    }
+    })
 }
 
 fn exports() -> Vec<LocalExport> {

@@ -36,7 +36,7 @@ pub struct Rule {
     /// Changes of responses.
     pub response: HeaderChanges,
     /// Answers to preflight requests, and headers of other responses.
-    pub cors: Option<Cors>,
+    pub cors: Option<Box<Cors>>,
     /// Copies of the request.
     pub mirrors: Vec<Mirror>,
     /// Delays and errors for a share of the requests.
@@ -44,7 +44,7 @@ pub struct Rule {
     /// Time limits. Those of the service count where they are not set.
     pub timeouts: Timeouts,
     /// Retries. Those of the service count if not set.
-    pub retry: Option<Retry>,
+    pub retry: Option<Box<Retry>>,
 }
 
 impl Rule {

@@ -137,7 +137,7 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
         let at = (address.to_bits() - PODS.to_bits()) as usize / SLICE;
         slices.entry(at).or_default().push(endpoint);
     }
-    let own = ImportedCluster {
+    let own = Box::new(ImportedCluster {
         ports: vec![port.clone()],
         slices: slices
             .into_iter()
@@ -146,7 +146,7 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
-    };
+    });
     #[expect(clippy::expect_used, reason = "the names are valid")]
     let name = |text: &str| {
         (

@@ -195,7 +195,7 @@ pub(super) fn routed(
         .or(policy.timeouts);
     let retry = decision
         .rule
-        .and_then(|rule| rule.retry.as_ref())
+        .and_then(|rule| rule.retry.as_deref())
         .or(policy.retry.as_ref());
     let objects = decision
         .rule

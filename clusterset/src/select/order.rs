@@ -111,7 +111,7 @@ fn by_distance<'a>(
     let others = import.clusters.keys().filter(|id| **id != snapshot.cluster);
     let nearest = others.filter_map(grains).min().unwrap_or(0);
     let counts_cost = prefers_cheapest(&import.spec);
-    let with_distance = |(id, imported): (&'a ClusterId, &'a ImportedCluster)| {
+    let with_distance = |id: &'a ClusterId, imported: &'a ImportedCluster| {
         let same_region = !home.is_empty()
             && snapshot
                 .clusters
@@ -125,7 +125,8 @@ fn by_distance<'a>(
         };
         (distance, id, imported)
     };
-    let mut exporters: Vec<_> = import.clusters.iter().map(with_distance).collect();
+    let exporters = import.clusters.iter();
+    let mut exporters: Vec<_> = exporters.map(|(id, one)| with_distance(id, one)).collect();
     // The sort is stable and the map ordered: equals stay in the order of their ids.
     exporters.sort_by_key(|(distance, ..)| *distance);
     exporters

@@ -118,13 +118,13 @@ pub(crate) fn serve(import: &mut Import, cluster: &str, slices: Vec<EndpointSlic
         let serves = |slice: &EndpointSlice| slice.port(&port.name, port.protocol).is_some();
         slices.is_empty() || slices.iter().any(serves)
     };
-    let imported = ImportedCluster {
+    let imported = Box::new(ImportedCluster {
         ports: import.spec.ports.iter().filter(served).cloned().collect(),
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
-    };
+    });
     import.clusters.insert(id(cluster), imported);
 }
 

@@ -145,7 +145,7 @@ pub(super) fn compute(
         },
         clusters: clusters
             .into_iter()
-            .map(|(cluster, (imported, _))| (cluster, imported))
+            .map(|(cluster, (imported, _))| (cluster, Box::new(imported)))
             .collect(),
         gateway_ports: assigned.gateway_ports,
         has_detour: detour.is_listed(),

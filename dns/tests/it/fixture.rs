@@ -58,7 +58,7 @@ pub(crate) fn endpoint(text: &str) -> Endpoint {
     }
 }
 
-pub(crate) fn imported(ports: &[ServicePort], endpoints: &[&str]) -> ImportedCluster {
+pub(crate) fn imported(ports: &[ServicePort], endpoints: &[&str]) -> Box<ImportedCluster> {
     let endpoints: Vec<_> = endpoints.iter().map(|text| endpoint(text)).collect();
     let slices = [IpFamily::V4, IpFamily::V6]
         .into_iter()
@@ -81,13 +81,13 @@ pub(crate) fn imported(ports: &[ServicePort], endpoints: &[&str]) -> ImportedClu
         })
         .filter(|slice| !slice.endpoints.is_empty())
         .collect();
-    ImportedCluster {
+    Box::new(ImportedCluster {
         ports: ports.to_vec(),
         slices,
         loss_policy: LossPolicy::Degrade,
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
-    }
+    })
 }
 
 pub(crate) fn import(key: &str, ips: &[&str], ports: &[ServicePort], clusters: &[(&str, &[&str])]) -> Import {

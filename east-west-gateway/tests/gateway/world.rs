@@ -222,7 +222,7 @@ impl World {
         let clusters = service.backends.iter().map(|(name, backends)| {
             let numbered = backends.iter().zip(0..);
             let stand_ins = numbered.map(|(backend, number)| (backend.ip(), self.stand_in(here, number)));
-            let imported = ImportedCluster {
+            let imported = Box::new(ImportedCluster {
                 ports: service.spec().ports,
                 slices: service.slices(name),
                 loss_policy: LossPolicy::Degrade,
@@ -232,7 +232,7 @@ impl World {
                     BTreeMap::new()
                 },
                 steering: Default::default(),
-            };
+            });
             (id(name), imported)
         });
         let ips = if service.headless {

@@ -108,7 +108,7 @@ impl Target<'_> {
     }
 
     pub(crate) fn retry(&self) -> Option<&Retry> {
-        let of_rule = self.rule.as_ref().and_then(|rule| rule.retry.as_ref());
+        let of_rule = self.rule.as_ref().and_then(|rule| rule.retry.as_deref());
         of_rule.or(self.policy().retry.as_ref())
     }
 

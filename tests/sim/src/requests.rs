@@ -285,7 +285,7 @@ impl Run {
             Some(subset) => &subset.policy,
             None => &settings.policy,
         };
-        let of_rule = rule.as_ref().and_then(|rule| rule.retry.as_ref());
+        let of_rule = rule.as_ref().and_then(|rule| rule.retry.as_deref());
         let retry = of_rule.or(policy.retry.as_ref());
         self.tries(&backend.service, retry, &policy.budget, sent.method == "GET", rng)
     }

@@ -71,8 +71,8 @@ pub fn slice(protocol: Protocol, backends: &[SocketAddr]) -> EndpointSlice {
 }
 
 /// One slice for each backend, since ports may differ.
-pub fn imported(port: &ServicePort, backends: &[SocketAddr]) -> ImportedCluster {
-    ImportedCluster {
+pub fn imported(port: &ServicePort, backends: &[SocketAddr]) -> Box<ImportedCluster> {
+    Box::new(ImportedCluster {
         ports: vec![port.clone()],
         slices: backends
             .iter()
@@ -81,7 +81,7 @@ pub fn imported(port: &ServicePort, backends: &[SocketAddr]) -> ImportedCluster 
         loss_policy: LossPolicy::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
-    }
+    })
 }
 
 pub fn view(id: &str, gateways: &[SocketAddr]) -> ClusterView {

@@ -228,6 +228,7 @@ impl Changes {
         let add = self.add.into_iter().map(pair).collect::<Vec<_>>();
         let remove = self.remove.into_iter().map(Arc::from).collect::<Vec<_>>();
         check_headers(&set, &add, &remove, path, findings);
+        changes.set.reserve_exact(set.len());
         changes.set.extend(set);
         changes.add.extend(add);
         changes.remove.extend(remove);

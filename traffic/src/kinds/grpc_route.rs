@@ -146,7 +146,7 @@ fn rule(object: &Object, at: usize, spec: RuleSpec, entries: &mut Vec<Entry>, fi
         }
     }
     let backends = spec.backend_refs.into_iter().enumerate();
-    let backends: Vec<_> = backends
+    let mut backends: Vec<_> = backends
         .filter_map(|(at, backend)| backend.backend(object, &format!("{path}.backendRefs[{at}]"), findings))
         .collect();
     if backends.is_empty() {
@@ -155,6 +155,7 @@ fn rule(object: &Object, at: usize, spec: RuleSpec, entries: &mut Vec<Entry>, fi
             "has no backendRefs, so its calls fail with the status UNAVAILABLE",
         );
     }
+    backends.shrink_to_fit();
     rule.action = Action::Forward(backends);
     let rule = Arc::new(rule);
     let conditions = if spec.matches.is_empty() {

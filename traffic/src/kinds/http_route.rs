@@ -124,7 +124,7 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
             let text = format!("contains {code}; use codes from 400 to 599");
             findings.problem(&format!("{path}.retry.codes"), text);
         }
-        rule.retry = Some(retry(wanted.codes, wanted.attempts.unwrap_or(1), backoff));
+        rule.retry = Some(retry(wanted.codes, wanted.attempts.unwrap_or(1), backoff).into());
     }
     let mut redirect = None;
     let mut kinds = BTreeSet::new();
@@ -145,7 +145,7 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
             findings,
         );
     }
-    let backends: Vec<_> = spec
+    let mut backends: Vec<_> = spec
         .backend_refs
         .into_iter()
         .enumerate()
@@ -164,6 +164,7 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
             if backends.is_empty() {
                 findings.warning(&path, "has no backendRefs, so its requests are answered with 500");
             }
+            backends.shrink_to_fit();
             Action::Forward(backends)
         }
     };

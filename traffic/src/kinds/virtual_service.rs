@@ -220,7 +220,7 @@ impl HttpRoute {
             rewrite: None,
             response: changes.response,
             // In Istio, a preflight request gets the redirect or the direct response too.
-            cors: cors.filter(|_| is_forwarded),
+            cors: cors.filter(|_| is_forwarded).map(Box::new),
             mirrors: self.mirrors(source, path, findings),
             fault: self.fault.as_ref().map(|fault| fault.parse(path, findings)),
             timeouts: Timeouts {
@@ -228,7 +228,10 @@ impl HttpRoute {
                 each_try: self.retries.as_ref().and_then(retry::Spec::each_try),
                 ..Timeouts::default()
             },
-            retry: self.retries.as_ref().map(|retries| retries.parse(path, findings)),
+            retry: self
+                .retries
+                .as_ref()
+                .map(|retries| retries.parse(path, findings).into()),
         }
     }
 

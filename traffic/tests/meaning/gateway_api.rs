@@ -116,13 +116,13 @@ fn a_retry_follows_resets_and_timeouts_and_waits_at_least_the_backoff() {
     };
     for outcome in [Outcome::Lost, Outcome::TimedOut] {
         assert_eq!(
-            again(rule.retry.as_ref(), facts, outcome),
+            again(rule.retry.as_deref(), facts, outcome),
             Some(RetryReason::Wanted)
         );
     }
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
-        let pause = pause(rule.retry.as_ref(), RetryReason::Wanted, 1, &mut rng);
+        let pause = pause(rule.retry.as_deref(), RetryReason::Wanted, 1, &mut rng);
         assert!(
             (Duration::from_millis(200)..=Duration::from_millis(300)).contains(&pause),
             "{pause:?}"

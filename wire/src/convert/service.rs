@@ -86,7 +86,7 @@ impl TryFrom<&v1::EndpointSlice> for EndpointSlice {
         check_count("ports", slice.ports.len(), MAX_PORTS)?;
         check_count("endpoints", slice.endpoints.len(), MAX_ENDPOINTS)?;
         let family = known_value::<v1::IpFamily, _>("family", slice.family)?;
-        let ports = slice.ports.iter().map(slice_port).collect::<Result<_, _>>()?;
+        let ports = compact(slice.ports.iter().map(slice_port))?;
         let mut endpoints = Vec::with_capacity(slice.endpoints.len());
         for (at, endpoint) in slice.endpoints.iter().enumerate() {
             let endpoint = Endpoint::try_from(endpoint)
@@ -137,7 +137,7 @@ pub(super) fn slices(slices: &[v1::EndpointSlice]) -> Result<Vec<EndpointSlice>,
     let parsed = slices.iter().enumerate().map(|(at, slice)| {
         EndpointSlice::try_from(slice).map_err(|invalid| invalid.within(&format!("slices[{at}]")))
     });
-    parsed.collect()
+    compact(parsed)
 }
 
 impl TryFrom<&v1::ServicePort> for ServicePort {
@@ -166,10 +166,20 @@ impl From<&ServicePort> for v1::ServicePort {
 /// Parses the ports of one service.
 pub(super) fn service_ports(ports: &[v1::ServicePort]) -> Result<Vec<ServicePort>, InvalidField> {
     check_count("ports", ports.len(), MAX_PORTS)?;
-    ports
-        .iter()
-        .map(|port| ServicePort::try_from(port).map_err(|invalid| invalid.within("ports")))
-        .collect()
+    compact(
+        ports
+            .iter()
+            .map(|port| ServicePort::try_from(port).map_err(|invalid| invalid.within("ports"))),
+    )
+}
+
+/// The items without spare room. `collect` would reserve four places, and most lists of a service have one item.
+fn compact<T>(items: impl ExactSizeIterator<Item = Result<T, InvalidField>>) -> Result<Vec<T>, InvalidField> {
+    let mut all = Vec::with_capacity(items.len());
+    for item in items {
+        all.push(item?);
+    }
+    Ok(all)
 }
 
 impl TryFrom<&v1::ServiceSpec> for ServiceSpec {

@@ -85,7 +85,7 @@ impl TryFrom<&v1::Import> for Import {
             let id = cluster_id("clusters.cluster", &cluster.cluster)?;
             let imported =
                 ImportedCluster::try_from(cluster).map_err(|invalid| invalid.within("clusters"))?;
-            clusters.insert(id, imported);
+            clusters.insert(id, Box::new(imported));
         }
         Ok(Self {
             key: service_key("key", import.key.as_ref())?,

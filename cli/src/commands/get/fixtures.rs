@@ -149,12 +149,14 @@ pub(crate) fn west() -> ObservedCluster {
         member("west", "eu", 11, Lease::Alive),
         member("east", "us", 12, Lease::Lost),
     ]);
-    let imported = |slices| ImportedCluster {
-        ports: spec(ServiceType::ClusterSetIp).ports,
-        slices,
-        loss_policy: LossPolicy::Degrade,
-        stand_ins: BTreeMap::new(),
-        steering: Default::default(),
+    let imported = |slices| {
+        Box::new(ImportedCluster {
+            ports: spec(ServiceType::ClusterSetIp).ports,
+            slices,
+            loss_policy: LossPolicy::Degrade,
+            stand_ins: BTreeMap::new(),
+            steering: Default::default(),
+        })
     };
     let import = Import {
         gateway_ports: BTreeMap::new(),

@@ -25,7 +25,7 @@ pub fn remote_is_fallback(state: &ImportState, own: &ClusterId, local_first: boo
     // A headless import is not load-balanced: its names resolve to the endpoints.
     let is_balanced = import.spec.service_type == ServiceType::ClusterSetIp;
     let serves = |imported: &ImportedCluster| !ready_ports(imported).is_empty();
-    local_first && is_balanced && import.clusters.get(own).is_some_and(serves)
+    local_first && is_balanced && import.clusters.get(own).is_some_and(|own| serves(own))
 }
 
 /// The ports for which `imported` has a ready endpoint.

@@ -93,10 +93,15 @@ impl SliceInputs<'_> {
         let Some(own) = self.precedence(cluster, imported) else {
             return false;
         };
-        let is_better = |(id, other): (&ClusterId, &ImportedCluster)| {
+        let is_better = |id: &ClusterId, other: &ImportedCluster| {
             self.precedence(id, other).is_some_and(|other| other < own) && ready_ports(other).contains(port)
         };
-        cluster == &self.snapshot.cluster || !self.import.clusters.iter().any(is_better)
+        cluster == &self.snapshot.cluster
+            || !self
+                .import
+                .clusters
+                .iter()
+                .any(|(id, other)| is_better(id, other))
     }
 
     /// The ports that the gateway can serve with the endpoints of `imported`. Terminating ones count if no cluster has a ready one.

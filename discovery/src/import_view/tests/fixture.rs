@@ -181,7 +181,7 @@ pub(super) fn serving(slices: &[EndpointSlice]) -> impl Iterator<Item = IpAddr> 
 
 /// One line per cluster: "cluster: name=port>target-port ... at address ...".
 pub(super) fn summary(import: &Import) -> Vec<String> {
-    let one = |(cluster, imported): (&ClusterId, &ImportedCluster)| {
+    let one = |cluster: &ClusterId, imported: &ImportedCluster| {
         let ports: Vec<String> = imported
             .ports
             .iter()
@@ -204,7 +204,11 @@ pub(super) fn summary(import: &Import) -> Vec<String> {
         let addresses: Vec<String> = addresses.into_iter().collect();
         format!("{cluster}: {} at {}", ports.join(" "), addresses.join(" "))
     };
-    import.clusters.iter().map(one).collect()
+    import
+        .clusters
+        .iter()
+        .map(|(id, imported)| one(id, imported))
+        .collect()
 }
 
 pub(super) const VIP: ServiceType = ServiceType::ClusterSetIp;

@@ -101,7 +101,7 @@ impl Gateway {
         };
         let hops = Endpoints::of(&backends).attempts(choice, &mut env.rng);
         if hops.is_empty() {
-            let ends = |(id, imported): (&ClusterId, &ImportedCluster)| {
+            let ends = |id: &ClusterId, imported: &ImportedCluster| {
                 (
                     id.clone(),
                     imported
@@ -111,7 +111,8 @@ impl Gateway {
                         .sum::<usize>(),
                 )
             };
-            let clusters: Vec<(ClusterId, usize)> = import.clusters.iter().map(ends).collect();
+            let clusters: Vec<(ClusterId, usize)> =
+                import.clusters.iter().map(|(id, one)| ends(id, one)).collect();
             let left_out = &backends.plan.left_out;
             env.note(format_args!(
                 "no backend for {service} on port {}: {clusters:?}, {left_out:?}",

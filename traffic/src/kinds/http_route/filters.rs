@@ -120,7 +120,7 @@ impl Filter {
         }
         if let Some(spec) = self.cors {
             let texts = |texts: Vec<String>| texts.into_iter().map(Arc::from).collect();
-            rule.cors = Some(Cors {
+            rule.cors = Some(Box::new(Cors {
                 origins: spec
                     .allow_origins
                     .iter()
@@ -133,7 +133,7 @@ impl Filter {
                 max_age_seconds: Some(spec.max_age.unwrap_or(5)),
                 preflight_status: 204,
                 answers_other_origins: true,
-            });
+            }));
         }
     }
 }
