@@ -35,6 +35,8 @@ pub(crate) struct Object {
     pub(crate) is_deleted: bool,
     /// Whether the controller has created it.
     pub(crate) is_own: bool,
+    /// Name and UID of its first owner.
+    pub(crate) owner: Option<(String, String)>,
     /// None for kinds that the edge does not read, or that are fetched.
     pub(crate) document: Option<Document>,
     /// `parentRefs` of a route; `type` and `clusterIPs` of a Service.
@@ -116,6 +118,8 @@ impl Object {
             created: text(&metadata["creationTimestamp"]),
             is_deleted: metadata["deletionTimestamp"].is_string(),
             is_own,
+            owner: (metadata["ownerReferences"].get(0))
+                .map(|owner| (text(&owner["name"]), text(&owner["uid"]))),
             document: None,
             spec: json!(kept.collect::<BTreeMap<_, _>>()),
             status,

@@ -100,6 +100,12 @@ fn apply(served: &ServedGateway, objects: &Objects, template: &Template, applied
         .ok()
         .filter(|_| !is_deleted && !served.ports().is_empty())?;
     let mut desired = workload::objects(served, settings, template, objects);
+    // To take such objects over would be a race with their removal. Old pods could then stay, with the token of a deleted account.
+    let mut stored =
+        (desired.iter()).filter_map(|one| objects.get(one.id.kind, &one.id.namespace, &one.id.name));
+    if stored.any(|one| served.is_left_over(one, objects)) {
+        return None;
+    }
     desired.retain(|DesiredObject { id, value }| {
         let stored = objects
             .get(id.kind, &id.namespace, &id.name)

@@ -13,7 +13,7 @@ use tombolo_traffic::edge::{self, Builder, CONTROLLER, Document, GATEWAY_API, Ga
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
-use crate::objects::Objects;
+use crate::objects::{Object, Objects};
 use crate::parameters::{Parameters, ServiceType};
 
 /// Access rules name Istio's ingress gateway by this account.
@@ -162,6 +162,14 @@ impl Built {
 impl ServedGateway {
     pub(crate) fn namespace(&self) -> &str {
         self.gateway.name.namespace.as_str()
+    }
+
+    /// Whether `object` belongs to a deleted Gateway whose name is in use again. Kubernetes is about to remove it.
+    pub(crate) fn is_left_over(&self, object: &Object, objects: &Objects) -> bool {
+        object.owner.as_ref().is_some_and(|(name, uid)| {
+            let gateway = objects.get(GATEWAY, self.namespace(), name);
+            gateway.is_some_and(|gateway| gateway.uid != *uid)
+        })
     }
 
     /// The ports of its Service. A listener keeps its port while it lacks a certificate, because a change can move the address of a balancer.

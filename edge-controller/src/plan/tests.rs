@@ -275,6 +275,41 @@ fn a_plan_after_a_change_equals_a_first_plan() {
 }
 
 #[test]
+fn a_gateway_that_is_created_again_waits_for_pods_of_its_own() {
+    let mut cluster = Cluster::new();
+    let is_programmed_with_a_pod = |cluster: &mut Cluster| {
+        cluster.settle();
+        for (kind, status) in [
+            (
+                SERVICE,
+                json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } }),
+            ),
+            (DEPLOYMENT, json!({ "availableReplicas": 1 })),
+        ] {
+            cluster
+                .stored
+                .get_mut(&Id::new(kind, "shop", "door-tombolo"))
+                .unwrap()["status"] = status;
+        }
+        cluster.settle();
+        cluster.get(GATEWAY, "shop/door").unwrap()["status"]["conditions"][1]["status"] == "True"
+    };
+    cluster.gateway("");
+    assert!(is_programmed_with_a_pod(&mut cluster));
+
+    cluster.gateway("");
+    cluster.stored.get_mut(&Id::new(GATEWAY, "shop", "door")).unwrap()["metadata"]["uid"] = "second".into();
+    assert!(!is_programmed_with_a_pod(&mut cluster));
+
+    // Kubernetes removes the objects of the first one.
+    cluster
+        .stored
+        .retain(|_, one| one["metadata"]["ownerReferences"][0]["uid"] != "door");
+    assert_eq!(cluster.get(DEPLOYMENT, "shop/door-tombolo"), None);
+    assert!(is_programmed_with_a_pod(&mut cluster));
+}
+
+#[test]
 fn an_edit_of_the_service_is_undone() {
     let mut cluster = Cluster::new();
     cluster.gateway("");

@@ -31,7 +31,7 @@ impl Progress {
         let own = |kind| {
             objects
                 .get(kind, served.namespace(), &served.name)
-                .filter(|one| one.is_own)
+                .filter(|one| one.is_own && !one.is_deleted && !served.is_left_over(one, objects))
         };
         let addresses = own(SERVICE).map(|service| addresses(&service.spec, &service.status));
         let addresses = addresses.unwrap_or_default();
