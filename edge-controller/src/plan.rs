@@ -78,7 +78,7 @@ impl Plan {
             .served
             .iter()
             .zip(&progress)
-            .map(|(served, progress)| report(served, progress, objects));
+            .map(|(served, progress)| report(served, progress, objects, now));
         Self {
             writes,
             reports: reports.collect(),
@@ -146,7 +146,12 @@ fn deletions(built: &Built, objects: &Objects) -> Vec<Write> {
     deletions
 }
 
-fn report(served: &ServedGateway, progress: &Progress, objects: &Objects) -> GatewayReport {
+fn report(
+    served: &ServedGateway,
+    progress: &Progress,
+    objects: &Objects,
+    now: jiff::Timestamp,
+) -> GatewayReport {
     let host = progress
         .addresses
         .first()
@@ -155,7 +160,9 @@ fn report(served: &ServedGateway, progress: &Progress, objects: &Objects) -> Gat
             false => host.clone(),
         });
     let address = |port| host.as_ref().map(|host| format!("{host}:{port}"));
-    let mut report = GatewayReport::new(&served.gateway, |listener| (address(listener.port), None));
+    let mut report = GatewayReport::new(&served.gateway, now.into(), |listener| {
+        (address(listener.port), None)
+    });
     if let Some(own) = &served.review.document {
         report.name.clone_from(&own.name);
     }

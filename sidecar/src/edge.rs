@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -164,9 +165,10 @@ impl Placement {
     pub(crate) fn report(
         &self,
         gateway: &Gateway,
+        now: SystemTime,
         failure: impl Fn(&ListenAddress) -> Option<String>,
     ) -> GatewayReport {
-        GatewayReport::new(gateway, |listener| {
+        GatewayReport::new(gateway, now, |listener| {
             let socket = self.socket(&gateway.name, listener);
             (
                 socket.map(|socket| socket.address.to_string()),

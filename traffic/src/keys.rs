@@ -4,13 +4,19 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
 /// A certificate with its issuers and its key. An expired one is served, because its clients can tell the cause better than a closed port does.
 #[derive(Clone)]
-pub struct KeyPair(pub Arc<CertifiedKey>);
+pub struct KeyPair {
+    /// The certificates and the key.
+    pub certified: Arc<CertifiedKey>,
+    /// When the first certificate expires. None if that cannot be read.
+    pub(crate) expires: Option<Timestamp>,
+}
 
 /// The certificates of authorities, each in DER. There is at least one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,7 +35,7 @@ impl Authorities {
 /// The key belongs to the certificate, so the certificates decide.
 impl PartialEq for KeyPair {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0.cert == other.0.cert
+        Arc::ptr_eq(&self.certified, &other.certified) || self.certified.cert == other.certified.cert
     }
 }
 
@@ -37,7 +43,7 @@ impl Eq for KeyPair {}
 
 impl Ord for KeyPair {
     fn cmp(&self, other: &Self) -> Ordering {
-        let [own, others] = [self, other].map(|pair| pair.0.cert.iter().map(AsRef::<[u8]>::as_ref));
+        let [own, others] = [self, other].map(|pair| pair.certified.cert.iter().map(AsRef::<[u8]>::as_ref));
         own.cmp(others)
     }
 }
@@ -51,7 +57,7 @@ impl PartialOrd for KeyPair {
 impl std::hash::Hash for KeyPair {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         // A certificate ends with its signature.
-        let first = self.0.cert.first();
+        let first = self.certified.cert.first();
         first.and_then(|der| der.last_chunk::<16>()).hash(state);
     }
 }

@@ -19,7 +19,7 @@ use tombolo_daemon::supervise::TaskResult;
 use tombolo_kubernetes::Leadership;
 use tombolo_kubernetes::api::well_known::EDGE_MANAGER;
 use tombolo_traffic::edge::CONTROLLER;
-use tombolo_traffic::edge::report::GatewayReport;
+use tombolo_traffic::edge::report::{GatewayReport, REPORT_AGE_MAX};
 
 use super::api::{self, CONFLICT, NOT_FOUND, REQUESTS_MAX};
 use super::controller::Newest;
@@ -85,7 +85,7 @@ impl Writer {
             tokio::select! {
                 changed = newest.changed() => changed?,
                 () = self.is_leading.differs_from(has_led) => {}
-                () = sleep(RETRY), if !failed.is_empty() => {}
+                () = sleep(if failed.is_empty() { REPORT_AGE_MAX } else { RETRY }) => {}
             }
         }
     }

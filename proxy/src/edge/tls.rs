@@ -89,7 +89,7 @@ fn config(listener: &Listener) -> Result<Arc<ServerConfig>, Error> {
         }
         None => WebPkiClientVerifier::no_client_auth(),
     };
-    let keys = listener.tls.keys.iter().map(|pair| Arc::clone(&pair.0));
+    let keys = listener.tls.keys.iter().map(|pair| Arc::clone(&pair.certified));
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)

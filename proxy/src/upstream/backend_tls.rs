@@ -46,9 +46,8 @@ impl BackendClient {
             .dangerous()
             .with_custom_certificate_verifier(Verifier::new(roots, names));
         let config = match &policy.client {
-            Some(pair) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.0))))
-            }
+            Some(pair) => builder
+                .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified)))),
             None => builder.with_no_client_auth(),
         };
         Ok(Self {

@@ -1,11 +1,16 @@
 //! Gateways as `tombolo get gateways` shows them.
 
+use std::time::{Duration, SystemTime};
+
 use serde::{Deserialize, Serialize};
 
 use super::{Gateway, Listener};
 
 /// Where the admin servers of edge and controller list their Gateways, as [`GatewayReport`]s.
 pub const GATEWAYS_PATH: &str = "/gateways";
+
+/// A report is made again after this time, because a certificate expires without any change.
+pub const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A Gateway as `tombolo get gateways` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +23,9 @@ pub struct GatewayReport {
     pub listeners: Vec<ListenerReport>,
     /// What is wrong with it or with its routes.
     pub problems: Vec<String>,
+    /// What clients may refuse, although the edge serves it.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// A listener as `tombolo get gateways` shows it.
@@ -54,7 +62,11 @@ impl GatewayReport {
     }
 
     /// `place` gives the address of a listener, and why it cannot be reached there.
-    pub fn new(gateway: &Gateway, place: impl Fn(&Listener) -> (Option<String>, Option<String>)) -> Self {
+    pub fn new(
+        gateway: &Gateway,
+        now: SystemTime,
+        place: impl Fn(&Listener) -> (Option<String>, Option<String>),
+    ) -> Self {
         let listeners = gateway.listeners.iter().map(|listener| {
             let (address, failure) = place(listener);
             ListenerReport {
@@ -72,6 +84,21 @@ impl GatewayReport {
             name: gateway.name.name.to_string(),
             listeners: listeners.collect(),
             problems: gateway.problems.clone(),
+            warnings: gateway
+                .listeners
+                .iter()
+                .filter_map(|one| expired(one, now))
+                .collect(),
         }
     }
+}
+
+fn expired(listener: &Listener, now: SystemTime) -> Option<String> {
+    let first = listener.tls.keys.iter().filter_map(|pair| pair.expires).min()?;
+    (SystemTime::from(first) < now).then(|| {
+        format!(
+            "the listener {} has a certificate that expired at {first}",
+            listener.name
+        )
+    })
 }

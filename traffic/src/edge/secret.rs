@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64;
+use jiff::Timestamp;
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::parse_x509_certificate;
 
 use super::document::Document;
 use super::references::{Reference, References};
@@ -26,9 +28,15 @@ impl KeyPair {
         let chain = certificates(secret, "tls.crt")?;
         let key = PrivateKeyDer::from_pem_slice(&entry(secret, "tls.key")?)
             .map_err(|_| format!("tls.key of {name} is not a private key in PEM without a password"))?;
-        let certified = CertifiedKey::from_der(chain, key, &default_provider());
-        certified.map(|key| Self(Arc::new(key))).map_err(|error| {
+        let first = chain.first().and_then(|first| parse_x509_certificate(first).ok());
+        let expires =
+            first.and_then(|(_, first)| Timestamp::from_second(first.validity().not_after.timestamp()).ok());
+        let certified = CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| {
             format!("{name} cannot be used ({error}); its key must belong to its first certificate")
+        })?;
+        Ok(Self {
+            certified: Arc::new(certified),
+            expires,
         })
     }
 

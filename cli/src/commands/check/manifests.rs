@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::SystemTime;
 
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::unserved::unserved;
@@ -121,7 +122,15 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
         );
     }
     for gateway in gateways(&documents) {
-        for problem in GatewayReport::new(&gateway, |_| (None, None)).all_problems() {
+        let report = GatewayReport::new(&gateway, SystemTime::now(), |_| (None, None));
+        for warning in &report.warnings {
+            findings.warning(
+                described(folder),
+                format!("Gateway {}: {warning}", gateway.name),
+                "renew it",
+            );
+        }
+        for problem in report.all_problems() {
             let advice = "correct it; `tombolo get gateways` shows what a running edge serves";
             findings.problem(
                 described(folder),

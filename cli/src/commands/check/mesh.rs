@@ -125,10 +125,13 @@ async fn check_gateways(
         .iter()
         .filter(|one| only.is_none_or(|only| only.as_str() == one.namespace))
     {
+        let place = format!("Gateway {}/{} in {context}", gateway.namespace, gateway.name);
+        for warning in &gateway.warnings {
+            findings.warning(&place, warning, "renew it");
+        }
         for problem in gateway.all_problems() {
-            let place = format!("Gateway {}/{} in {context}", gateway.namespace, gateway.name);
             findings.problem(
-                place,
+                &place,
                 problem,
                 "correct it; `tombolo get gateways` shows what the edge serves",
             );

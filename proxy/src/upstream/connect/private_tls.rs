@@ -78,7 +78,7 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
     };
     let config = match (&trust.keys.client, &trust.client) {
         (Some(pair), _) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.0))))
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))))
         }
         (None, Some((chain, key))) => {
             // The error of the parser can quote the file.

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ServiceKey;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;
@@ -16,7 +16,7 @@ use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::edge::Edge;
 use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
-use tombolo_traffic::edge::report::GatewayReport;
+use tombolo_traffic::edge::report::{GatewayReport, REPORT_AGE_MAX};
 use tombolo_traffic::edge::{Builder, Document, Gateway};
 use tombolo_wire::local::SnapshotFeed;
 
@@ -103,10 +103,11 @@ impl GatewayTask {
                 }
                 () = at(report_at) => {
                     report_at = None;
-                    self.report(&served);
+                    self.report(&served, seams.clock.wall());
                     continue;
                 }
                 () = at(rebind_at) => {}
+                () = sleep(REPORT_AGE_MAX) => {}
                 () = self.listeners.ended() => {}
             }
             let before = self.placement.clone();
@@ -118,7 +119,7 @@ impl GatewayTask {
                 tracing::warn!(%error, "cannot store the addresses of the Gateways; they may change at a restart");
             }
             rebind_at = (!all_bound).then(|| seams.clock.now() + REBIND_AFTER);
-            self.report(&served);
+            self.report(&served, seams.clock.wall());
             is_serving.mark_ready();
         }
     }
@@ -141,16 +142,17 @@ impl GatewayTask {
 
     /// Publishes the state of the Gateways, and logs their new problems. It does not log missing backends, because a backend is often missing
     /// only for a moment.
-    fn report(&mut self, gateways: &[Gateway]) {
+    fn report(&mut self, gateways: &[Gateway], now: SystemTime) {
         let statuses = self.listeners.statuses();
         let failure = |socket: &_| statuses.lock().get(socket)?.failure.clone();
         let (mut reports, mut problems) = (Vec::new(), BTreeSet::new());
         self.missing.clear();
         for gateway in gateways {
-            let mut report = self.placement.report(gateway, failure);
+            let mut report = self.placement.report(gateway, now, failure);
             problems.extend(
                 report
                     .all_problems()
+                    .chain(report.warnings.iter().cloned())
                     .map(|problem| (gateway.name.clone(), problem)),
             );
             let missing = self.edge.missing_backends(gateway);

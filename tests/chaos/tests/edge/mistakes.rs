@@ -65,6 +65,11 @@ fn an_expired_certificate_is_served(site: &Site) {
         call(&[]).contains("certificate has expired")
     });
     assert!(call(&["--insecure"]).starts_with("HTTP/2 200"));
+    let warning = "the listener www has a certificate that expired at";
+    eventually(LIMIT, "the edge warns", || clusterset.logs().contains(warning));
+    let config = clusterset.clusters().join(AKS).join("cluster.toml");
+    let checked = clusterset.tombolo(&["check", "--config", &config.to_string_lossy()]);
+    assert!(checked.stdout.contains(warning), "{checked:?}");
 }
 
 fn grpc_and_http_share_a_port(site: &Site) {
