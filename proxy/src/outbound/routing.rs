@@ -1,6 +1,8 @@
 //! Decides where a request goes, and changes its head as the rule wants.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
+use std::ptr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -171,8 +173,15 @@ impl<'r> Router<'r> {
         record: &mut Record<'_>,
     ) -> Routing {
         let (session, rng) = (self.session, &mut self.session.upstream.process.rng());
+        // Most rules have one backend. Its port is looked up only once.
+        let last = Cell::new(None);
         let state = |backend: &Backend| {
-            find(backend).map_or(Availability::Missing, |port| port.availability(backend))
+            let Ok(port) = find(backend) else {
+                return Availability::Missing;
+            };
+            let availability = port.availability(backend);
+            last.set(Some((ptr::from_ref(backend), port)));
+            availability
         };
         let decision = decide(routes, &*head, state, rng);
         let rule = decision.rule.cloned();
@@ -195,7 +204,7 @@ impl<'r> Router<'r> {
         }
         let backend = match decision.verdict {
             Verdict::Passed => return passed(head),
-            Verdict::Forward(backend) => backend.clone(),
+            Verdict::Forward(backend) => backend,
             Verdict::Redirect(redirect) => return Err(of_rule(answer::redirect(redirect, head, id.port))),
             Verdict::Respond(response) => return Err(of_rule(answer::direct(response))),
             Verdict::NoMatch => {
@@ -219,11 +228,14 @@ impl<'r> Router<'r> {
                 return Err(answer);
             }
         };
-        let port = find(&backend).map_err(|error| unavailable(head, &error))?;
+        let port = match last.take() {
+            Some((known, port)) if ptr::eq(known, backend) => port,
+            _ => find(backend).map_err(|error| unavailable(head, &error))?,
+        };
         if let Some(rule) = &rule {
-            change_request(rule, &backend, session.client, head);
+            change_request(rule, backend, session.client, head);
         }
-        Ok(Target::new(session, head, rule, port, Some(backend)))
+        Ok(Target::new(session, head, rule, port, Some(backend.clone())))
     }
 
     /// The port `id`. For a host outside the clusterset, `called` is the address that the client called.

@@ -48,6 +48,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.buffered.is_empty() && buffer.remaining() >= this.pieces.size() {
+            // A piece would bring no more, and costs an allocation and a copy.
+            let before = buffer.filled().len();
+            ready!(Pin::new(&mut this.inner).poll_read(cx, buffer))?;
+            this.pieces.taken(buffer.filled().len() - before);
+            return Poll::Ready(Ok(()));
+        }
         if this.buffered.is_empty() {
             this.buffered = ready!(poll_piece(&mut this.inner, cx, this.pieces.size()))?;
             this.pieces.taken(this.buffered.len());
@@ -109,5 +116,15 @@ mod tests {
         }
         assert!(received == sent);
         assert!(connection.buffered.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_read_goes_ahead_only_after_a_full_one() {
+        let sent: Vec<u8> = (0..20_000_u32).map(|at| (at % 251).to_le_bytes()[0]).collect();
+        let (mut connection, mut buffer) = (ReadAhead::new(&sent[..]), [0; 4096]);
+        for (part, is_ahead) in sent.chunks(buffer.len()).zip([false, true, false]) {
+            connection.read_exact(&mut buffer).await.unwrap();
+            assert_eq!((&buffer[..], connection.has_buffered()), (part, is_ahead));
+        }
     }
 }
