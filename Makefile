@@ -304,7 +304,7 @@ production: programs release ## Rollouts and an upgrade of Tombolo under traffic
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the live page in two real clusters; needs root
-	cargo test --workspace --locked --test mesh -- --ignored --nocapture access::
+	cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture access::
 
 .PHONY: flagger
 flagger: programs ## Flagger promotes a good canary and rolls back a bad one in a real cluster, by the metrics in Prometheus; needs root

@@ -339,6 +339,9 @@ pub(crate) struct ExplainRequest {
     /// The calling workload; default: default/default, or tombolo-system/edge behind a Gateway
     #[arg(long = "as", value_name = "NAMESPACE/ACCOUNT")]
     pub(crate) caller: Option<Caller>,
+    /// The calling pod has no sidecar. No route applies, and only a gateway can name it
+    #[arg(long, conflicts_with_all = ["gateway", "labels"])]
+    pub(crate) without_sidecar: bool,
     /// A label of the calling pod, for example app=web; repeatable
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,

@@ -112,6 +112,11 @@ spec:
                           namespace:
                             minLength: 1
                             type: string
+                          proof:
+                            enum:
+                            - Certificate
+                            - Address
+                            type: string
                           serviceAccount:
                             minLength: 1
                             type: string

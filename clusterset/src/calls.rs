@@ -12,6 +12,9 @@ use crate::name::{Namespace, ServiceKey};
 pub struct Call {
     /// The caller's identity, such as `cluster/east/ns/shop/sa/cart`. In plain text, its address.
     pub caller: String,
+    /// `NAMESPACE/ACCOUNT` of a client without a sidecar, as the gateway in `caller` has found it by its address. Otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub by_address: String,
     /// Whether the caller proved its identity with mTLS.
     pub mtls: bool,
     /// The identity of the called pod, such as `ns/shop/sa/checkout`. Empty if it has no sidecar, so that a gateway counted.
@@ -150,6 +153,7 @@ mod tests {
     fn call(caller: &str) -> Call {
         Call {
             caller: caller.to_owned(),
+            by_address: String::new(),
             mtls: true,
             callee: "ns/shop/sa/web".to_owned(),
             service: None,

@@ -40,6 +40,7 @@ pub mod merge;
 pub mod mesh;
 pub mod name;
 pub mod places;
+pub mod pods;
 pub mod policy;
 pub mod reachability;
 pub mod select;

@@ -7,6 +7,7 @@ pub mod api;
 mod documents;
 mod endpoints;
 mod export;
+mod pod;
 mod policy;
 mod remembered;
 mod scalar;
@@ -20,12 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::pods::{AddressedPod, PodIndex, PodTable};
 use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::edge::{Document as EdgeDocument, is_only_for_gateways};
 use tombolo_traffic::foreign::Loss;
 
 pub use export::ExportManifest;
+pub use pod::PodManifest;
 pub use policy::PolicyManifest;
 pub use remembered::RememberedPolicies;
 pub use service::{DEFAULT_AFFINITY_SECONDS, DEFAULT_INTERNAL_TRAFFIC_POLICY, ServiceKind, ServiceManifest};
@@ -73,6 +76,8 @@ pub struct Manifests {
     pub exports: BTreeMap<ServiceKey, ExportManifest>,
     /// Traffic policies, by kind, namespace and name.
     pub policies: BTreeMap<ObjectName, PolicyManifest>,
+    /// The pods that have addresses of their own, by `NAMESPACE/NAME`. They never enter a snapshot.
+    pub pods: BTreeMap<String, AddressedPod>,
     /// What the edge reads, by [`EdgeDocument::key`]. It can have private keys, so it never enters a snapshot.
     pub edge: BTreeMap<String, EdgeDocument>,
     /// Errors of the skipped documents and files.
@@ -133,6 +138,12 @@ impl Manifests {
                 missing.insert(slices);
             }
         }
+        for (id, pod) in previous.pods {
+            if let Entry::Vacant(missing) = self.pods.entry(id) {
+                kept.push(format!("Pod {}", missing.key()));
+                missing.insert(pod);
+            }
+        }
         for (key, document) in previous.edge {
             if let Entry::Vacant(missing) = self.edge.entry(key) {
                 let name = document.to_string();
@@ -161,6 +172,17 @@ impl Manifests {
                 "{objects}: missing in this version of the file; the previous version stays in use while the file has errors or is empty; to withdraw the objects, delete the file"
             ),
         });
+    }
+
+    /// The addresses by which the gateway names its clients.
+    #[must_use]
+    pub fn pod_table(&self) -> PodTable {
+        let mut index = PodIndex::default();
+        for (id, pod) in &self.pods {
+            let has_room = index.set(id, Some(pod.clone()));
+            debug_assert!(has_room, "the limit of documents is lower");
+        }
+        index.table().clone()
     }
 
     /// Whether `file` has errors. At [`MAX_ERRORS`], every file may have unrecorded ones.
@@ -368,6 +390,13 @@ impl Parser {
             return Err((document.first_line(), reason));
         }
         match (head.api_version.as_str(), head.kind.as_str()) {
+            ("v1", "Pod") if let Some((id, pod)) = pod::read(document)? => match self.out.pods.entry(id) {
+                Entry::Vacant(free) => _ = free.insert(pod),
+                Entry::Occupied(taken) => {
+                    let reason = format!("Pod {} is already defined; remove one of the two", taken.key());
+                    return Err((document.first_line(), reason));
+                }
+            },
             ("v1", "Service") => {
                 let service = service::read(document)?;
                 let key = service.key.clone();

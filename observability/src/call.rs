@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_traffic::ObjectName;
 
@@ -189,6 +190,8 @@ pub struct Details {
     pub began: SystemTime,
     /// Where it came from.
     pub client: SocketAddr,
+    /// The pod that a gateway has found at the address of its client.
+    pub by_address: Option<Arc<PodAccount>>,
     /// The port that was called.
     pub port: u16,
     /// Method, authority and path of a request, as the client sent them.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::calls::{Call, CallCount, Calls, Count};
+use tombolo_clusterset::pods::PodAccount;
 
 /// Most rows, 300 bytes each.
 const CALLS_MAX: usize = 2_000;
@@ -16,6 +17,8 @@ const CALLS_MAX: usize = 2_000;
 pub struct InboundCall<'a> {
     /// The SPIFFE id that the caller has proven.
     pub caller: Option<&'a str>,
+    /// The client, if that id is of a gateway which has named it by its address.
+    pub by_address: Option<&'a PodAccount>,
     /// Whether that id is of another trust domain. Its path may look like that of a member, so it keeps the domain.
     pub is_foreign: bool,
     /// Whether the caller used mTLS.
@@ -58,6 +61,7 @@ impl CallLog {
                 Some(id) => without_trust_domain(id).to_owned(),
                 None => call.client.to_string(),
             },
+            by_address: call.by_address.map(ToString::to_string).unwrap_or_default(),
             mtls: call.is_authenticated,
             callee: String::new(),
             service: call.service.cloned(),
@@ -117,6 +121,7 @@ mod tests {
         let log = CallLog::default();
         let call = InboundCall {
             caller: Some("spiffe://example.org/cluster/east/ns/shop/sa/cart"),
+            by_address: None,
             is_foreign: false,
             is_authenticated: true,
             client: [10, 0, 0, 7].into(),

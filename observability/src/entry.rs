@@ -36,6 +36,9 @@ pub struct Entry<'a> {
     /// The caller, as `NAMESPACE/ACCOUNT`.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub caller: String,
+    /// The same for a caller without a sidecar, as its gateway has found it by its address.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub by_address: String,
     /// The address of the caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<SocketAddr>,
@@ -125,6 +128,11 @@ impl<'a> Entry<'a> {
             caller: caller
                 .map(|(namespace, account)| [namespace, "/", account].concat())
                 .unwrap_or_default(),
+            by_address: details
+                .by_address
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             client: Some(details.client),
             service: labels.service.clone(),
             port: details.port,
@@ -201,6 +209,7 @@ impl Entry<'static> {
             direction: direction.to_owned().into(),
             from: field("from").and_then(|cluster| cluster.parse().ok()),
             caller: field("caller").unwrap_or_default().to_owned(),
+            by_address: field("by_address").unwrap_or_default().to_owned(),
             service: service.parse().ok(),
             port: port.parse().ok()?,
             method: status.map_or("", |_| method).to_owned().into(),
@@ -252,6 +261,7 @@ impl fmt::Display for Entry<'_> {
         field("grpc_status", shown(&self.grpc_status))?;
         field("from", shown(&self.from))?;
         field("caller", shown(&word(&self.caller)))?;
+        field("by_address", shown(&word(&self.by_address)))?;
         field("client", shown(&self.client.filter(|_| self.caller.is_empty())))?;
         field("to", shown(&self.to))?;
         field("endpoint", shown(&self.endpoint))?;
@@ -319,6 +329,19 @@ mod tests {
         assert_eq!(request(read), request(entry));
         for other in ["", "{}", "GET /", r#"{"level":"INFO"}"#] {
             assert_eq!(Entry::parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_caller_that_is_known_by_its_address_has_a_field_of_its_own() {
+        let mut details = details("/cart");
+        details.by_address = Some(std::sync::Arc::new("jobs/report".parse().unwrap()));
+        let labels = outbound();
+        let entry = Entry::new(&observer(), (&labels, &MEASURED, &details), None);
+        let mut json = Vec::new();
+        entry.write_json(&mut json).unwrap();
+        for line in [entry.to_string(), String::from_utf8(json).unwrap()] {
+            assert_eq!(Entry::parse(&line).unwrap().by_address, "jobs/report", "{line}");
         }
     }
 

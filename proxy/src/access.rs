@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_observability::calls::InboundCall;
 use tombolo_traffic::access::{
     self, Denial, Identity, Peer, Rules, Verdict, decide, decide_after_authorizers,
@@ -110,13 +111,15 @@ impl Call<'_> {
         }
         if let Some(rule) = rules.audited(&self.caller(), self.facts(request)) {
             let (caller, client, callee, port) = self.fields();
-            self.log(|suppressed| tracing::info!(caller, %client, %callee, port, %rule, suppressed, "call audited"));
+            let by_address = self.peer.by_address().map(tracing::field::display);
+            self.log(|suppressed| tracing::info!(caller, by_address, %client, %callee, port, %rule, suppressed, "call audited"));
         }
     }
 
     /// Logs and counts a call that is denied, or would be.
     pub(crate) fn report(&self, rejection: &Rejection, is_enforced: bool) {
         let (caller, client, callee, port) = self.fields();
+        let by_address = self.peer.by_address().map(tracing::field::display);
         let (why, reason, rule) = (rejection.why, &*rejection.reason, &*rejection.rule);
         self.telemetry.metrics.denied(DeniedCall {
             service: callee,
@@ -124,8 +127,8 @@ impl Call<'_> {
             is_enforced,
         });
         self.log(|suppressed| match is_enforced {
-            true => tracing::warn!(caller, %client, %callee, port, rule, reason, suppressed, "call denied"),
-            false => tracing::info!(caller, %client, %callee, port, rule, reason, suppressed, "call would be denied"),
+            true => tracing::warn!(caller, by_address, %client, %callee, port, rule, reason, suppressed, "call denied"),
+            false => tracing::info!(caller, by_address, %client, %callee, port, rule, reason, suppressed, "call would be denied"),
         });
     }
 
@@ -133,6 +136,7 @@ impl Call<'_> {
     pub(crate) fn count_connection(&self, rule: &str, is_refused: bool) {
         self.telemetry.observer.calls.count(&InboundCall {
             caller: self.name,
+            by_address: self.peer.by_address().map(|account| &**account),
             is_foreign: self.is_foreign(),
             is_authenticated: self.name.is_some(),
             client: self.client.ip().to_canonical(),
@@ -163,8 +167,9 @@ impl Call<'_> {
     }
 }
 
-/// The holder of a SPIFFE id as access rules know it. `is_forwarded`: a gateway has named it.
-pub(crate) fn peer(id: &SpiffeId, is_forwarded: bool) -> Peer {
+/// The holder of a SPIFFE id as access rules know it. `is_forwarded`: a gateway has named it, and has found `pod` at the address of
+/// its client.
+pub(crate) fn peer(id: &SpiffeId, is_forwarded: bool, pod: Option<&Arc<PodAccount>>) -> Peer {
     match id.subject() {
         Subject::Workload {
             cluster,
@@ -177,8 +182,11 @@ pub(crate) fn peer(id: &SpiffeId, is_forwarded: bool) -> Peer {
         }
         // The clients of a gateway may have no identity.
         Subject::Role {
-            role: Role::Gateway, ..
-        } if is_forwarded => Peer::Nobody,
+            role: Role::Gateway,
+            cluster,
+        } if is_forwarded => pod.map_or(Peer::Nobody, |pod| {
+            Peer::Address(cluster.clone(), Arc::clone(pod))
+        }),
         _ => Peer::Hidden,
     }
 }

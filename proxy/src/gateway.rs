@@ -1,7 +1,7 @@
 //! The flows of a gateway: from clients of this cluster to imports, and from tunnels to exports or on to another cluster.
 //!
 //! ```text
-//! limit ─▶ route ─▶ access rules of the endpoints ─▶ connect ─▶ copy
+//! limit ─▶ route ─▶ pod of the client ─▶ access rules of the endpoints ─▶ connect ─▶ copy
 //! ```
 
 mod endpoint_rules;
@@ -15,15 +15,14 @@ use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_observability::report::Report;
-use tombolo_trust::SpiffeId;
-use tombolo_tunnel::IncomingFlow;
+use tombolo_tunnel::{ClientPod, IncomingFlow, Refusal};
 
-use self::endpoint_rules::EndpointRules;
+use self::endpoint_rules::{EndpointRules, FlowCaller};
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
-use crate::telemetry::{Direction, DrainedCall, End, FlowError, FlowRecord};
+use crate::telemetry::{Direction, DrainedCall, End, ErrorKind, FlowError, FlowRecord};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
@@ -156,42 +155,31 @@ impl Gateway {
             Callee::Service(id.clone()),
             address,
         );
-        let source = match &client {
-            Client::Tunnel(flow) => Some(Arc::new(flow.header().source.clone())),
-            Client::Connection(_) | Client::Datagrams(_) => None,
-        };
+        let mut caller = self.caller(&client, address);
         // Subscribed before the rules are asked, so that no change is missed.
         let changes = process.compiler.changes.subscribe();
-        let caller = (address, source.as_deref());
-        let routed = Permit::new(process, limit, client.source(address)).map_err(FlowError::from);
-        let routed = routed.and_then(|permit| {
-            let Opening {
-                target,
-                destination,
-                admission,
-            } = *opening;
-            admission?;
+        let permit = Permit::new(process, limit, client.source(address));
+        let routed = Box::pin(async {
+            let permit = permit?;
             let attempts;
-            (attempts, record.drained) = self.route(caller, (&id, target.endpoint.as_ref()), &destination)?;
-            let route = Route::new(record.info.callee.clone(), address, attempts);
-            Ok((
-                permit,
-                Box::new(Route {
-                    source: source.clone(),
-                    version: matches!(&client, Client::Tunnel(flow) if flow.header().is_http1)
-                        .then_some(Version::Http1),
-                    client_hello: client.client_hello(),
-                    ..route
-                }),
-            ))
+            (attempts, record.drained) = self.allowed_attempts(&mut caller, &id, opening).await?;
+            Ok((permit, attempts))
         });
-        let (_permit, route) = match routed {
+        let (_permit, attempts) = match routed.await {
             Ok(routed) => routed,
             Err(error) => return record.end(Err(Box::pin(client.refuse(error)).await)),
         };
+        let route = Box::new(Route {
+            source: caller.source.clone(),
+            pod: caller.pod.clone(),
+            version: matches!(&client, Client::Tunnel(flow) if flow.header().is_http1)
+                .then_some(Version::Http1),
+            client_hello: client.client_hello(),
+            ..Route::new(record.info.callee.clone(), address, attempts)
+        });
         let revoked = |attempt| {
             self.rules
-                .revoked(&upstream.telemetry, (caller, &id), attempt, changes.clone())
+                .revoked(&upstream.telemetry, (&caller, &id), attempt, changes.clone())
         };
         let end = tokio::select! {
             end = flow::forward(upstream, (client, limit), route, &mut record, revoked) => end,
@@ -200,9 +188,52 @@ impl Gateway {
         record.end(end);
     }
 
+    fn caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {
+        let (source, pod) = match client {
+            Client::Tunnel(flow) => (
+                Some(Arc::new(flow.header().source.clone())),
+                flow.header().pod.clone(),
+            ),
+            Client::Connection(_) => (None, self.upstream.pods.find(address.ip())),
+            // No handshake shows that the sender of a datagram has its address.
+            Client::Datagrams(_) => (None, ClientPod::Unnamed),
+        };
+        FlowCaller { address, source, pod }
+    }
+
+    /// The attempts that the rules allow. If these need the name of a new pod, the gateway of that pod waits for it.
+    async fn allowed_attempts(
+        &self,
+        caller: &mut FlowCaller,
+        id: &PortId,
+        opening: Box<Opening>,
+    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), FlowError> {
+        let (upstream, process) = (&self.upstream, &self.upstream.process);
+        opening.admission?;
+        let (mut attempts, drained) = self.route(
+            caller,
+            (id, opening.target.endpoint.as_ref()),
+            &opening.destination,
+        )?;
+        if caller.pod == ClientPod::Pending {
+            match (self.rules.need_pod(process, id, &attempts), &caller.source) {
+                (false, None) => {}
+                (false, Some(_)) => caller.pod = ClientPod::Unnamed,
+                (true, None) => caller.pod = upstream.pods.wait_for(caller.address.ip(), process.now()).await,
+                (true, Some(_)) => {
+                    let detail = "the access rules need the pod of the client; its gateway tries again when it knows the pod";
+                    return Err(FlowError::new(ErrorKind::Refused(Refusal::NotGranted), detail));
+                }
+            }
+        }
+        self.rules
+            .keep_allowed(&upstream.telemetry, (caller, id), &mut attempts)?;
+        Ok((attempts, drained))
+    }
+
     fn route(
         &self,
-        (client, source): (SocketAddr, Option<&SpiffeId>),
+        caller: &FlowCaller,
         (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
         destination: &Destination,
     ) -> Result<(Vec<Attempt>, Option<DrainedCall>), FlowError> {
@@ -221,10 +252,15 @@ impl Gateway {
             side,
             policies: None,
         };
-        let identity = || source.map_or_else(|| process.identity.id().to_string(), ToString::to_string);
+        let identity = || {
+            caller
+                .source
+                .as_ref()
+                .map_or_else(|| process.identity.id().to_string(), ToString::to_string)
+        };
         let (mut attempts, drained) =
             self.upstream
-                .attempts(view, (id, endpoint), affinity_key(client.ip(), identity))?;
+                .attempts(view, (id, endpoint), affinity_key(caller.address.ip(), identity))?;
         let has_detour = || {
             snapshot
                 .imports
@@ -234,8 +270,6 @@ impl Gateway {
         if matches!(destination, Destination::Import { own_last: true }) && !has_detour() {
             attempts.sort_by_key(|attempt| attempt.cluster().is_none());
         }
-        self.rules
-            .keep_allowed(&self.upstream.telemetry, ((client, source), id), &mut attempts)?;
         Ok((attempts, drained))
     }
 }

@@ -282,12 +282,10 @@ impl Inbound {
 
     fn record(&self, caller: &Caller, client: SocketAddr, policy: Option<&InboundPolicy>) -> Record<'_> {
         let labels = caller.labels(policy.and_then(|policy| policy.service.as_ref()));
-        Record::begin(
-            &self.upstream().telemetry,
-            labels,
-            client,
-            self.application.listen.port(),
-        )
+        let port = self.application.listen.port();
+        let mut record = Record::begin(&self.upstream().telemetry, labels, client, port);
+        record.by_address = caller.peer.by_address().cloned();
+        record
     }
 
     fn attempt(&self, client: SocketAddr) -> Attempt {

@@ -9,11 +9,12 @@ use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{StartHandshake, TlsConnector};
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
-use tombolo_tunnel::{LocalIdentity, ReadAhead};
+use tombolo_tunnel::{ClientPod, LocalIdentity, ReadAhead};
 use tombolo_wire::{frame, v1};
 
 use crate::stream::of_tls;
@@ -71,6 +72,8 @@ const PROTOCOLS: [(&[u8], Origin, bool); 6] = [
 pub(crate) struct Options<'o> {
     /// The caller that a gateway speaks for. Without one, it names itself.
     pub(crate) caller: Option<&'o SpiffeId>,
+    /// The pod that a gateway has found at the address of its client.
+    pub(crate) pod: Option<&'o PodAccount>,
     pub(crate) may_share: bool,
     /// Whether the sidecar of that caller offers its own TLS connection.
     pub(crate) may_nest: bool,
@@ -107,7 +110,8 @@ pub(crate) async fn to_workload(
     let mode = negotiated(stream.get_ref().1);
     if let Some(caller) = caller.filter(|_| mode.origin == Origin::Forwarded) {
         let source = caller.to_string();
-        let message = frame::encode(&v1::ForwardedCaller { source }).map_err(io::Error::other)?;
+        let pod = options.pod.map(ToString::to_string).unwrap_or_default();
+        let message = frame::encode(&v1::ForwardedCaller { source, pod }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
     }
     Ok((of_tls(stream), mode))
@@ -144,6 +148,8 @@ pub(crate) struct Session {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The caller: the other side, or the one that a gateway speaks for.
     pub(crate) caller: Option<SpiffeId>,
+    /// The client, if the caller is a gateway.
+    pub(crate) pod: ClientPod,
     pub(crate) origin: Origin,
     /// Whether the connection carries many streams.
     pub(crate) is_shared: bool,
@@ -178,10 +184,13 @@ pub(crate) async fn accept(
     let mut stream = start.into_stream(config).await?;
     let (chain, peer) = peer_of(stream.get_ref().1);
     let Mode { origin, is_shared } = negotiated(stream.get_ref().1);
-    let caller = match (origin, peer) {
-        (Origin::Direct, peer) => peer,
-        (Origin::Forwarded, Some(peer)) if is_gateway(&peer) => Some(forwarded(&mut stream, &peer).await?),
-        (Origin::Nested, Some(peer)) if is_gateway(&peer) => Some(peer),
+    let (caller, pod) = match (origin, peer) {
+        (Origin::Direct, peer) => (peer, ClientPod::Unnamed),
+        (Origin::Forwarded, Some(peer)) if is_gateway(&peer) => {
+            let (caller, pod) = forwarded(&mut stream, &peer).await?;
+            (Some(caller), pod)
+        }
+        (Origin::Nested, Some(peer)) if is_gateway(&peer) => (Some(peer), ClientPod::Unnamed),
         _ => {
             return Err(invalid(
                 "only a gateway may connect for another caller".to_owned(),
@@ -193,6 +202,7 @@ pub(crate) async fn accept(
         stream: of_tls(stream),
         chain,
         caller,
+        pod,
         origin,
     })
 }
@@ -230,11 +240,15 @@ fn invalid(reason: String) -> io::Error {
 }
 
 /// Reads the caller that `gateway` names.
-async fn forwarded(stream: &mut (impl AsyncRead + Unpin), gateway: &SpiffeId) -> io::Result<SpiffeId> {
+async fn forwarded(
+    stream: &mut (impl AsyncRead + Unpin),
+    gateway: &SpiffeId,
+) -> io::Result<(SpiffeId, ClientPod)> {
     let message: v1::ForwardedCaller = frame::read(stream).await?;
     let caller = SpiffeId::parse(&message.source).map_err(|error| invalid(error.to_string()))?;
     if caller.trust_domain() != gateway.trust_domain() {
         return Err(invalid(format!("{caller} is not of this clusterset")));
     }
-    Ok(caller)
+    let pod = ClientPod::parse(&message.pod, &caller).map_err(invalid)?;
+    Ok((caller, pod))
 }

@@ -10,6 +10,7 @@ mod alt_names;
 pub(crate) mod app_protocol;
 pub(crate) mod backend_tls;
 pub mod backends;
+mod client_pods;
 mod connect;
 pub(crate) mod connection;
 pub(crate) mod counts;
@@ -30,6 +31,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tombolo_clusterset::pods::PodTable;
 use tombolo_clusterset::{ClusterId, Link, Locality};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::{Seams, Shutdown};
@@ -37,6 +39,7 @@ use tombolo_observability::Observer;
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 
+use self::client_pods::ClientPods;
 use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
 pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
@@ -76,6 +79,8 @@ pub struct Settings {
     pub snapshots: SnapshotFeed,
     /// The links to other clusters.
     pub links: watch::Receiver<Arc<Links>>,
+    /// The pods of this cluster by their address. None in a sidecar.
+    pub pods: Option<watch::Receiver<PodTable>>,
     /// The tunnels to other clusters.
     pub tunnels: Arc<dyn Tunnels>,
     /// Connections that this process opens, where it must recognise them.
@@ -93,6 +98,7 @@ pub struct Upstream {
     pub process: Arc<Process>,
     pub(crate) telemetry: Telemetry,
     pub(crate) links: watch::Receiver<Arc<Links>>,
+    pub(crate) pods: ClientPods,
     pub(crate) health: Health,
     ports: Ports,
     external: External,
@@ -119,6 +125,7 @@ impl Upstream {
             telemetry: Telemetry::new(Arc::clone(&process), settings.metrics, settings.observer),
             process,
             links: settings.links,
+            pods: ClientPods::new(settings.pods),
             health,
             ports: Ports::default(),
             external: External::default(),
@@ -152,6 +159,7 @@ impl Upstream {
                     .iter()
                     .for_each(|port| port.sweep(process.now()));
                 self.connector.sweep(process.now());
+                self.pods.sweep(process.now());
                 self.external.sweep(&self.health, process.now());
             }
         };

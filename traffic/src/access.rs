@@ -212,6 +212,17 @@ impl Rules {
         rules.any(|rule| rule.invites_foreign_ids(port))
     }
 
+    /// Whether a verdict can depend on the pod at the address of a caller without a sidecar.
+    #[must_use]
+    pub fn accept_addresses(&self) -> bool {
+        let all = [&self.asking, &self.denying, &self.allowing]
+            .into_iter()
+            .flatten();
+        all.flat_map(|applied| &applied.policy.rules)
+            .any(Rule::accepts_addresses)
+            || self.trial().is_some_and(Self::accept_addresses)
+    }
+
     /// The external authorizers that must allow the call. [`decide_after_authorizers`] judges it then.
     #[must_use]
     pub fn authorizers(&self, caller: &Caller, call: Call<'_>) -> Vec<(Decider<'_>, &Authorizer)> {

@@ -1,6 +1,7 @@
 //! Policy objects as users write them: Gateway API, Istio, and Tombolo's own kind.
 
 mod kind;
+mod proofs;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -239,6 +240,7 @@ impl Object {
                 annotations.remove(EGRESS_MARK);
                 annotations.extend(egress.map(|mode| (EGRESS_MARK.to_owned(), mode.to_string().into())));
             }
+            proofs::hide(&mut document);
         }
         if self.is_for_edge() {
             document = json!({
@@ -278,6 +280,9 @@ impl Object {
                 .get_mut("spec")?
                 .as_object_mut()?
                 .insert("egress".to_owned(), mode);
+        }
+        if document["kind"] == Kind::AccessPolicy.as_str() {
+            proofs::restore(&mut document)?;
         }
         let text = |name: &str| document.get(name).and_then(Value::as_str);
         let kind = Kind::of(text("apiVersion")?.trim_end_matches(RELEASE_3), text("kind")?).ok()??;

@@ -104,6 +104,7 @@ async fn main() -> Outcome<()> {
         client: "127.0.0.1:40000".parse()?,
         is_http1: false,
         client_hello: None,
+        pod: Default::default(),
         cluster: None,
     };
     for choice in [TransportChoice::Quic, TransportChoice::H2] {

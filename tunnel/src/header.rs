@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::{convert, v1};
@@ -34,6 +36,48 @@ pub struct FlowHeader {
     pub cluster: Option<ClusterId>,
     /// The ClientHello with which a sidecar offers mTLS to the sidecar of the endpoint.
     pub client_hello: Option<Bytes>,
+    /// The pod at the address of the client, if a gateway speaks for a client without a sidecar.
+    pub pod: ClientPod,
+}
+
+/// What a gateway knows about the pod at the address of its client.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ClientPod {
+    /// It cannot name the client.
+    #[default]
+    Unnamed,
+    /// The client may be a new pod. The gateway waits for its name if the flow is refused as not granted.
+    Pending,
+    /// The address belongs to a pod of this account.
+    Named(Arc<PodAccount>),
+}
+
+impl ClientPod {
+    /// Reads the account that comes with `source`. It is empty for an unnamed client.
+    ///
+    /// # Errors
+    /// A sentence that says why the account is invalid, or why `source` cannot have one.
+    pub fn parse(account: &str, source: &SpiffeId) -> Result<Self, String> {
+        if account.is_empty() {
+            Ok(Self::Unnamed)
+        } else if source
+            .cluster()
+            .is_some_and(|cluster| source.is_role(cluster, Role::Gateway))
+        {
+            Ok(Self::Named(Arc::new(account.parse()?)))
+        } else {
+            Err(format!("{source} is no gateway, so it cannot name a pod"))
+        }
+    }
+
+    /// The account of the pod, if it is known.
+    #[must_use]
+    pub fn account(&self) -> Option<&Arc<PodAccount>> {
+        match self {
+            Self::Named(account) => Some(account),
+            Self::Unnamed | Self::Pending => None,
+        }
+    }
 }
 
 /// Why a header is invalid or not allowed.
@@ -101,6 +145,8 @@ impl FlowHeader {
             source: self.source.to_string(),
             client: self.client.to_string(),
             http1: self.is_http1,
+            pod: self.pod.account().map(ToString::to_string).unwrap_or_default(),
+            pod_pending: self.pod == ClientPod::Pending,
             client_hello: self.client_hello.clone().unwrap_or_default(),
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
@@ -140,7 +186,12 @@ impl FlowHeader {
             "" => None,
             text => Some(ClusterId::parse(text).map_err(|error| field("cluster", error))?),
         };
+        let pod = match ClientPod::parse(&wire.pod, &source).map_err(|error| field("pod", error))? {
+            ClientPod::Unnamed if wire.pod_pending => ClientPod::Pending,
+            pod => pod,
+        };
         Ok(Self {
+            pod,
             service,
             port,
             protocol,
@@ -184,6 +235,7 @@ mod tests {
             client: "127.0.0.1:40000".parse().unwrap(),
             is_http1: true,
             client_hello: Some(Bytes::from_static(b"hello")),
+            pod: ClientPod::Unnamed,
             cluster: Some(ClusterId::parse("east").unwrap()),
         }
     }
@@ -203,7 +255,16 @@ mod tests {
             endpoint: Some("fd00::7".parse().unwrap()),
             ..header()
         };
-        for header in [full, bare, v6] {
+        let [pending, named] = [
+            ClientPod::Pending,
+            ClientPod::Named(Arc::new("jobs/report".parse().unwrap())),
+        ]
+        .map(|pod| FlowHeader {
+            source: SpiffeId::parse("spiffe://demo-abc/cluster/west/role/gateway").unwrap(),
+            pod,
+            ..header()
+        });
+        for header in [full, bare, v6, pending, named] {
             assert_eq!(FlowHeader::from_wire(&header.to_wire()), Ok(header));
         }
     }
@@ -211,7 +272,13 @@ mod tests {
     #[test]
     fn each_field_is_checked() {
         type Break = fn(&mut v1::FlowHeader);
-        let table: [(&str, Break); 12] = [
+        let table: [(&str, Break); 14] = [
+            // The source is a workload.
+            ("pod", |h| h.pod = "shop/admin".into()),
+            ("pod", |h| {
+                h.source = "spiffe://demo-abc/cluster/west/role/gateway".into();
+                h.pod = "shop".into();
+            }),
             ("service", |h| h.service = None),
             ("service", |h| {
                 h.service = Some(v1::ServiceKey {

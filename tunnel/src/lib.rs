@@ -54,7 +54,7 @@ pub use endpoint::{
 };
 pub use flow::{Flow, FlowError, IncomingFlow};
 pub use forward::{ForwardEnd, ForwardResult, forward, forward_telling};
-pub use header::{FlowHeader, HeaderError};
+pub use header::{ClientPod, FlowHeader, HeaderError};
 pub use identity::{IdentityConfig, LocalIdentity, LocalIdentityError};
 pub use limits::Limits;
 pub use metrics::{Direction, Metrics, Transport};

@@ -17,7 +17,7 @@ use crate::args::{Counted, Target};
 use crate::operator::counting::{ClusterAccess, clusters};
 use crate::operator::local::query_cluster;
 use crate::output::{Tone, paint, print, table, warn};
-use crate::policies::preview::outcome;
+use crate::policies::preview::{caller_text, outcome};
 use crate::policies::{in_snapshot, objects};
 
 /// JSON kind `access-preview`.
@@ -37,6 +37,8 @@ struct Item {
     is_new: bool,
     cluster: String,
     caller: String,
+    /// `NAMESPACE/ACCOUNT` of a client that the gateway in `caller` has named by its address; otherwise null.
+    by_address: Option<String>,
     callee: String,
     service: Option<String>,
     port: u16,
@@ -139,6 +141,7 @@ async fn check(
             is_new,
             cluster: cluster.name().to_owned(),
             caller: call.caller,
+            by_address: Some(call.by_address).filter(|account| !account.is_empty()),
             callee: call.callee,
             service: call.service.map(|service| service.to_string()),
             port: call.port,
@@ -248,7 +251,7 @@ fn text(PreviewReport { checked, items }: &PreviewReport) -> String {
         );
         [
             verdict,
-            item.caller.clone(),
+            caller_text(&item.caller, item.by_address.as_deref()),
             called,
             item.cluster.clone(),
             method,

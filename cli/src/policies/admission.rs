@@ -4,15 +4,16 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::policy::endpoints_use_mtls;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
 use tombolo_traffic::Policies;
 use tombolo_traffic::access::{self, Call, Decider, Denial, Identity, Peer, Preview, Unknown};
-use tombolo_traffic::mtls::Workload;
+use tombolo_traffic::mtls::{MtlsMode, Workload};
 
 use super::files::{Files, UNKNOWN_PORT};
 use super::in_snapshot;
-use super::request::{Caller, RequestDescription};
+use super::request::{Caller, FirstHop, RequestDescription};
 use super::verdict::{ExplainedBackend, ExplainedRequest};
 
 /// A request and what is known around it.
@@ -132,7 +133,7 @@ impl AccessQuery<'_> {
         endpoints.find_map(|(endpoint, port)| {
             let has_sidecar =
                 endpoint.needs_mtls(port) || endpoints_use_mtls(snapshot, &service) == Some(true);
-            let is_checked = has_sidecar || snapshot.cluster != *self.from;
+            let is_checked = has_sidecar || self.passes_gateway(Some(snapshot));
             let is_chosen = subset
                 .as_ref()
                 .is_none_or(|one| one.subset.contains(&snapshot.cluster, endpoint));
@@ -141,7 +142,7 @@ impl AccessQuery<'_> {
                 &service.namespace,
                 SocketAddr::new(endpoint.address, port),
             );
-            self.judge(&policies, &workload, has_sidecar, &snapshot.trust_domain)
+            self.judge(&policies, &workload, has_sidecar, Some(snapshot))
                 .filter(|_| is_checked && is_chosen)
         })
     }
@@ -150,7 +151,7 @@ impl AccessQuery<'_> {
     fn at_any(&self, policies: &Policies, workloads: &[Workload]) -> Option<Obstacle> {
         let judged = workloads
             .iter()
-            .filter_map(|workload| self.judge(policies, workload, true, ""));
+            .filter_map(|workload| self.judge(policies, workload, true, None));
         let (denials, others): (Vec<_>, Vec<_>) =
             judged.partition(|obstacle| matches!(obstacle, Obstacle::Denied(..)));
         let is_certain = denials.len() == workloads.len();
@@ -164,14 +165,78 @@ impl AccessQuery<'_> {
         }
     }
 
+    /// Whether a gateway carries the call to the cluster of `snapshot`. Without one, the cluster counts as one of another network.
+    fn passes_gateway(&self, snapshot: Option<&Snapshot>) -> bool {
+        snapshot.is_none_or(|snapshot| {
+            let network = |id| snapshot.clusters.get(id).map(|view| &view.network);
+            match self.caller.first_hop {
+                FirstHop::Sidecar => snapshot.cluster != *self.from,
+                FirstHop::Gateway => true,
+                FirstHop::KubeProxy => network(&snapshot.cluster) != network(self.from),
+            }
+        })
+    }
+
+    /// The caller as the rules in the cluster of `snapshot` see it.
+    fn peer(&self, snapshot: Option<&Snapshot>) -> Peer {
+        let Caller {
+            namespace,
+            account,
+            first_hop,
+            ..
+        } = self.caller;
+        match first_hop {
+            _ if account.is_empty() => Peer::Nobody,
+            FirstHop::Sidecar => {
+                let domain = snapshot.map_or("", |snapshot| &snapshot.trust_domain);
+                Peer::Workload(Arc::new(Identity::new(
+                    domain,
+                    self.from.clone(),
+                    namespace.clone(),
+                    account,
+                )))
+            }
+            _ => match PodAccount::new(namespace.as_str(), account) {
+                Ok(pod) if self.passes_gateway(snapshot) => Peer::Address(self.from.clone(), Arc::new(pod)),
+                _ => Peer::Nobody,
+            },
+        }
+    }
+
+    /// The refusal of a caller without a sidecar by the mTLS mode of `workload`.
+    fn lacks_mtls(
+        &self,
+        policies: &Policies,
+        workload: &Workload,
+        snapshot: Option<&Snapshot>,
+    ) -> Option<Obstacle> {
+        let (reason, object) = match policies.mtls(workload) {
+            _ if self.caller.first_hop == FirstHop::Sidecar => return None,
+            (MtlsMode::EndToEnd, Some(object)) => ("mTLS from pod to pod", object),
+            (MtlsMode::Strict, Some(object)) if !self.passes_gateway(snapshot) => ("mTLS", object),
+            _ => return None,
+        };
+        Some(Obstacle::Denied(
+            403,
+            object.to_string(),
+            format!("the workload accepts only {reason} ({object})"),
+        ))
+    }
+
     /// Without a sidecar, the gateway decides, and reads no request.
     fn judge(
         &self,
         policies: &Policies,
         workload: &Workload,
         has_sidecar: bool,
-        trust_domain: &str,
+        snapshot: Option<&Snapshot>,
     ) -> Option<Obstacle> {
+        if let Some(refusal) = self
+            .lacks_mtls(policies, workload, snapshot)
+            .filter(|_| has_sidecar)
+        {
+            return Some(refusal);
+        }
         let tokens = policies.tokens(workload);
         let token = match tokens.check(self.request, self.now_unix) {
             Err((invalid, object)) if has_sidecar => {
@@ -183,17 +248,8 @@ impl AccessQuery<'_> {
             }
             checked => checked.ok().and_then(|checked| checked.claims),
         };
-        let identity = Identity::new(
-            trust_domain,
-            self.from.clone(),
-            self.caller.namespace.clone(),
-            &self.caller.account,
-        );
         let caller = access::Caller {
-            peer: match self.caller.account.is_empty() {
-                true => Peer::Nobody,
-                false => Peer::Workload(Arc::new(identity)),
-            },
+            peer: self.peer(snapshot),
             token,
         };
         let call = Call {

@@ -58,6 +58,19 @@ pub(crate) fn outcome(
     workloads.iter().filter_map(at).max()
 }
 
+/// The caller for a table. A client that the gateway `caller` has named looks like a workload of that cluster, with a remark.
+pub(crate) fn caller_text(caller: &str, by_address: Option<&str>) -> String {
+    match (
+        caller.strip_suffix("/role/gateway"),
+        by_address.and_then(|account| account.split_once('/')),
+    ) {
+        (Some(cluster), Some((namespace, account))) => {
+            format!("{cluster}/ns/{namespace}/sa/{account} (by address)")
+        }
+        _ => caller.to_owned(),
+    }
+}
+
 fn peer(call: &Call, trust_domain: &str) -> Peer {
     match call.caller.split('/').collect::<Vec<_>>()[..] {
         _ if !call.mtls => Peer::Nobody,
@@ -68,7 +81,10 @@ fn peer(call: &Call, trust_domain: &str) -> Peer {
             _ => Peer::Hidden,
         },
         // A gateway names itself for clients without a sidecar.
-        ["cluster", _, "role", "gateway"] => Peer::Nobody,
+        ["cluster", cluster, "role", "gateway"] => match (cluster.parse(), call.by_address.parse()) {
+            (Ok(cluster), Ok(account)) => Peer::Address(cluster, Arc::new(account)),
+            _ => Peer::Nobody,
+        },
         _ => call.caller.parse().map_or(Peer::Hidden, Peer::Foreign),
     }
 }
@@ -84,6 +100,7 @@ mod tests {
     fn a_call_is_allowed_rejected_or_depends_on_more() {
         let rules = json!([
             { "from": [{ "namespace": "shop", "serviceAccount": "web" }], "methods": ["GET"] },
+            { "from": [{ "namespace": "jobs", "proof": "Address" }] },
             { "from": [{ "namespace": "pay" }], "paths": ["/cart/*"], "claims": [{ "name": "group", "values": ["a"] }] },
         ]);
         let document = json!({ "metadata": { "name": "a", "namespace": "shop" }, "spec": { "mtls": "Strict", "rules": rules } });
@@ -120,10 +137,18 @@ mod tests {
                 "",
                 Some((true, "no rule allows the call")),
             ),
+            ("cluster/west/role/gateway jobs/report", "GET", None),
+            (
+                "cluster/west/role/gateway shop/web",
+                "GET",
+                Some((true, "no rule allows the call")),
+            ),
             ("10.0.0.7", "GET", Some((true, "the workload accepts only mTLS"))),
         ] {
+            let (caller, by_address) = caller.split_once(' ').unwrap_or((caller, ""));
             let call = Call {
                 caller: caller.to_owned(),
+                by_address: by_address.to_owned(),
                 mtls: caller.starts_with("cluster"),
                 callee: "ns/shop/sa/cart".to_owned(),
                 service: None,

@@ -18,6 +18,18 @@ pub(crate) struct Caller {
     pub(crate) account: String,
     /// The labels of its pod.
     pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) first_hop: FirstHop,
+}
+
+/// What takes the connections of a caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FirstHop {
+    /// Its sidecar, which applies routes and has a certificate.
+    Sidecar,
+    /// The gateway of its cluster, which names it by its address.
+    Gateway,
+    /// kube-proxy, which sends only the calls to other networks to the gateway.
+    KubeProxy,
 }
 
 impl Caller {
@@ -37,6 +49,7 @@ impl Default for Caller {
             namespace: Namespace::parse("default").expect("a valid name"),
             account: "default".to_owned(),
             labels: BTreeMap::new(),
+            first_hop: FirstHop::Sidecar,
         }
     }
 }
@@ -57,6 +70,7 @@ impl FromStr for Caller {
             namespace: Namespace::parse(namespace).map_err(|error| error.to_string())?,
             account: account.to_owned(),
             labels: BTreeMap::new(),
+            first_hop: FirstHop::Sidecar,
         })
     }
 }

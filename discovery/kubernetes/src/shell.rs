@@ -12,6 +12,7 @@ mod metrics;
 pub mod name_check;
 mod own_problems;
 pub mod platform;
+mod pod_addresses;
 mod port_records;
 pub mod state_store;
 pub mod token_reviews;

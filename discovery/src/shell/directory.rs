@@ -14,8 +14,9 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+use tombolo_clusterset::pods::PodTable;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
@@ -72,6 +73,7 @@ impl Platform for Directory {
         let Attachment {
             events,
             mut leadership,
+            pods,
             ..
         } = attachment;
         Box::pin(async move {
@@ -79,7 +81,7 @@ impl Platform for Directory {
             let stored = PolicyFile::open(self.policies, seams.clone()).await;
             tokio::select! {
                 () = shutdown.drain() => {}
-                () = follow_and_store(self.manifests, Some(stored), events, seams) => {}
+                () = follow_and_store(self.manifests, Some(stored), Some(pods), events, seams) => {}
             }
             Ok(())
         })
@@ -88,12 +90,13 @@ impl Platform for Directory {
 
 /// Reads `directory` and sends its manifests after each change, until the receiver is closed.
 pub async fn follow(directory: PathBuf, events: mpsc::Sender<PlatformEvent>, seams: Seams) {
-    follow_and_store(directory, None, events, seams).await;
+    follow_and_store(directory, None, None, events, seams).await;
 }
 
 async fn follow_and_store(
     directory: PathBuf,
     mut stored: Option<PolicyFile>,
+    pods: Option<watch::Sender<Option<PodTable>>>,
     events: mpsc::Sender<PlatformEvent>,
     seams: Seams,
 ) {
@@ -114,6 +117,9 @@ async fn follow_and_store(
                 // A policy is stored before it applies.
                 if let Some(stored) = &mut stored {
                     stored.store(&mut manifests).await;
+                }
+                if let Some(pods) = &pods {
+                    pods.send_replace(Some(manifests.pod_table()));
                 }
                 (Some(PlatformEvent::Manifests(manifests)), RESCAN)
             }

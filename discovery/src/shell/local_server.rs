@@ -1,4 +1,4 @@
-//! The server on `agent.sock`: snapshots, drills, leaf certificates, drill reports and `inspect`.
+//! The server on `agent.sock`: snapshots, drills, addresses of pods, leaf certificates, drill reports and `inspect`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::local::{
-    Interest, LinkTable, RunningDrill, Sidecars, drill_stream, encode_snapshot, incoming_uds, sends_traffic,
-    snapshot_stream,
+    Interest, LinkTable, PodServer, RunningDrill, Sidecars, drill_stream, encode_snapshot, incoming_uds,
+    sends_traffic, snapshot_stream,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
+use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
 use tombolo_wire::version::negotiate;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Response, Status};
@@ -69,6 +70,8 @@ pub struct LocalServer {
     pub reports: mpsc::Sender<v1::DrillReport>,
     /// Takes the counts of a drain.
     pub drains: DrainReporter,
+    /// Serves the addresses of pods.
+    pub pods: PodServer,
     /// Queue of `inspect` queries.
     pub questions: mpsc::Sender<Question>,
     /// The problems of this cluster.
@@ -86,10 +89,12 @@ impl LocalServer {
     /// If the socket fails.
     pub async fn serve(self, socket: Socket, shutdown: Shutdown) -> Result<(), tonic::transport::Error> {
         let drains = DrainReportsServer::new(self.drains.clone());
+        let pods = PodAddressesServer::new(self.pods.clone());
         let service = AgentServer::new(self).max_decoding_message_size(MAX_REPORT);
         tonic::transport::Server::builder()
             .add_service(service)
             .add_service(drains)
+            .add_service(pods)
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })
             .await
     }

@@ -9,6 +9,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::places::BoundPlaces;
+use tombolo_clusterset::pods::PodTable;
 use tombolo_daemon::ready::Readiness;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
@@ -146,6 +147,8 @@ pub struct Attachment {
     pub identity_changed: watch::Receiver<u64>,
     /// Addresses and ports on which the gateway beside this agent listens. Empty without a connection to it.
     pub gateway_listeners: watch::Receiver<Arc<BoundPlaces>>,
+    /// The pods by their address, for the gateway. None until the platform knows all of them.
+    pub pods: watch::Sender<Option<PodTable>>,
     /// Registers reasons why the platform is not ready.
     pub readiness: Readiness,
     /// All current problems of the cluster, for operators.

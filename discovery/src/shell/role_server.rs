@@ -1,5 +1,6 @@
 //! The server on the socket of one role. Strangers can reach gateway, DNS server and `mesh`. So each of them gets only snapshots, the
-//! running drill and a certificate for itself. `mesh` also gets certificates for pods whose token proves who they are.
+//! running drill and a certificate for itself. `mesh` also gets certificates for pods whose token proves who they are, and the
+//! gateway gets the addresses of pods.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use tombolo_wire::local::{POD_REQUEST_MAX, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
+use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
 use tonic::{Request, Response, Status};
 
 use super::local_server::{LocalServer, MAX_REPORT};
@@ -39,7 +41,9 @@ impl RoleServer {
             _ => POD_REQUEST_MAX,
         };
         let drains = (self.role != Role::Dns).then(|| DrainReportsServer::new(self.local.drains.clone()));
+        let pods = (self.role == Role::Gateway).then(|| PodAddressesServer::new(self.local.pods.clone()));
         tonic::transport::Server::builder()
+            .add_optional_service(pods)
             .add_optional_service(drains)
             .add_service(AgentServer::new(self).max_decoding_message_size(request_max))
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })

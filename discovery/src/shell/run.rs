@@ -17,7 +17,9 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, Supervisor, TaskResult};
 use tombolo_daemon::uds::UdsError;
-use tombolo_wire::local::{ClusterSite, FileLayout, LinksFeed, ListenersFeed, Sidecars, VIEW_PATH};
+use tombolo_wire::local::{
+    ClusterSite, FileLayout, LinksFeed, ListenersFeed, PodServer, Sidecars, VIEW_PATH,
+};
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
@@ -133,6 +135,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let (view_sender, view) = watch::channel(None);
     let (problems_sender, platform_problems) = watch::channel(Vec::new());
     let (all_problems, problems) = watch::channel(Vec::new());
+    let (pods_sender, pods) = watch::channel(None);
     let attachment = Attachment {
         site: site.clone(),
         events: event_sender,
@@ -140,6 +143,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         leadership,
         identity_changed: identity.changes(),
         gateway_listeners,
+        pods: pods_sender,
         readiness: startup.readiness().clone(),
         problems: problems_sender,
     };
@@ -163,6 +167,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let drains = DrainReporter::new(snapshots.clone());
     let local = LocalServer {
         drains: drains.clone(),
+        pods: PodServer(pods),
         snapshots: snapshots.clone(),
         drill: drill.clone(),
         sidecars: sidecars.clone(),

@@ -145,3 +145,44 @@ async fn the_socket_of_a_role_issues_only_its_own_certificate() {
     }
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_the_roles_only_the_gateway_gets_the_addresses_of_pods() {
+    use tombolo_wire::local::{AgentConnection, PodFeed};
+    use tombolo_wire::v1::pod_addresses_client::PodAddressesClient;
+
+    let broker = FakeBroker::start();
+    let mut site = Site::joined("west", &broker).await;
+    let sockets = site.config.site.data_dir.with_file_name("sockets");
+    for folder in ["gateway", "dns"] {
+        std::fs::create_dir_all(sockets.join(folder)).unwrap();
+    }
+    site.config.layout = FileLayout::Separate {
+        sockets: sockets.clone(),
+    };
+    let file = site.manifests().join("pod.yaml");
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: a, namespace: jobs}, status: {podIP: 127.0.0.9}}";
+    std::fs::write(&file, pod).unwrap();
+    site.start();
+    let gateway = AgentConnection::local(&sockets.join("gateway/agent.sock"), Seams::host().network);
+    let feed = PodFeed::start(&gateway, Seams::host());
+    let names = || {
+        Vec::from_iter(
+            feed.receiver()
+                .borrow()
+                .iter()
+                .map(|(address, pod)| format!("{address} {pod}")),
+        )
+    };
+    eventually("the pod is named", || names() == ["127.0.0.9 jobs/default"]).await;
+    std::fs::remove_file(file).unwrap();
+    eventually("the pod is gone", || names().is_empty()).await;
+
+    let mut dns = PodAddressesClient::new(connect_uds(
+        &sockets.join("dns/agent.sock"),
+        Seams::host().network,
+    ));
+    let refused = dns.watch_pods(v1::WatchPodsRequest {}).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::Unimplemented);
+    site.stop().await;
+}

@@ -20,7 +20,9 @@ use tombolo_proxy::upstream::Settings;
 use tombolo_tunnel::{
     BindError, Endpoint, EndpointConfig, IdentityConfig, LocalIdentity, LocalIdentityError, TransportChoice,
 };
-use tombolo_wire::local::{AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, SnapshotFeed};
+use tombolo_wire::local::{
+    AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, PodFeed, SnapshotFeed,
+};
 use tracing::info;
 
 use super::context::{self, Context, LinkView};
@@ -221,6 +223,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let snapshots =
         SnapshotFeed::start_with_file(&agent, site.cluster.clone(), interest, file, seams.clone()).await;
     let drills = DrillFeed::start(&agent, seams.clone());
+    let pods = PodFeed::start(&agent, seams.clone());
     let identity = IdentityConfig {
         cluster: site.cluster.clone(),
         subject: SUBJECT.to_owned(),
@@ -247,6 +250,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         identity: identity.clone(),
         snapshots: snapshots.clone(),
         links,
+        pods: Some(pods.receiver()),
         tunnels: Arc::new(LinkTunnels(views.clone())),
         metrics: Arc::new(metrics.clone()),
         observer,

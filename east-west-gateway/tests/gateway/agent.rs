@@ -11,12 +11,14 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 use tombolo_clusterset::Snapshot;
+use tombolo_clusterset::pods::PodTable;
 use tombolo_daemon::uds;
 use tombolo_trust::issue::LEAF_TTL;
 use tombolo_trust::{Intermediate, Serial, SpiffeId};
-use tombolo_wire::local::{Interest, snapshot_changes, snapshot_events};
+use tombolo_wire::local::{Interest, PodServer, snapshot_changes, snapshot_events};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
+use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
 use tonic::{Request, Response, Status};
 
 type Events<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -28,6 +30,7 @@ pub(crate) const UNANSWERED_DRILL: u64 = 66;
 pub(crate) struct TestAgent {
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
     pub(crate) drills: watch::Sender<v1::DrillsUpdate>,
+    pub(crate) pods: watch::Sender<Option<PodTable>>,
     pub(crate) reports: mpsc::Receiver<v1::DrillReport>,
 }
 
@@ -54,11 +57,15 @@ pub(crate) async fn start(socket: &Path, intermediate: Intermediate, snapshot: S
         socket,
         |socket| async move { Some((socket.accept().await, socket)) },
     );
-    let server = tonic::transport::Server::builder().add_service(AgentServer::new(served));
+    let (pods, table) = watch::channel(None);
+    let server = tonic::transport::Server::builder()
+        .add_service(AgentServer::new(served))
+        .add_service(PodAddressesServer::new(PodServer(table)));
     tokio::spawn(async move { server.serve_with_incoming(connections).await });
     TestAgent {
         snapshots,
         drills,
+        pods,
         reports,
     }
 }
@@ -72,7 +79,10 @@ impl Agent for Served {
         &self,
         _: Request<v1::WatchSnapshotRequest>,
     ) -> Result<Response<Self::WatchSnapshotStream>, Status> {
-        let all = Interest::default();
+        let all = Interest {
+            policies: true,
+            ..Interest::default()
+        };
         let mut last: Option<Arc<Snapshot>> = None;
         let batches = WatchStream::new(self.snapshots.clone()).map(move |next| {
             let events = match &last {

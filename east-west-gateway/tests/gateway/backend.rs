@@ -37,7 +37,7 @@ pub(crate) async fn mtls(address: SocketAddr, name: &'static str, identity: &Loc
     });
 }
 
-/// A sidecar that answers with the caller that the gateway names.
+/// A sidecar that answers with the caller that the gateway names, followed by the pod if there is one.
 pub(crate) async fn naming_callers(address: SocketAddr, identity: &LocalIdentity) {
     let listener = TcpListener::bind(address).await.unwrap();
     let sidecar = TlsAcceptor::from(identity.server_tls(Permit::AnyMember, &[FORWARDED, ALPN]));
@@ -47,7 +47,8 @@ pub(crate) async fn naming_callers(address: SocketAddr, identity: &LocalIdentity
             let mut stream = sidecar.accept(stream).await.unwrap();
             assert_eq!(stream.get_ref().1.alpn_protocol(), Some(FORWARDED));
             let named: v1::ForwardedCaller = frame::read(&mut stream).await.unwrap();
-            tokio::spawn(async move { answer(stream, &named.source).await });
+            let name = format!("{} {}", named.source, named.pod);
+            tokio::spawn(async move { answer(stream, name.trim_end()).await });
         }
     });
 }
@@ -79,7 +80,11 @@ pub(crate) async fn udp(address: SocketAddr, name: &'static str) -> AbortHandle 
 
 /// Sends `question` and returns the whole answer.
 pub(crate) async fn ask(address: SocketAddr, question: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
+    ask_over(TcpStream::connect(address).await?, question).await
+}
+
+/// The same over an open connection.
+pub(crate) async fn ask_over(mut stream: TcpStream, question: &str) -> std::io::Result<String> {
     stream.write_all(question.as_bytes()).await?;
     stream.shutdown().await?;
     let mut answer = String::new();

@@ -125,6 +125,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
             is_http1: false,
             client_hello: None,
+            pod: Default::default(),
             cluster: Some("kind".parse().unwrap()),
         };
         let flow = tunnel.open(&header).await?;

@@ -7,6 +7,7 @@
 
 mod agent;
 mod backend;
+mod client_pods;
 mod drills;
 mod flows;
 mod lifecycle;

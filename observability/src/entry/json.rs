@@ -16,6 +16,7 @@ impl Entry<'_> {
         line.value(",\"protocol\":", &self.protocol)?;
         line.name(",\"from\":", self.from.as_ref().map(|id| [id.as_str()]));
         line.text(",\"caller\":", &self.caller)?;
+        line.text(",\"by_address\":", &self.by_address)?;
         line.address(",\"client\":", self.client)?;
         let service = self.service.as_ref();
         line.name(
@@ -110,6 +111,7 @@ mod tests {
             protocol: text.into(),
             from: "east".parse().ok(),
             caller: text.into(),
+            by_address: text.into(),
             client: "10.0.200.1:4000".parse().ok(),
             service: "shop/cart".parse().ok(),
             port: 80,

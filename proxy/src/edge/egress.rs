@@ -121,7 +121,7 @@ async fn route(
         .as_ref()
         .and_then(|served| Some((served, served.gateway.exits.as_ref()?)));
     let (served, exits) = found.ok_or_else(|| (503, "the Gateway was deleted".to_owned()))?;
-    let (name, peer) = (caller.to_string(), access::peer(caller, false));
+    let (name, peer) = (caller.to_string(), access::peer(caller, false, None));
     let admitter = Admitter::new(edge, served, connection, connection.client).of_caller(&name, &peer);
     admitter
         .request(head, Version::Http1)

@@ -13,6 +13,7 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::access::{Peer as Caller, Rules};
 use tombolo_traffic::mtls::Workload;
 use tombolo_trust::SpiffeId;
+use tombolo_tunnel::ClientPod;
 
 use crate::access::{Call, Rejection, peer};
 use crate::callee::PortId;
@@ -21,8 +22,17 @@ use crate::process::Process;
 use crate::telemetry::{End, Telemetry};
 use crate::upstream::{Attempt, Peer};
 
-/// The client with its identity, and the port that it calls.
-type Parties<'p> = ((SocketAddr, Option<&'p SpiffeId>), &'p PortId);
+/// The client of a flow.
+#[derive(Debug)]
+pub(super) struct FlowCaller {
+    pub(super) address: SocketAddr,
+    /// The identity in the header of its flow. None for a client of this gateway.
+    pub(super) source: Option<Arc<SpiffeId>>,
+    pub(super) pod: ClientPod,
+}
+
+/// The client, and the port that it calls.
+type Parties<'p> = (&'p FlowCaller, &'p PortId);
 
 /// The rules of the endpoints that were called.
 #[derive(Debug, Default)]
@@ -37,6 +47,14 @@ struct Cache {
 }
 
 impl EndpointRules {
+    /// Whether the rules of an endpoint among `attempts` ask for the pod at the address of the client. Its sidecar may apply them.
+    pub(super) fn need_pod(&self, process: &Process, id: &PortId, attempts: &[Attempt]) -> bool {
+        let mut rules = attempts
+            .iter()
+            .filter_map(|attempt| self.of(process, &id.service.namespace, attempt.address()?));
+        rules.any(|rules| rules.accept_addresses())
+    }
+
     /// Removes the attempts at endpoints whose rules deny the flow. Fails if none remains because of the rules.
     pub(super) fn keep_allowed(
         &self,
@@ -98,7 +116,7 @@ impl EndpointRules {
     fn ask(
         &self,
         telemetry: &Telemetry,
-        ((client, source), id): Parties<'_>,
+        (caller, id): Parties<'_>,
         attempt: &Attempt,
         judge: impl FnOnce(&Call<'_>, Option<&Rules>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
@@ -109,13 +127,17 @@ impl EndpointRules {
         else {
             return Ok(());
         };
-        let name = source.map(ToString::to_string);
+        let pod = caller.pod.account();
+        // This gateway speaks for a client that it has named itself.
+        let source = caller.source.as_deref().cloned();
+        let source = source.or_else(|| pod.map(|_| telemetry.process.identity.id()));
+        let name = source.as_ref().map(ToString::to_string);
         let call = Call {
             telemetry,
             name: name.as_deref(),
-            peer: &source.map_or(Caller::Nobody, |source| peer(source, true)),
+            peer: &source.map_or(Caller::Nobody, |source| peer(&source, true, pod)),
             token: None,
-            client,
+            client: caller.address,
             to: address,
             service: Some(id),
             asks_authorizers: false,

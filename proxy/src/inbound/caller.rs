@@ -113,7 +113,7 @@ impl Caller {
         let caller = Self {
             cluster: id.and_then(|id| id.cluster().cloned()),
             name: id.map(|id| id.to_string().into()),
-            peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded)),
+            peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded, session.pod.account())),
             origin: session.origin,
             trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
             shares_connection: session.is_shared,

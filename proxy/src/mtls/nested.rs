@@ -59,6 +59,7 @@ pub(crate) async fn accept(identity: &LocalIdentity, connection: Stream) -> io::
         stream: stream(session.into()),
         chain,
         caller,
+        pod: tombolo_tunnel::ClientPod::Unnamed,
         origin: Origin::Nested,
         is_shared: false,
     })

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measurements, Protocol};
 use tombolo_observability::calls::InboundCall;
 use tombolo_observability::trace::{self, Span};
@@ -30,6 +31,8 @@ const METHODS: [&str; 9] = [
 pub(crate) struct Record<'t> {
     telemetry: &'t Telemetry,
     pub(crate) client: SocketAddr,
+    /// The pod that a gateway has found at the address of its client.
+    pub(crate) by_address: Option<Arc<PodAccount>>,
     /// The port that the client called. At the edge, that of the backend once there is one.
     pub(crate) port: u16,
     pub(super) began: Instant,
@@ -121,6 +124,7 @@ impl<'t> Record<'t> {
         Self {
             telemetry,
             client,
+            by_address: None,
             port,
             began: telemetry.process.now(),
             finished: None,
@@ -269,6 +273,7 @@ impl<'t> Record<'t> {
         let details = Details {
             began: process.seams.clock.wall() - process.now().saturating_duration_since(self.began),
             client: self.client,
+            by_address: self.by_address.take(),
             port: self.port,
             head: sample.head,
             endpoint: self.endpoint,
@@ -308,6 +313,7 @@ impl Drop for Record<'_> {
         if let Some(admission) = &self.admission {
             telemetry.observer.calls.count(&InboundCall {
                 caller: labels.caller.as_deref(),
+                by_address: self.by_address.as_deref(),
                 is_foreign: labels.cluster.is_none(),
                 is_authenticated: labels.security == Security::Mtls,
                 client: self.client.ip().to_canonical(),

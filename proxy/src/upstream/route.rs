@@ -9,6 +9,7 @@ use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
+use tombolo_tunnel::ClientPod;
 
 use crate::callee::Callee;
 use crate::codec::Version;
@@ -27,6 +28,8 @@ pub(crate) struct Route {
     pub(crate) source: Option<Arc<SpiffeId>>,
     /// With this, the sidecar of that caller offers mTLS to the sidecar of the endpoint.
     pub(crate) client_hello: Option<Bytes>,
+    /// The pod behind a client of a gateway.
+    pub(crate) pod: ClientPod,
 }
 
 impl Route {
@@ -39,6 +42,7 @@ impl Route {
             client,
             source: None,
             client_hello: None,
+            pod: ClientPod::Unnamed,
         }
     }
 }

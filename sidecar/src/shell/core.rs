@@ -169,6 +169,7 @@ impl Core {
             identity,
             snapshots: feeds.snapshots.clone(),
             links: links.clone(),
+            pods: None,
             tunnels: Arc::new(OwnTunnels(Arc::clone(&gateways))),
             metrics: Arc::new(metrics.clone()),
             observer: Arc::clone(&observer),

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tombolo_clusterset::foreign::ForeignId;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, Namespace};
 
 use super::holds::Holds;
@@ -30,12 +31,25 @@ pub enum Peer {
     /// The connection has no identity.
     #[default]
     Nobody,
+    /// The same, but the gateway of this cluster has found a pod at the address of the client. Only rules with `proof: Address` use that.
+    Address(ClusterId, Arc<PodAccount>),
     /// There is an identity, but not that of a workload. The call may come from anyone.
     Hidden,
     /// A workload.
     Workload(Arc<Identity>),
     /// A workload of another trust domain. Only a rule that names it allows its calls.
     Foreign(ForeignId),
+}
+
+impl Peer {
+    /// The account that a gateway has found by the address of the caller.
+    #[must_use]
+    pub fn by_address(&self) -> Option<&Arc<PodAccount>> {
+        match self {
+            Self::Address(_, account) => Some(account),
+            _ => None,
+        }
+    }
 }
 
 /// A workload's identity.

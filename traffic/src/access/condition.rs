@@ -61,22 +61,19 @@ pub(crate) struct Workload {
     pub(crate) service_account: Option<Box<str>>,
     /// Ids of another trust domain, instead of workloads of the clusterset.
     pub(crate) foreign: Option<Pattern>,
+    /// Whether the address of a pod is proof enough.
+    pub(crate) accepts_address: bool,
 }
 
 impl Workload {
-    fn is(&self, identity: &Identity) -> bool {
-        let Self {
-            cluster,
-            namespace,
-            service_account,
-            foreign,
-        } = self;
-        foreign.is_none()
-            && cluster.as_ref().is_none_or(|own| *own == identity.cluster)
-            && namespace.as_ref().is_none_or(|own| *own == identity.namespace)
-            && service_account
-                .as_ref()
-                .is_none_or(|own| *own == identity.service_account)
+    fn is(&self, cluster: &ClusterId, namespace: &Namespace, service_account: &str) -> bool {
+        self.foreign.is_none()
+            && self.cluster.as_ref().is_none_or(|own| own == cluster)
+            && self.namespace.as_ref().is_none_or(|own| own == namespace)
+            && self
+                .service_account
+                .as_deref()
+                .is_none_or(|own| own == service_account)
     }
 }
 
@@ -132,13 +129,23 @@ impl On {
         match self {
             Self::Workload(wanted) => match &facts.caller.peer {
                 Peer::Nobody => Holds::Unknown,
+                Peer::Address(cluster, pod) => {
+                    Holds::any(wanted.iter().map(|wanted| match wanted.accepts_address {
+                        true => wanted.is(cluster, pod.namespace(), pod.service_account()).into(),
+                        false => Holds::Unknown,
+                    }))
+                }
                 Peer::Foreign(id) => {
                     let mut patterns = wanted.iter().filter_map(|wanted| wanted.foreign.as_ref());
                     patterns
                         .any(|pattern| pattern.matches(id.as_str().as_bytes()))
                         .into()
                 }
-                _ => identity(facts, |id| wanted.iter().any(|wanted| wanted.is(id))),
+                _ => identity(facts, |id| {
+                    wanted
+                        .iter()
+                        .any(|wanted| wanted.is(&id.cluster, &id.namespace, &id.service_account))
+                }),
             },
             Self::Principal { own, foreign } => {
                 let is = |patterns| {
@@ -203,7 +210,7 @@ fn contains(networks: &[IpNet], address: IpAddr) -> Holds {
 
 fn identity(facts: &Facts<'_>, holds: impl FnOnce(&Identity) -> bool) -> Holds {
     match &facts.caller.peer {
-        Peer::Nobody => Holds::No,
+        Peer::Nobody | Peer::Address(..) => Holds::No,
         // The path of a foreign id may mean any namespace and account.
         Peer::Hidden | Peer::Foreign(_) => Holds::Unknown,
         Peer::Workload(identity) => holds(identity).into(),

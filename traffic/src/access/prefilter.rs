@@ -36,7 +36,7 @@ impl<'f> PrefilterInput<'f> {
         Self {
             account: match &facts.caller.peer {
                 Peer::Workload(identity) => bit(&identity.service_account),
-                Peer::Nobody | Peer::Hidden | Peer::Foreign(_) => ANY_ACCOUNT,
+                Peer::Nobody | Peer::Address(..) | Peer::Hidden | Peer::Foreign(_) => ANY_ACCOUNT,
             },
             path: request.and_then(|request| facts.path(request).readings()),
         }

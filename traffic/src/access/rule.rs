@@ -98,6 +98,13 @@ impl Rule {
             && has(&|on| matches!(on, On::Port(ports) if ports.contains(&port)))
     }
 
+    /// Whether the rule can tell callers apart by the pod at their address.
+    pub(crate) fn accepts_addresses(&self) -> bool {
+        self.conditions().any(
+            |one| matches!(&one.on, On::Workload(wanted) if wanted.iter().any(|one| one.accepts_address)),
+        )
+    }
+
     /// Whether only requests can meet the rule.
     pub(super) fn concerns_requests(&self) -> bool {
         self.conditions().any(|one| one.on.needs_request())

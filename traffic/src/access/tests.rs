@@ -1,5 +1,6 @@
 //! Tables of verdicts, and laws.
 
+mod addresses;
 mod authorizers;
 mod foreign;
 mod laws;

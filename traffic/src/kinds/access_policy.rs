@@ -78,6 +78,7 @@ pub(crate) const FIELDS: &[Field] = &[
                     applied("namespace", Shape::Name),
                     applied("serviceAccount", Shape::Name).not(&["principal"]),
                     applied("spiffeId", Shape::Name),
+                    applied("proof", Shape::Word(&["Certificate", "Address"])),
                 ]),
             ),
             applied("addresses", Shape::Texts).not(&["ipBlocks", "remoteIpBlocks"]),
@@ -188,9 +189,21 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
     }
     let rules = rules.iter().enumerate();
     let rules = rules.map(|(at, value)| rule(value, action, &format!("spec.rules[{at}]"), findings));
+    let rules: Vec<Rule> = rules.collect();
+    if let Some(at) = rules.iter().position(Rule::accepts_addresses) {
+        let path = format!("spec.rules[{at}].from");
+        if object.is_for_edge() {
+            findings.warning(
+                &path,
+                "has `proof: Address`, but no gateway names the clients of the edge; use `addresses`",
+            );
+        } else if spec.mtls.as_deref() == Some("EndToEnd") {
+            findings.warning(&path, "has `proof: Address`, but `mtls: EndToEnd` refuses all callers without a sidecar; use `Strict`");
+        }
+    }
     Some(Policy {
         object: object.name.clone(),
-        rules: rules.collect(),
+        rules,
         covers: covered(&spec, object, findings),
         action,
         authorizer: None,
@@ -379,8 +392,12 @@ fn workload(value: &Value) -> Result<WorkloadMatch, String> {
             .map(foreign_ids)
             .transpose()
             .map_err(|error| invalid("spiffeId", &error))?,
+        accepts_address: text("proof") == Some("Address"),
     };
     match found {
+        WorkloadMatch { foreign: Some(_), accepts_address: true, .. } => {
+            Err("has `proof: Address`, but only a certificate proves a `spiffeId`; remove `proof`".to_owned())
+        }
         WorkloadMatch { foreign: Some(_), .. } if ["cluster", "namespace", "serviceAccount"].into_iter().any(|field| text(field).is_some()) => {
             Err("has a `spiffeId` of another trust domain beside a workload of the clusterset; give each its own entry".to_owned())
         }
@@ -389,6 +406,7 @@ fn workload(value: &Value) -> Result<WorkloadMatch, String> {
             namespace: None,
             service_account: None,
             foreign: None,
+            ..
         } => Err("is empty; leave `from` out if any caller is meant".to_owned()),
         WorkloadMatch {
             namespace: None,

@@ -242,6 +242,7 @@ impl Site {
             client: "127.0.0.1:40000".parse().unwrap(),
             is_http1: false,
             client_hello: None,
+            pod: Default::default(),
             cluster: None,
         }
     }

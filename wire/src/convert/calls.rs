@@ -23,6 +23,7 @@ pub fn reported_calls(
         Ok(CallCount {
             call: Call {
                 caller: text("calls.caller", &call.caller)?,
+                by_address: text("calls.by_address", &call.by_address)?,
                 mtls: call.mtls,
                 callee: callee.to_owned(),
                 service: call
@@ -50,6 +51,7 @@ impl From<&CallCount> for v1::Call {
     fn from(CallCount { call, count }: &CallCount) -> Self {
         Self {
             caller: call.caller.clone(),
+            by_address: call.by_address.clone(),
             mtls: call.mtls,
             service: call.service.as_ref().map(Into::into),
             port: call.port.into(),
@@ -72,6 +74,7 @@ mod tests {
         let sent = CallCount {
             call: Call {
                 caller: "cluster/east/ns/shop/sa/cart".to_owned(),
+                by_address: "jobs/report".to_owned(),
                 mtls: true,
                 callee: "ns/bank/sa/vault".to_owned(),
                 service: Some("shop/web".parse().unwrap()),

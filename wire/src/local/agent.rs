@@ -17,6 +17,7 @@ use super::{MeshAddresses, connect_uds};
 use crate::v1::agent_client::AgentClient;
 use crate::v1::drain_reports_client::DrainReportsClient;
 use crate::v1::mesh_client::MeshClient;
+use crate::v1::pod_addresses_client::PodAddressesClient;
 
 /// Time limit for a connection within the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +102,11 @@ impl AgentConnection {
     #[must_use]
     pub fn drain_client(&self) -> DrainReportsClient<Channel> {
         DrainReportsClient::new(self.channel.clone())
+    }
+
+    /// A client for the addresses of pods.
+    pub(super) fn pods_client(&self) -> PodAddressesClient<Channel> {
+        PodAddressesClient::new(self.channel.clone())
     }
 
     /// A client for calls that only the process `mesh` answers.

@@ -16,7 +16,7 @@ use crate::policies::admission::{AccessQuery, add_access};
 use crate::policies::edge::EdgeQuery;
 use crate::policies::files::Files;
 use crate::policies::in_snapshot;
-use crate::policies::request::{Caller, RequestDescription};
+use crate::policies::request::{Caller, FirstHop, RequestDescription};
 use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text, text_of};
 
 /// Longest line of a log, bytes.
@@ -30,8 +30,16 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
     }
     let logged = args.log.as_deref().map(entry).transpose()?;
     let from = args.from.or_else(|| logged.as_ref()?.from.clone());
+    let by_address = logged.as_ref().and_then(|entry| entry.by_address.parse().ok());
+    let first_hop = match (args.without_sidecar, args.clusters.contexts.is_empty()) {
+        _ if by_address.is_some() => FirstHop::Gateway,
+        (true, true) => FirstHop::Gateway,
+        (true, false) => FirstHop::KubeProxy,
+        (false, _) => FirstHop::Sidecar,
+    };
     let caller = args
         .caller
+        .or(by_address)
         .or_else(|| {
             Some(
                 logged
@@ -44,6 +52,7 @@ pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
         .unwrap_or_default();
     let caller = Caller {
         labels: args.labels.into_iter().collect(),
+        first_hop,
         ..caller
     };
     let headers: BTreeMap<String, String> = args.headers.into_iter().collect();
@@ -126,7 +135,8 @@ pub(crate) fn explained(
     let observed = view.map(|view| view.of_cluster(from)).transpose()?;
     let objects = files
         .map(|files| files.objects.clone())
-        .or_else(|| observed.map(|one| in_snapshot(&one.snapshot)));
+        .or_else(|| observed.map(|one| in_snapshot(&one.snapshot)))
+        .filter(|_| caller.first_hop == FirstHop::Sidecar);
     let policies =
         Policies::new(&objects.unwrap_or_default(), caller.namespace.clone()).for_pod(caller.labels.clone());
     let signals = observed.map(ObservedCluster::signals);

@@ -9,6 +9,7 @@ use super::text_or_dash;
 use crate::args::{Counted, Target};
 use crate::operator::counting::clusters;
 use crate::output::{Tone, eprint_line, paint, print, table};
+use crate::policies::preview::caller_text;
 
 /// One kind of call.
 #[derive(Debug, Serialize)]
@@ -19,6 +20,8 @@ struct AccessItem {
     caller: String,
     /// `NAMESPACE/POD` or `node NAME` for that address; null if it is unknown.
     caller_name: Option<String>,
+    /// `NAMESPACE/ACCOUNT` of a client that the gateway in `caller` has named by its address; otherwise null.
+    by_address: Option<String>,
     mtls: bool,
     /// Identity of the called pod. Empty if it has no sidecar.
     callee: String,
@@ -41,6 +44,7 @@ impl AccessItem {
         let text = |text: String| (!text.is_empty()).then_some(text);
         let Call {
             caller,
+            by_address,
             mtls,
             callee,
             service,
@@ -54,6 +58,7 @@ impl AccessItem {
             cluster: cluster.to_owned(),
             caller_name: owners.name(&caller, count.last_unix).map(str::to_owned),
             caller,
+            by_address: text(by_address),
             mtls,
             callee,
             service: service.map(|service| service.to_string()),
@@ -91,7 +96,10 @@ fn as_table(items: &[AccessItem]) -> String {
         let service = item.service.as_deref().unwrap_or(&item.callee);
         let status = item.status.map(|status| status.to_string()).unwrap_or_default();
         [
-            item.caller_name.as_ref().unwrap_or(&item.caller).clone(),
+            caller_text(
+                item.caller_name.as_ref().unwrap_or(&item.caller),
+                item.by_address.as_deref(),
+            ),
             format!("{service}:{}", item.port),
             item.cluster.clone(),
             text_or_dash(item.method.as_deref().unwrap_or_default()),
@@ -124,6 +132,7 @@ mod tests {
     fn table_shows_who_called_whom() {
         let call = Call {
             caller: "cluster/east/ns/shop/sa/cart".to_owned(),
+            by_address: String::new(),
             mtls: true,
             callee: "ns/shop/sa/checkout".to_owned(),
             service: Some("shop/checkout".parse().unwrap()),

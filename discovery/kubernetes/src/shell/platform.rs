@@ -31,7 +31,7 @@ use super::name_check::{self, Resolver};
 use super::own_problems::OwnProblems;
 use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
-use super::{events, hostnames, watches};
+use super::{events, hostnames, pod_addresses, watches};
 use crate::api::well_known::LEASE;
 use crate::desired::OwnPod;
 use crate::reconciler::{Reconciler, ReconcilerConfig};
@@ -265,6 +265,7 @@ impl Platform for Kubernetes {
                 leadership,
                 identity_changed,
                 gateway_listeners,
+                pods,
                 problems,
                 readiness: _,
             } = attachment;
@@ -282,6 +283,7 @@ impl Platform for Kubernetes {
                 limiter.clone(),
                 metrics.clone(),
             ));
+            tasks.spawn(pod_addresses::follow(client.clone(), pods, seams.clone()));
             tasks.spawn(hostnames::resolve(hostnames_watch, resolved_sender));
             let (own_problems_sender, own_problems) = watch::channel(OwnProblems::default());
             tasks.spawn(expiry_check.run(own_problems_sender.clone()));

@@ -269,6 +269,7 @@ async fn policies_of_an_invalid_file_survive_restarts_until_it_is_valid_or_delet
         let process = tokio::spawn(follow_and_store(
             directory.path().to_owned(),
             Some(stored),
+            None,
             sender,
             Seams::host(),
         ));

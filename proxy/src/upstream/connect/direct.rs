@@ -63,6 +63,7 @@ pub(super) async fn connect(
         cluster: cluster.clone(),
         namespace: port.service.namespace.clone(),
         caller: None,
+        pod: None,
         may_nest: false,
     };
     let is_near = link.rtt.is_some_and(|rtt| rtt <= SHARED_RTT_MAX);

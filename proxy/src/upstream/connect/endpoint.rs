@@ -60,6 +60,7 @@ pub(super) async fn tcp(
     };
     let (own, callee, source) = (Arc::clone(upstream), route.callee.clone(), route.source.clone());
     let may_share = route.version == Some(Version::Http1) && !matches!(peer, Peer::Gateway(_));
+    let pod = route.pod.account().cloned();
     let may_nest = route.client_hello.is_some();
     let connecting = tokio::spawn(async move {
         let (upstream, _turn) = (own, turn);
@@ -76,6 +77,7 @@ pub(super) async fn tcp(
                         cluster,
                         namespace,
                         caller: source,
+                        pod,
                         may_nest,
                     };
                     to_sidecar(&upstream, &key, may_share, limit).await
@@ -161,6 +163,7 @@ pub(super) async fn to_sidecar(
     let server = (address.ip(), &key.cluster, &key.namespace);
     let options = Options {
         caller: key.caller.as_deref(),
+        pod: key.pod.as_deref(),
         may_share,
         may_nest: key.may_nest,
     };

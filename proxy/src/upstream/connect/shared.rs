@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::time::timeout;
+use tombolo_clusterset::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::SpiffeId;
@@ -34,6 +35,8 @@ pub(super) struct Key {
     pub(super) namespace: Namespace,
     /// The caller that a gateway speaks for.
     pub(super) caller: Option<Arc<SpiffeId>>,
+    /// The pod that a gateway has found at the address of its client.
+    pub(super) pod: Option<Arc<PodAccount>>,
     /// Whether the sidecar of that caller offers its own TLS connection.
     pub(super) may_nest: bool,
 }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::policy::requires_end_to_end;
-use tombolo_tunnel::{FlowHeader, OpenError, Tunnel};
+use tombolo_tunnel::{ClientPod, FlowHeader, OpenError, Refusal, Tunnel};
 
 use super::error::{ConnectError, NoTunnel};
 use super::{Backend, DatagramBackend};
@@ -60,8 +60,24 @@ pub(super) async fn open(
         is_http1: route.version == Some(Version::Http1),
         cluster: None,
         client_hello: route.client_hello.clone(),
+        pod: route.pod.clone(),
     };
     let identity = &upstream.process.identity;
+    // Only the other cluster knows whether its rules need the name of a new pod. So the flow waits for it only after a refusal.
+    if header.pod == ClientPod::Pending {
+        match in_best_tunnel(upstream, cluster, header.clone()).await {
+            Err(ConnectError::Tunnel(OpenError::Refused {
+                refusal: Refusal::NotGranted,
+                ..
+            })) => {
+                header.pod = upstream
+                    .pods
+                    .wait_for(route.client.ip(), upstream.process.now())
+                    .await
+            }
+            opened => return opened,
+        }
+    }
     if !is_workload(&identity.id()) {
         return in_best_tunnel(upstream, cluster, header).await;
     }

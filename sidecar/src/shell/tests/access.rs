@@ -202,7 +202,7 @@ async fn a_dry_run_logs_what_it_would_deny() {
     site.wait_for_admin("/metrics", denied).await;
 }
 
-/// Connects as a gateway does: on behalf of `caller`.
+/// Connects as a gateway does: on behalf of `caller`. The pod of a client can follow after a space.
 async fn for_other(
     site: &Site,
     identity: &LocalIdentity,
@@ -213,8 +213,13 @@ async fn for_other(
     let name = ServerName::from(site.inbound().ip());
     let mut stream = in_time(TlsConnector::from(config).connect(name, stream)).await?;
     let domain = identity.id().trust_domain().clone();
+    let (caller, pod) = caller.split_once(' ').unwrap_or((caller, ""));
     let source = format!("spiffe://{domain}/cluster/gke/{caller}");
-    let message = frame::encode(&v1::ForwardedCaller { source }).map_err(std::io::Error::other)?;
+    let message = frame::encode(&v1::ForwardedCaller {
+        source,
+        pod: pod.to_owned(),
+    })
+    .map_err(std::io::Error::other)?;
     stream.write_all(&message).await?;
     Ok(stream)
 }
@@ -251,6 +256,31 @@ async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
         stream.read_u8().await.ok()
     };
     assert_eq!(in_time(answer).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_can_accept_the_pod_that_a_gateway_has_found_by_its_address() {
+    let world = World::new();
+    let (application, _) = server("application", 0).await;
+    let mut site = Site::start_with(&world, Some((application, Mode::Strict)));
+    let from =
+        json!([{ "cluster": "gke", "namespace": "jobs", "proof": "Address" }, { "namespace": "shop" }]);
+    with_rules(&mut site, "Allow", json!([{ "from": from, "methods": ["GET"] }])).await;
+    let gateway = world.identity("home", "role/gateway");
+    for (caller, method, expected) in [
+        ("role/gateway jobs/report", "GET", "HTTP/1.1 200"),
+        ("role/gateway jobs/report", "DELETE", "HTTP/1.1 403"),
+        ("role/gateway shop/unproven", "GET", "HTTP/1.1 403"),
+        ("role/gateway", "GET", "HTTP/1.1 403"),
+        ("ns/jobs/sa/report", "GET", "HTTP/1.1 200"),
+    ] {
+        let mut stream = for_other(&site, &gateway, caller).await.unwrap();
+        let answer = request(&mut stream, &format!("{method} /a HTTP/1.1")).await;
+        assert!(answer.starts_with(expected), "{caller} {method}: {answer}");
+    }
+    log::wait_for(&["call denied", "by_address", "shop/unproven"]).await;
+    site.wait_for_admin("/calls", r#""by_address":"jobs/report""#)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -76,7 +76,11 @@ impl Gateway {
                 return self.copy(flow, true, sidecar).await;
             }
             Behaviour::NamesCaller => {
-                let message = frame::encode(&v1::ForwardedCaller { source }).unwrap();
+                let message = frame::encode(&v1::ForwardedCaller {
+                    source,
+                    pod: String::new(),
+                })
+                .unwrap();
                 (self.sidecar, FORWARDED, message.to_vec())
             }
             Behaviour::HidesCaller => (self.sidecar, ALPN, Vec::new()),

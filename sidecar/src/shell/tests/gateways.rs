@@ -98,6 +98,7 @@ impl Caller {
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
             is_http1: false,
             client_hello: None,
+            pod: Default::default(),
             cluster: None,
         }
     }

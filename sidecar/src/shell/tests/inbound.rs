@@ -90,7 +90,11 @@ async fn only_gateways_may_name_another_caller() {
     ] {
         let identity = world.identity("home", subject);
         let mut stream = offering(&site, &identity, &[FORWARDED, ALPN]).await.unwrap();
-        let message = frame::encode(&v1::ForwardedCaller { source }).unwrap();
+        let message = frame::encode(&v1::ForwardedCaller {
+            source,
+            pod: String::new(),
+        })
+        .unwrap();
         // A refused caller may find the connection closed already.
         let name = match stream.write_all(&message).await {
             Ok(()) => name_of(&mut stream).await,

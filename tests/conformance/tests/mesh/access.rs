@@ -1,5 +1,7 @@
 //! Access rules in two real clusters, and the commands that show the traffic there.
 
+mod by_address;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};

@@ -128,13 +128,18 @@ impl Request for Sent {
     }
 }
 
-/// Reads `CALLER METHOD TARGET [NAME=VALUE…]`, or `CALLER TCP`. `|` separates the lines of a header.
+/// Reads `CALLER METHOD TARGET [NAME=VALUE…]`, or `CALLER TCP`. `|` separates the lines of a header. `@` begins a caller that is
+/// known only by its address.
 pub(super) fn with_call<T>(text: &str, judge: impl FnOnce(&Caller, Call<'_>) -> T) -> T {
     let mut words = text.split(' ');
     let peer = match words.next().unwrap() {
         "plain" => Peer::Nobody,
         "hidden" => Peer::Hidden,
         id if id.starts_with("spiffe://") => Peer::Foreign(id.parse().unwrap()),
+        pod if pod.starts_with('@') => {
+            let (cluster, account) = pod[1..].split_once(':').unwrap_or(("east", &pod[1..]));
+            Peer::Address(cluster.parse().unwrap(), Arc::new(account.parse().unwrap()))
+        }
         name => {
             let (cluster, name) = name.split_once(':').unwrap_or(("east", name));
             let (namespace, account) = name.split_once('/').unwrap();
