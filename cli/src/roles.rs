@@ -273,6 +273,7 @@ pub(crate) async fn mesh(config: &Path) -> Result<()> {
     })?;
     let cluster = site.cluster.to_string();
     let config = tombolo_mesh::Config {
+        gateway_socket: file_layout().gateway_socket(&site),
         site,
         socket,
         section,

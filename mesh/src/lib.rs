@@ -10,6 +10,7 @@
 mod calls;
 mod confirmations;
 mod follower;
+mod links;
 mod run;
 mod server;
 mod view;

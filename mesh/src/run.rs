@@ -21,7 +21,7 @@ use tombolo_trust::{Permit, Subject, server_config_optional_client};
 use tombolo_tunnel::{IdentityConfig, LocalIdentity, LocalIdentityError};
 use tombolo_wire::listen::{Connection, Counters, Limits, incoming};
 use tombolo_wire::local::{
-    AgentConnection, ClusterSite, DrillFeed, Interest, POD_REQUEST_MAX, Sidecars, SnapshotFeed,
+    AgentConnection, ClusterSite, DrillFeed, Interest, LinksFeed, POD_REQUEST_MAX, Sidecars, SnapshotFeed,
 };
 use tombolo_wire::v1::agent_server::AgentServer;
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
@@ -31,7 +31,7 @@ use crate::calls::CallReports;
 use crate::confirmations::Confirmations;
 use crate::server::SidecarServer;
 use crate::view::View;
-use crate::webhook;
+use crate::{links, webhook};
 
 /// Limits for the sidecars of a cluster with 10,000 pods. A single process can serve all of them while others restart.
 const LIMITS: Limits = Limits {
@@ -49,7 +49,7 @@ const LIMITS: Limits = Limits {
     authenticated_lifetime: None,
 };
 
-/// Streams of one sidecar: snapshots, drills, a certificate, and the same again while it reconnects.
+/// Streams of one sidecar: snapshots, drills, links, a certificate, and the same again while it reconnects.
 const STREAMS_MAX: u32 = 16;
 
 /// Calls of one sidecar that wait for an answer.
@@ -90,6 +90,8 @@ pub struct Config {
     pub site: ClusterSite,
     /// `agent.mesh_socket`: where the agent serves this process.
     pub socket: PathBuf,
+    /// Where the gateway of the same pod serves its links.
+    pub gateway_socket: PathBuf,
     /// The `[mesh]` section.
     pub section: Section,
 }
@@ -125,6 +127,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let Config {
         site,
         socket,
+        gateway_socket,
         section,
     } = config;
     let mut startup = Startup::new("mesh", site.cluster.as_str());
@@ -209,7 +212,12 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     supervisor.essential("accept", infallible(accept));
     let prepare = prepare_views(snapshots.receiver(), views);
     supervisor.essential("views", infallible(prepare));
+    let gateway = LinksFeed::until_drain(&gateway_socket, seams.clone());
+    let (reported, links) = watch::channel(Arc::default());
+    let report = links::report(gateway.receiver(), reported, Arc::clone(&clock));
+    supervisor.companion("links", infallible(report));
     let server = SidecarServer {
+        links,
         snapshots: snapshots.clone(),
         views: newest,
         calls,

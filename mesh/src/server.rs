@@ -13,8 +13,8 @@ use tombolo_daemon::seam::clock::{Clock, unix_ms};
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_wire::listen::Caller;
 use tombolo_wire::local::{
-    AgentConnection, DrillFeed, Interest, Sidecars, SnapshotFeed, drill_stream, not_for_pods, sends_traffic,
-    snapshot_stream,
+    AgentConnection, DrillFeed, Interest, LinkTable, Sidecars, SnapshotFeed, drill_stream, not_for_pods,
+    sends_traffic, snapshot_stream,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::Agent;
@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::calls::CallReports;
 use crate::confirmations::Confirmations;
 use crate::follower::follow;
+use crate::links;
 use crate::view::View;
 
 /// Serves sidecars from the feeds of the agent.
@@ -34,6 +35,8 @@ pub(crate) struct SidecarServer {
     pub(crate) snapshots: SnapshotFeed,
     pub(crate) views: watch::Receiver<Option<Arc<View>>>,
     pub(crate) drills: DrillFeed,
+    /// The links of the gateway, as sidecars get them.
+    pub(crate) links: watch::Receiver<Arc<LinkTable>>,
     pub(crate) agent: AgentConnection,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) calls: CallReports,
@@ -133,6 +136,7 @@ impl Agent for SidecarServer {
 #[tonic::async_trait]
 impl Mesh for SidecarServer {
     type WatchNeededStream = BoxStream<'static, Result<v1::SnapshotEvent, Status>>;
+    type WatchLinkStatesStream = BoxStream<'static, Result<v1::LinkChanges, Status>>;
 
     async fn watch_needed(
         &self,
@@ -146,6 +150,14 @@ impl Mesh for SidecarServer {
         };
         let events = follow(namespace.clone(), self.views.clone(), request.into_inner()).await?;
         Ok(self.until_the_end(events))
+    }
+
+    async fn watch_link_states(
+        &self,
+        request: Request<v1::WatchLinkStatesRequest>,
+    ) -> Result<Response<Self::WatchLinkStatesStream>, Status> {
+        certified(&request)?;
+        Ok(self.until_the_end(links::changes(self.links.clone()).map(Ok)))
     }
 
     async fn report_calls(
@@ -253,6 +265,7 @@ mod tests {
             confirmations: Arc::default(),
             is_ending,
             views: watch::channel(None).1,
+            links: watch::channel(Arc::default()).1,
             calls: CallReports::new(),
             snapshots: SnapshotFeed::from_receiver(watch::channel(None).1),
             drills: DrillFeed::from_receiver(running),

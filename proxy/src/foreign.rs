@@ -1,7 +1,5 @@
 //! mTLS between a sidecar and a workload of another trust domain. Such a connection ends with the trust in its root.
 
-mod revocable;
-
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +14,8 @@ use tombolo_trust::WallClock;
 use tombolo_trust::foreign::Verifier;
 use tombolo_tunnel::ReadAhead;
 
-use self::revocable::revocable;
 use crate::process::Process;
-use crate::stream::of_tls;
+use crate::stream::{of_tls, revocable};
 
 const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
@@ -110,5 +107,6 @@ fn proven(
         }
         tracing::info!(peer = %proof.id, "connection closed, because the root of the peer is no longer trusted");
     };
-    Ok((revocable(stream, revoked), id))
+    let reason = "the peer is no longer trusted; see `tombolo trust list`";
+    Ok((revocable(stream, reason, revoked), id))
 }

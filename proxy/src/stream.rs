@@ -1,5 +1,7 @@
 //! Turns TLS sessions, flows of tunnels and connections with unread bytes into a [`Stream`].
 
+mod revocable;
+
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -11,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 use tombolo_tunnel::{Flow, ReadAhead};
+
+pub(crate) use self::revocable::revocable;
 
 pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {
     layer(session.into(), |tls| Some(tls.get_ref().0.get_ref()))

@@ -199,7 +199,10 @@ async fn inspect(socket: &Path) -> Result<v1::InspectReply> {
 
 async fn links(socket: &Path) -> Result<LinkTable> {
     let mut client = GatewayClient::new(connect_uds(socket, Seams::host().network));
-    let mut stream = client.watch_links(v1::WatchLinksRequest {}).await?.into_inner();
+    let mut stream = client
+        .watch_links(v1::WatchLinksRequest::default())
+        .await?
+        .into_inner();
     let update = stream
         .message()
         .await?

@@ -179,7 +179,7 @@ node_agent = true
     {{- end }}
     {{- if eq .name "gateway" }}
     - { name: links, mountPath: /run/tombolo/links }
-    {{- else if ne .name "mesh" }}
+    {{- else }}
     - { name: links, mountPath: /run/tombolo/links, readOnly: true }
     {{- end }}
     {{- if and .root.Values.mesh.enabled (has .name (list "agent" "mesh")) }}

@@ -1,13 +1,12 @@
-//! Serves `gateway.sock`: the links for the agent, DNS and the sidecars of this cluster, and the bound listeners for
+//! Serves `gateway.sock`: the links for the agent, DNS, `mesh` and the sidecars of this cluster, and the bound listeners for
 //! the agent.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use futures_util::stream::Stream;
+use futures_util::stream::{Stream, StreamExt};
 use tokio::sync::watch;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 use tombolo_clusterset::places::BoundPlaces;
 use tombolo_daemon::Shutdown;
@@ -30,6 +29,7 @@ pub(super) struct LocalServer {
     links: Weak<watch::Sender<Arc<LinkView>>>,
     bound: Weak<watch::Sender<Arc<BoundPlaces>>>,
     relay: String,
+    shutdown: Shutdown,
 }
 
 type Updates<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -45,11 +45,21 @@ impl Gateway for LocalServer {
 
     async fn watch_links(
         &self,
-        _: Request<v1::WatchLinksRequest>,
+        request: Request<v1::WatchLinksRequest>,
     ) -> Result<Response<Self::WatchLinksStream>, Status> {
         let links = self.links.upgrade().ok_or_else(stopped)?;
+        let (shutdown, until_drain) = (self.shutdown.clone(), request.get_ref().until_drain);
+        if until_drain && shutdown.is_draining() {
+            return Err(stopped());
+        }
+        let end = async move {
+            match until_drain {
+                true => shutdown.drain().await,
+                false => std::future::pending().await,
+            }
+        };
         // A slow reader skips updates and always gets the newest one, so nothing is queued.
-        let updates = WatchStream::new(links.subscribe());
+        let updates = WatchStream::new(links.subscribe()).take_until(end);
         let relay = self.relay.clone();
         let update = move |view: Arc<LinkView>| {
             let link = |report| v1::Link {
@@ -100,6 +110,7 @@ pub(super) async fn serve(
         .add_service(GatewayServer::new(LocalServer {
             links: Arc::downgrade(&links),
             bound: Arc::downgrade(&bound),
+            shutdown: shutdown.clone(),
             relay: tunnels
                 .map(|address| on_this_machine(address).to_string())
                 .unwrap_or_default(),

@@ -48,8 +48,20 @@ async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
     })
     .await;
 
+    let mesh_knows = async |state| (aks.current_links.current().get("kind")?.state == state).then_some(());
+    eventually("mesh knows the link", async || mesh_knows(LinkState::Up).await).await;
+
     let began = Instant::now();
     aks.shutdown.begin(began);
+    eventually("mesh has no report", async || {
+        mesh_knows(LinkState::Unknown).await
+    })
+    .await;
+    assert_eq!(
+        aks.state_of("kind"),
+        LinkState::Up,
+        "the other roles keep the last one"
+    );
     eventually("no new connection is accepted", async || {
         TcpStream::connect(vip).await.is_err().then_some(())
     })

@@ -302,6 +302,7 @@ impl World {
         )
         .await;
         let links = LinksFeed::start(&site.gateway_socket(), Seams::host());
+        let current_links = LinksFeed::until_drain(&site.gateway_socket(), Seams::host());
         let listeners = ListenersFeed::start(&site.gateway_socket(), Seams::host());
         let admin = self.address(self.base(cluster), 27_422);
         let section = Section {
@@ -330,6 +331,7 @@ impl World {
             shutdown,
             gateway,
             links,
+            current_links,
             bound: listeners.receiver(),
             _listeners: listeners,
             admin,

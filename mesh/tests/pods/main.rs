@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod agent;
+mod links;
 mod pod;
 
 use std::future::Future;
@@ -18,7 +19,7 @@ use tombolo_mesh::{Config, Section};
 use tombolo_test_support::fixtures;
 use tombolo_trust::Root;
 use tombolo_trust::issue::LEAF_TTL;
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::local::{ClusterSite, GATEWAY_SOCKET};
 
 use agent::{TestAgent, serial};
 use pod::Pod;
@@ -65,6 +66,7 @@ impl Cluster {
                 data_dir: folder.path().to_owned(),
             },
             socket,
+            gateway_socket: folder.path().join(GATEWAY_SOCKET),
             section: Section {
                 webhook: None,
                 listen: address,

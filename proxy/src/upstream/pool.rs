@@ -18,6 +18,8 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
 
 /// How long a connection through gateways takes new requests. A gateway that stops accepts no new flows, and resets the others after 25 s.
 /// It does not read HTTP, so it cannot end them between two requests. This limit leaves the last request 15 s.
+///
+/// Direct connections to other clusters have it too, so that requests return to the gateways when the reports about links end.
 pub(crate) const TUNNELLED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A request that must not be sent twice only gets a connection that was used so recently. Servers that close waiting connections do it

@@ -1,20 +1,28 @@
-//! The feed of the gateway's links.
+//! The feed of the gateway's links: from its socket, or in a pod from the process `mesh`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::reachability::LinkState;
 use tombolo_daemon::seam::Seams;
+use tonic::Code;
 use tracing::warn;
 
-use super::connect_uds;
 use super::subscription::{Event, TaskGuard, follow};
-use crate::convert::LinkReport;
+use super::{AgentConnection, connect_uds};
+use crate::convert::{InvalidField, LinkReport, check_count};
 use crate::v1;
 use crate::v1::gateway_client::GatewayClient;
+
+/// Most links that a sidecar accepts from `mesh`. A clusterset has at most 250 clusters.
+const LINKS_MAX: usize = 1_000;
+
+/// How often a sidecar asks a `mesh` of an earlier release, which has no links. Thousands of sidecars do so.
+const UNSUPPORTED_RETRY: Duration = Duration::from_secs(60);
 
 /// All links of this cluster, by the other cluster.
 pub type LinkTable = BTreeMap<ClusterId, LinkReport>;
@@ -31,12 +39,64 @@ impl LinksFeed {
     /// Subscribes to the gateway at `socket`. Must be called inside a tokio runtime.
     #[must_use]
     pub fn start(socket: &Path, seams: Seams) -> Self {
+        Self::of_gateway(socket, v1::WatchLinksRequest { until_drain: false }, seams)
+    }
+
+    /// The same, but a gateway that drains counts as not connected. Its last report gets older while its flows end.
+    #[must_use]
+    pub fn until_drain(socket: &Path, seams: Seams) -> Self {
+        Self::of_gateway(socket, v1::WatchLinksRequest { until_drain: true }, seams)
+    }
+
+    /// Subscribes to the process `mesh`. The table is empty without a connection. Must be called inside a tokio runtime.
+    #[must_use]
+    pub fn of_mesh(mesh: &AgentConnection, seams: Seams) -> Self {
+        let (sender, newest) = watch::channel(Arc::new(LinkTable::new()));
+        let client = mesh.mesh_client();
+        let task = tokio::spawn(async move {
+            let open = || {
+                let mut client = client.clone();
+                async move {
+                    let opened = client.watch_link_states(v1::WatchLinkStatesRequest {}).await;
+                    if opened
+                        .as_ref()
+                        .is_err_and(|status| status.code() == Code::Unimplemented)
+                    {
+                        tokio::time::sleep(UNSUPPORTED_RETRY).await;
+                    }
+                    opened
+                }
+            };
+            follow("links", seams, open, |event| {
+                match event {
+                    Event::Opened => {}
+                    Event::Message(changes) => {
+                        let mut table = LinkTable::clone(&sender.borrow());
+                        if let Err(invalid) = apply(&mut table, &changes) {
+                            warn!(%invalid, "mesh sent invalid links, so calls use the gateways");
+                            return false;
+                        }
+                        sender.send_replace(Arc::new(table));
+                    }
+                    Event::Lost => _ = sender.send_replace(Arc::default()),
+                }
+                true
+            })
+            .await;
+        });
+        Self {
+            newest,
+            _task: Arc::new(TaskGuard::new(&task)),
+        }
+    }
+
+    fn of_gateway(socket: &Path, request: v1::WatchLinksRequest, seams: Seams) -> Self {
         let (sender, newest) = watch::channel(Arc::new(LinkTable::new()));
         let client = GatewayClient::new(connect_uds(socket, Arc::clone(&seams.network)));
         let task = tokio::spawn(async move {
             let open = || {
                 let mut client = client.clone();
-                async move { client.watch_links(v1::WatchLinksRequest {}).await }
+                async move { client.watch_links(request).await }
             };
             follow("links", seams, open, |event| {
                 match event {
@@ -88,6 +148,17 @@ impl LinksFeed {
     pub fn receiver(&self) -> watch::Receiver<Arc<LinkTable>> {
         self.newest.clone()
     }
+}
+
+fn apply(table: &mut LinkTable, changes: &v1::LinkChanges) -> Result<(), InvalidField> {
+    for cluster in &changes.removed {
+        table.remove(cluster.as_str());
+    }
+    for link in &changes.changed {
+        let report = LinkReport::try_from(link)?;
+        table.insert(report.cluster.clone(), report);
+    }
+    check_count("changed", table.len(), LINKS_MAX)
 }
 
 /// The table after the connection to the gateway was lost.

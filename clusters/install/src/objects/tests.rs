@@ -338,8 +338,8 @@ fn only_the_agent_has_the_signing_key_and_the_token() {
             .collect::<Vec<String>>()
     };
     let (policy, webhook) = (rendered("mesh: {enabled: true}"), rendered_with_webhook());
-    assert_eq!(volumes(&policy, "mesh"), ["config", "mesh"]);
-    assert_eq!(volumes(&webhook, "mesh"), ["config", "mesh", "webhook"]);
+    assert_eq!(volumes(&policy, "mesh"), ["config", "links", "mesh"]);
+    assert_eq!(volumes(&webhook, "mesh"), ["config", "links", "mesh", "webhook"]);
     for all in [policy, webhook] {
         assert_eq!(
             volumes(&all, "agent"),

@@ -26,6 +26,8 @@ pub(crate) struct Site {
     pub(crate) shutdown: Shutdown,
     pub(crate) gateway: JoinHandle<Result<(), Error>>,
     pub(crate) links: LinksFeed,
+    /// The links as `mesh` gets them.
+    pub(crate) current_links: LinksFeed,
     pub(crate) bound: watch::Receiver<Arc<BoundPlaces>>,
     pub(crate) admin: SocketAddr,
     pub(crate) listen: SocketAddr,

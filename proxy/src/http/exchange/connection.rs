@@ -15,12 +15,12 @@ use crate::codec::message::RequestHead;
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
+use crate::upstream::Route;
 use crate::upstream::connection::Connection;
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX, TUNNELLED_AGE_MAX};
 use crate::upstream::port::Port;
-use crate::upstream::{Backend, Route};
 
 /// The endpoints that a request has tried. Most requests try one.
 pub(super) type Visited = SmallVec<[Arc<Endpoint>; 2]>;
@@ -226,7 +226,7 @@ async fn dial(
         .into_iter()
         .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
-    let is_tunnelled = connected.is_nested || matches!(connected.backend, Backend::Flow(_));
+    let is_remote = connected.attempt.cluster().is_some();
     let mut backend = connected.backend;
     if let Some(client) = &target.tls {
         let encrypted = Box::pin(client.connect(backend, target.version)).await;
@@ -236,7 +236,7 @@ async fn dial(
     let connection = Connection::new(backend, target.version, Some(open), None).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     connection.mark_tls(demand.tls);
-    if is_tunnelled {
+    if is_remote {
         connection.retire_at(process.now() + TUNNELLED_AGE_MAX);
     }
     let connection = connection.limited(target.policy().limits.requests_per_connection);

@@ -51,7 +51,7 @@ pub(super) async fn connect(
     endpoint: Option<IpAddr>,
 ) -> Option<Backend> {
     let (process, port) = (&upstream.process, route.callee.service()?);
-    // A tunnel proves that the cluster is on this network.
+    // A tunnel proves that the cluster is on this network. Without a report, only the gateways would notice its loss.
     let link = link(&upstream.links.borrow(), cluster);
     if link.state != LinkState::Up || !mtls::is_workload(&process.identity.id()) {
         return None;

@@ -8,15 +8,17 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::own::OwnConnection;
 use super::shared::Key;
-use super::{Backend, DatagramBackend};
+use super::{Backend, DatagramBackend, link};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::mtls::{Options, Origin};
+use crate::stream::revocable;
 use crate::upstream::route::{Peer, Route};
 use crate::upstream::{Upstream, egress_gateway};
 use crate::{foreign, mtls};
@@ -169,7 +171,10 @@ pub(super) async fn to_sidecar(
     };
     let mut handshakes = 0;
     let error = loop {
-        let (stream, own) = dial(upstream, address, limit).await?;
+        let (mut stream, own) = dial(upstream, address, limit).await?;
+        if key.cluster != process.cluster {
+            stream = until_link_is_down(upstream, key.cluster.clone(), stream);
+        }
         handshakes += 1;
         match mtls::to_workload(&process.identity, stream, server, options).await {
             Ok((stream, mode)) => {
@@ -191,6 +196,25 @@ pub(super) async fn to_sidecar(
         }
     };
     Err(failed(address, &format!("mTLS to {address}"), &error))
+}
+
+/// Resets a direct connection when its cluster is lost, as gateways reset their flows. Its requests would otherwise wait for minutes.
+fn until_link_is_down(upstream: &Upstream, cluster: ClusterId, stream: Stream) -> Stream {
+    let mut links = upstream.links.clone();
+    let lost = async move {
+        let is_down = links
+            .wait_for(|links| link(links, &cluster).state == LinkState::Down)
+            .await
+            .is_ok();
+        if !is_down {
+            std::future::pending::<()>().await;
+        }
+    };
+    revocable(
+        stream,
+        "the link to the cluster of the endpoint is down; see `tombolo get links`",
+        lost,
+    )
 }
 
 fn failed(address: SocketAddr, step: &str, error: &io::Error) -> ConnectError {

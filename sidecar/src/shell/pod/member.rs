@@ -105,8 +105,7 @@ impl Member {
         };
         let feeds = Feeds {
             snapshots,
-            // The gateway of this cluster runs in another pod. The sidecar measures its own tunnels.
-            links: LinksFeed::from_receiver(watch::channel(Arc::default()).1),
+            links: LinksFeed::of_mesh(&watching, seams.clone()),
             drills: match own {
                 Some(_) => DrillFeed::with_http_faults(&watching, &Interest::default(), seams.clone()),
                 None => crate::shell::drills::of_edge(&watching, seams),

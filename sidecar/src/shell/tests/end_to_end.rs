@@ -25,7 +25,7 @@ use tombolo_tunnel::{Accept, Endpoint, EndpointConfig, IncomingFlow, LocalIdenti
 use tombolo_wire::{frame, v1};
 
 use super::inbound::mtls;
-use super::site::{Site, World, backend, in_time, name_of, retry};
+use super::site::{Site, World, backend, exchange, in_time, name_of, retry};
 use crate::config::Mode;
 
 const SERVICE: &str = "shop/ledger";
@@ -193,6 +193,16 @@ impl Pair {
             .is_ok_and(|answer| answer == format!("ledger\n{text}"))
     }
 
+    /// A connection to the application that passes no gateway.
+    async fn open_directly(&self) -> TcpStream {
+        let mut stream = in_time(TcpStream::connect(self.caller.listener(1)))
+            .await
+            .unwrap();
+        assert_eq!(name_of(&mut stream).await.as_deref(), Some("ledger"));
+        assert!(self.gateway.seen.lock().is_empty());
+        stream
+    }
+
     fn gateway_saw_the_marker(&self) -> bool {
         String::from_utf8_lossy(&self.gateway.seen.lock()).contains(MARKER)
     }
@@ -297,4 +307,26 @@ async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
     .await;
     assert!(pair.answers(Behaviour::Nests).await);
     assert!(!pair.gateway_saw_the_marker());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
+    let pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
+    let open = pair.open_directly().await;
+    pair.caller.link(&[]);
+    pair.caller
+        .wait_for_admin("/state", r#""gke":{"rtt_ms":null,"state":"unknown"}"#)
+        .await;
+    assert!(pair.answers(Behaviour::NamesCaller).await);
+    assert!(pair.gateway_saw_the_marker());
+    assert_eq!(exchange(open, b"hello").await.unwrap(), b"hello");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_direct_connection_is_reset_when_its_link_is_down() {
+    let pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
+    let mut open = pair.open_directly().await;
+    pair.caller.link(&[("gke", LinkState::Down, 1)]);
+    let ended = in_time(open.read_u8()).await.unwrap_err();
+    assert_eq!(ended.kind(), io::ErrorKind::ConnectionReset);
 }

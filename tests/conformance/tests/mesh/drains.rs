@@ -11,8 +11,8 @@ use tombolo_test_support::{MeasuredShare, eventually, throughout};
 use crate::callers::Callers;
 use crate::{TIMEOUT, apply, get, run, start_joined};
 
-const IN_ONE: &str = "200";
-const IN_TWO: &str = "202";
+pub(crate) const IN_ONE: &str = "200";
+pub(crate) const IN_TWO: &str = "202";
 
 const CLUSTERSET_NAME: &str = "http://web.shop.svc.clusterset.local";
 const OWN_NAME: &str = "http://web.shop.svc.cluster.local";
@@ -37,7 +37,7 @@ fn start(specs: &[ClusterSpec]) -> (Testbed, Installation) {
     (testbed, installation)
 }
 
-fn start_server(cluster: &Cluster, status: &str) {
+pub(crate) fn start_server(cluster: &Cluster, status: &str) {
     apply(cluster, &include_str!("drains.yaml").replace("@STATUS@", status));
     kubectl(
         cluster,

@@ -13,6 +13,7 @@ mod earlier;
 mod edge;
 mod edge_scale;
 mod egress;
+mod end_to_end;
 mod flagger;
 mod ingress;
 mod istio;

@@ -14,8 +14,12 @@ use tombolo_daemon::seam::net::{Duplex, Stream};
 const READER: usize = 0;
 const WRITER: usize = 1;
 
-/// `stream` until `revoked` resolves. It is closed at that moment, and all further operations fail.
-pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send + 'static) -> Stream {
+/// `stream` until `revoked` resolves. It is closed at that moment, and all further operations fail with `reason`.
+pub(crate) fn revocable(
+    stream: Stream,
+    reason: &'static str,
+    revoked: impl Future<Output = ()> + Send + 'static,
+) -> Stream {
     let state = Arc::new(Mutex::new(StreamState {
         stream: Some(stream),
         waiting: [None, None],
@@ -34,6 +38,7 @@ pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send
     });
     Stream::Other(Box::new(Revocable {
         state,
+        reason,
         _watcher: watcher,
     }))
 }
@@ -41,6 +46,7 @@ pub(super) fn revocable(stream: Stream, revoked: impl Future<Output = ()> + Send
 #[derive(Debug)]
 struct Revocable {
     state: Arc<Mutex<StreamState>>,
+    reason: &'static str,
     /// Its task ends with the connection.
     _watcher: JoinSet<()>,
 }
@@ -54,7 +60,7 @@ struct StreamState {
 
 impl Revocable {
     fn with<T>(&self, call: impl FnOnce(&Stream) -> io::Result<T>) -> io::Result<T> {
-        call(self.state.lock().stream.as_ref().ok_or_else(revoked)?)
+        call(self.state.lock().stream.as_ref().ok_or_else(|| self.error())?)
     }
 
     fn poll<T>(
@@ -64,19 +70,16 @@ impl Revocable {
         poll: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = self.state.lock();
-        let polled = poll(Pin::new(state.stream.as_mut().ok_or_else(revoked)?), cx);
+        let polled = poll(Pin::new(state.stream.as_mut().ok_or_else(|| self.error())?), cx);
         if polled.is_pending() {
             state.waiting[side] = Some(cx.waker().clone());
         }
         polled
     }
-}
 
-fn revoked() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::ConnectionAborted,
-        "the peer is no longer trusted; see `tombolo trust list`",
-    )
+    fn error(&self) -> io::Error {
+        io::Error::new(io::ErrorKind::ConnectionAborted, self.reason)
+    }
 }
 
 impl Duplex for Revocable {

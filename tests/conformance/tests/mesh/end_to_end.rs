@@ -1,0 +1,122 @@
+//! Pods of three clusters on one network use mTLS from pod to pod, pass no gateway, and still fail over.
+
+use std::thread;
+
+use serde_json::{Value, json};
+use tombolo_bed::{Cluster, ClusterSpec, tools_image};
+use tombolo_test_support::within;
+
+use crate::callers::Callers;
+use crate::drains::{IN_ONE, IN_TWO, start_server};
+use crate::{TIMEOUT, apply, get, run, start_joined};
+
+#[test]
+#[ignore = "`make sidecars` runs it"]
+fn pods_of_one_network_call_each_other_directly_and_fail_over() {
+    let nginx = tools_image(&["nginx:debian"], "/usr/sbin/nginx".as_ref()).expect("the image is built");
+    let specs = [1, 2, 3].map(|number| ClusterSpec::numbered(number).quick_dns());
+    let (testbed, installation) = start_joined(&specs, "--mesh");
+    let [one, two, three] = ["c1", "c2", "c3"].map(|name| testbed.cluster(name));
+    let policy = json!({
+        "apiVersion": "mesh.tombolo.io/v1alpha1", "kind": "AccessPolicy",
+        "metadata": { "name": "default", "namespace": "shop" }, "spec": { "mtls": "EndToEnd" },
+    });
+    for (cluster, status) in [(one, IN_ONE), (two, IN_TWO)] {
+        cluster.load_image(&nginx).expect("the image is loaded");
+        start_server(cluster, status);
+        apply(cluster, &policy.to_string());
+        let cheapest = r#"--patch={"spec":{"exportedAnnotations":{"tombolo.io/locality":"cheapest"}}}"#;
+        run(
+            cluster,
+            &[
+                "patch",
+                "serviceexport",
+                "web",
+                "--namespace=shop",
+                "--type=merge",
+                cheapest,
+            ],
+        );
+    }
+    let tombolo = |line: &str| {
+        let printed = installation.run(&Vec::from_iter(line.split(' ')));
+        println!("{}", printed.expect("the command succeeds"));
+    };
+    // The round trips are equal, so a cost makes the callers prefer c1.
+    tombolo("cluster set c1 --cost 1");
+    run(three, &["create", "namespace", "shop"]);
+    let callers = Callers::with_options(
+        three,
+        "callers",
+        "enabled",
+        "--rate 50/s",
+        "http://web.shop.svc.clusterset.local",
+    );
+    let await_direct_calls = |server: &Cluster, status: &str| {
+        callers.await_answers(&[status]);
+        within(TIMEOUT, "the gateways carry no flow", || {
+            let open = open_flows(server, three);
+            let is_direct = !open.is_empty() && open.iter().all(|count| count == "0");
+            is_direct.then_some(()).ok_or(format!("{open:?}"))
+        });
+        callers.await_count(callers.count() + 50);
+        callers.await_answers(&[status]);
+    };
+    await_direct_calls(one, IN_ONE);
+
+    // In both cases the lease of c1 stays alive, so only the reports about links can move the calls.
+    println!("drill");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            tombolo("drill run --kind link-cut --from c3 --target c1 --service shop/web --duration 15s --yes")
+        });
+        callers.await_answers(&[IN_TWO]);
+    });
+    await_direct_calls(one, IN_ONE);
+
+    println!("loss");
+    testbed.cut_link("c3", "c1").expect("the link is cut");
+    await_direct_calls(two, IN_TWO);
+    testbed.restore_link("c3", "c1").expect("the link is restored");
+    await_direct_calls(one, IN_ONE);
+
+    println!("drain");
+    tombolo("drain c1 --step-duration=5s");
+    await_direct_calls(two, IN_TWO);
+
+    let mut failed = callers.failures_after_start();
+    failed.retain(|status| status != IN_TWO);
+    println!("{} requests, failed: {failed:?}", callers.count());
+    // The request that runs at the moment of the loss is not sent again if its connection is new. None may wait for its time limit.
+    assert!(failed.is_empty() || failed == ["502"], "{failed:?}");
+}
+
+/// The number of open flows in each gateway of `cluster`. A pod of `callers` asks for them.
+fn open_flows(cluster: &Cluster, callers: &Cluster) -> Vec<String> {
+    let pods = get(
+        cluster,
+        &[
+            "pods",
+            "--namespace=tombolo-system",
+            "--selector=app.kubernetes.io/component=cluster",
+        ],
+    );
+    let count = |pod: &Value| {
+        let url = format!(
+            "{}:7422/metrics",
+            pod["status"]["podIP"].as_str().expect("an address")
+        );
+        let metrics = callers.exec("callers", "deployment/caller", &["curl", "--silent", &url]);
+        let metrics = metrics.expect("the gateway answers");
+        let count = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("tombolo_gateway_tunnel_flows_open "));
+        count.expect("the metric exists").to_owned()
+    };
+    pods["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(count)
+        .collect()
+}
