@@ -107,8 +107,7 @@ fn files_of_openssl_that_cannot_work_are_refused_with_the_reason() {
     let strong = root(2048);
     assert_eq!(Bundle::parse(&strong).unwrap().roots.len(), 1);
     std::fs::write(folder.path().join("root.pem"), strong).unwrap();
-    let many: Vec<Root> = (0..17).map(|_| new_root()).collect();
-    let many = certs_to_pem(many.iter().map(Root::cert));
+    let many: String = (0..17).map(|_| certs_to_pem([new_root().cert()])).collect();
     for (file, expected) in [
         (root(1024), "less than 2048 bits"),
         (
