@@ -383,6 +383,8 @@ rules:
   resources:
   - gateways
   - virtualservices
+  - serviceentries
+  - destinationrules
   verbs:
   - get
   - list
