@@ -9,12 +9,13 @@ mod site;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
+use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tombolo_test_support::{Clusterset, Running, eventually, udp_exchange};
 
-use crate::client::{LIMIT, assert_answer, curl, wait_for, with_traffic};
+use crate::client::{LIMIT, assert_answer, curl, wait_for};
 use crate::shop::apply;
 use crate::{AKS, EKS};
 
@@ -136,7 +137,12 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         assert_eq!(curl(istio, path, &[]).status, status, "{path}");
     }
 
-    with_traffic(&[(plain, "/")], || {
+    let calls = || {
+        assert_eq!(curl(plain, "/", &[]).status, 200);
+        let answer = https("www.example", "/", &["--insecure"]);
+        assert!(answer.starts_with("HTTP/2 200"), "{answer}");
+    };
+    while_repeating(calls, || {
         apply(
             &clusterset,
             AKS,
@@ -167,6 +173,16 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         checked.code == 1 && checked.stdout.contains(problem),
         "{checked:?}"
     );
+}
+
+/// Runs `check` again and again until `change` has ended.
+fn while_repeating(check: impl Fn(), change: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        let changing = scope.spawn(change);
+        while !changing.is_finished() {
+            check();
+        }
+    });
 }
 
 /// A listener as `get gateways` shows it.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tombolo_test_support::{eventually, faketime};
 
 use super::site::{MANIFESTS, Site, read_until};
-use super::{address, https, secret};
+use super::{address, https, secret, while_repeating};
 use crate::AKS;
 use crate::client::{LIMIT, assert_answer, curl, wait_for};
 use crate::shop::apply;
@@ -40,6 +40,7 @@ fn streams_and_websockets_outlast_pauses_and_changes() {
     wait_for(403, site.edge, "/bureau", &[]);
     an_expired_certificate_is_served(&site);
     grpc_and_http_share_a_port(&site);
+    a_route_is_never_active_before_its_backend(&site);
     #[expect(clippy::disallowed_methods, reason = "the pause is what is tested")]
     thread::sleep(LONG_PAUSE.saturating_sub(paused.elapsed()));
     for (client, mut backend) in open {
@@ -70,6 +71,41 @@ fn an_expired_certificate_is_served(site: &Site) {
     let config = clusterset.clusters().join(AKS).join("cluster.toml");
     let checked = clusterset.tombolo(&["check", "--config", &config.to_string_lossy()]);
     assert!(checked.stdout.contains(warning), "{checked:?}");
+}
+
+/// Each change names a Service that no route has used before.
+fn a_route_is_never_active_before_its_backend(site: &Site) {
+    let service = |number: u8| {
+        format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: s{number}, namespace: shop}}, spec: {{ports: [{{port: 8096}}]}}}}\n---\n\
+             {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, ports: [{{port: 8096}}], \
+             metadata: {{name: s{number}, namespace: shop, labels: {{kubernetes.io/service-name: s{number}}}}}, \
+             endpoints: [{{addresses: [127.11.1.40]}}]}}\n---\n"
+        )
+    };
+    let route_to = |number: u8| {
+        let route = format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {{name: moving, namespace: shop}}, \
+             spec: {{parentRefs: [{{name: site}}], rules: [{{matches: [{{path: {{value: /moving}}}}], \
+             filters: [{{type: URLRewrite, urlRewrite: {{path: {{type: ReplaceFullPath, replaceFullPath: /s{number}}}}}}}], \
+             backendRefs: [{{name: s{number}, port: 8096}}]}}]}}}}"
+        );
+        apply(&site.clusterset, AKS, "moving", &route);
+        eventually(LIMIT, "the new backend answers", || {
+            let answer = curl(site.edge, "/moving", &[]);
+            answer.body().contains(&format!(" /s{number} "))
+        });
+    };
+    apply(
+        &site.clusterset,
+        AKS,
+        "unused",
+        &String::from_iter((0..6).map(service)),
+    );
+    // This route shows that the edge has learnt of the Services.
+    route_to(0);
+    let call = || assert_eq!(curl(site.edge, "/moving", &[]).status, 200);
+    while_repeating(call, || (1..6).for_each(route_to));
 }
 
 fn grpc_and_http_share_a_port(site: &Site) {
