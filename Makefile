@@ -179,7 +179,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -278,7 +278,7 @@ edge-scale: programs release ## The edge with 5,000 routes: the time until a new
 sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	$(call earlier-binary,$(EARLIER_SIDECARS))
 	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -305,6 +305,10 @@ production: programs release ## Rollouts and an upgrade of Tombolo under traffic
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the live page in two real clusters; needs root
 	cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture access::
+
+.PHONY: shared-network
+shared-network: programs release ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture end_to_end::
 
 .PHONY: flagger
 flagger: programs ## Flagger promotes a good canary and rolls back a bad one in a real cluster, by the metrics in Prometheus; needs root

@@ -11,7 +11,7 @@ use crate::drains::{IN_ONE, IN_TWO, start_server};
 use crate::{TIMEOUT, apply, get, run, start_joined};
 
 #[test]
-#[ignore = "`make sidecars` runs it"]
+#[ignore = "`make shared-network` runs it"]
 fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     let nginx = tools_image(&["nginx:debian"], "/usr/sbin/nginx".as_ref()).expect("the image is built");
     let specs = [1, 2, 3].map(|number| ClusterSpec::numbered(number).quick_dns());
@@ -68,7 +68,7 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     println!("drill");
     thread::scope(|scope| {
         scope.spawn(|| {
-            tombolo("drill run --kind link-cut --from c3 --target c1 --service shop/web --duration 15s --yes")
+            tombolo("drill run --kind link-cut --from c3 --target c1 --service shop/web --duration 15s --rate 10 --yes")
         });
         callers.await_answers(&[IN_TWO]);
     });
