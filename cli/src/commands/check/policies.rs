@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tombolo_clusterset::ServiceKey;
 use tombolo_discovery::manifest::{Manifests, PolicyManifest};
 use tombolo_traffic::review::review;
-use tombolo_traffic::{Kind, Object};
+use tombolo_traffic::{Kind, Object, Severity};
 
 use super::Findings;
 
@@ -82,7 +82,11 @@ pub(super) fn check(manifests: &Manifests, location: Location<'_>, findings: &mu
         if let Some(policy) = manifests.policies.get(&name) {
             let sentence = finding.sentence();
             let (message, advice) = split(&sentence);
-            findings.warning(place(policy), format!("{name} {message}"), advice);
+            let report = match finding.severity {
+                Severity::Problem | Severity::Unmet => Findings::problem,
+                Severity::Warning => Findings::warning,
+            };
+            report(findings, place(policy), format!("{name} {message}"), advice);
         }
     }
 }
