@@ -86,6 +86,20 @@ const NOTES: &[Note] = &[
         change: "restarted sidecars refuse calls to unlisted outside servers if a Sidecar of Istio has `REGISTRY_ONLY` or a mistake",
         remedy: "`tombolo get egress` lists these calls; to keep the old behaviour, set `ALLOW_ANY`",
     },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "restarted sidecars send the calls of a ServiceEntry with the label `istio.io/use-waypoint` to an egress gateway, and \
+                 these calls fail without one",
+        remedy: "to keep calling directly, remove the label `istio.io/use-waypoint` from the entry",
+    },
+    Note {
+        since: Release::new(0, 3, 0),
+        needs_mesh: true,
+        change: "on a shared network, restarted sidecars connect directly to sidecars of other clusters, which then see the address of \
+                 the calling pod",
+        remedy: "to keep these calls allowed, add the pod ranges of the other clusters to NetworkPolicies and to `addresses` of rules",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
@@ -108,6 +122,8 @@ mod tests {
         };
         assert!(mentions("0.2.0", true, "internalTrafficPolicy"));
         assert!(!mentions("0.2.0", false, "internalTrafficPolicy"));
+        assert!(mentions("0.2.0", true, "use-waypoint"));
+        assert!(mentions("0.2.0", true, "pod ranges"));
         assert!(mentions("0.1.0", false, "local-first"));
         assert!(!mentions("0.3.0", true, "local-first"));
     }
