@@ -163,7 +163,8 @@ clusters: programs ## Tombolo in real clusters of one network: joins, sidecars, 
 
 .PHONY: chaos
 chaos: build ## Stories of failure in network namespaces, under traffic: those of every change; see docs/chaos.md; needs root
-	$(CHAOS) --share every
+	@# With the whole traffic, the debug binary needs both processors of a small machine, and its calls wait for them.
+	$(CHAOS) --share every --traffic-percent 30
 
 .PHONY: release
 release: ## The binaries as users run them

@@ -53,7 +53,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// The default traffic. An outage of 50 ms is visible, and a small machine is not busy.
+    /// The default traffic. An outage of 50 ms is visible, and the release binary leaves a small machine mostly idle.
     pub const STEADY: Self = Self {
         service: "checkout",
         gateway: 40.0,
@@ -61,6 +61,19 @@ impl Load {
         flows: 4.0,
         datagram_flows: 1.0,
     };
+
+    /// This part of the traffic.
+    #[must_use]
+    pub fn percent(self, percent: u8) -> Self {
+        let part = f64::from(percent) / 100.0;
+        Self {
+            service: self.service,
+            gateway: self.gateway * part,
+            sidecar: self.sidecar * part,
+            flows: self.flows * part,
+            datagram_flows: self.datagram_flows * part,
+        }
+    }
 }
 
 /// The addresses that the clients of a cluster call.

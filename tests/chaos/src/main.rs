@@ -42,9 +42,8 @@ enum Command {
         /// Folder for the report and the logs of stories that did not pass
         #[arg(long, default_value = "target/chaos")]
         out: PathBuf,
-        /// Length of the soak in minutes
-        #[arg(long, default_value_t = SOAK_MINUTES)]
-        soak_minutes: u64,
+        #[command(flatten)]
+        scale: Scale,
     },
     /// Run one story in its own namespaces
     #[command(hide = true)]
@@ -52,9 +51,20 @@ enum Command {
         name: String,
         #[arg(long)]
         out: PathBuf,
-        #[arg(long)]
-        soak_minutes: u64,
+        #[command(flatten)]
+        scale: Scale,
     },
+}
+
+/// How long and how heavy the stories are.
+#[derive(Debug, Clone, Copy, clap::Args)]
+struct Scale {
+    /// Length of the soak in minutes
+    #[arg(long, default_value_t = SOAK_MINUTES)]
+    soak_minutes: u64,
+    /// Send this part of each story's traffic and temporary exports
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..=100))]
+    traffic_percent: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -81,13 +91,9 @@ fn main() -> Result<ExitCode> {
             names,
             share,
             out,
-            soak_minutes,
-        } => run(&chosen(&names, share)?, &repository().join(out), soak_minutes),
-        Command::RunOne {
-            name,
-            out,
-            soak_minutes,
-        } => run_one(&name, &out, minutes(soak_minutes)),
+            scale,
+        } => run(&chosen(&names, share)?, &repository().join(out), scale),
+        Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }
 
@@ -110,7 +116,7 @@ const REPEATS_MAX: usize = 2;
 
 /// Runs each story in its own process and namespaces.
 #[tokio::main(flavor = "current_thread")]
-async fn run(stories: &[&Story], out: &Path, soak_minutes: u64) -> Result<ExitCode> {
+async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
     let binaries = Binaries::from_environment()?;
     let own = std::env::current_exe().context("cannot find this program")?;
     let commit = source::commit(&[binaries.current().to_owned(), own])?;
@@ -123,7 +129,7 @@ async fn run(stories: &[&Story], out: &Path, soak_minutes: u64) -> Result<ExitCo
     let mut finished = Vec::new();
     for story in stories {
         let folder = out.join(story.name);
-        let mut run = run_in_process(story, &folder, &commit, soak_minutes).await?;
+        let mut run = run_in_process(story, &folder, &commit, scale).await?;
         println!("{}", run.outcome.line());
         for _ in 0..REPEATS_MAX {
             let Some(reason) = run.outcome.repeat_reason() else {
@@ -137,7 +143,7 @@ async fn run(stories: &[&Story], out: &Path, soak_minutes: u64) -> Result<ExitCo
                 .unwrap_or_default();
             run = StoryRun {
                 before: Some(format!("{earlier}{before}. Result: {}", run.outcome.line())),
-                ..run_in_process(story, &folder, &commit, soak_minutes).await?
+                ..run_in_process(story, &folder, &commit, scale).await?
             };
             println!("{}", run.outcome.line());
         }
@@ -157,12 +163,13 @@ async fn run(stories: &[&Story], out: &Path, soak_minutes: u64) -> Result<ExitCo
 }
 
 /// Runs a story in its own process and namespaces. `folder` gets its files.
-async fn run_in_process(story: &Story, folder: &Path, commit: &str, soak_minutes: u64) -> Result<StoryRun> {
+async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale) -> Result<StoryRun> {
     if folder.exists() {
         std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let (folder_text, minutes_text) = (folder.to_string_lossy(), soak_minutes.to_string());
+    let folder_text = folder.to_string_lossy();
+    let (minutes_text, percent_text) = (scale.soak_minutes.to_string(), scale.traffic_percent.to_string());
     let args = [
         "run-one",
         story.name,
@@ -170,9 +177,11 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, soak_minutes
         &folder_text,
         "--soak-minutes",
         &minutes_text,
+        "--traffic-percent",
+        &percent_text,
     ];
     let soak = if story.share == Share::Soak {
-        minutes(soak_minutes)
+        minutes(scale.soak_minutes)
     } else {
         Duration::ZERO
     };
@@ -196,13 +205,17 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, soak_minutes
 }
 
 #[tokio::main]
-async fn run_one(name: &str, out: &Path, soak_for: Duration) -> Result<ExitCode> {
+async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
     sandbox::prepare()?;
     let Some(story) = stories::named(name) else {
         bail!("no story `{name}`");
     };
     let folder = tempfile::Builder::new().prefix("tombolo-chaos-").tempdir()?;
-    let outcome = harness::run(story, folder.path(), &Binaries::from_environment()?, soak_for).await;
+    let mut story = *story;
+    story.load = story.load.percent(scale.traffic_percent);
+    story.needs.pace.every = story.needs.pace.every * 100 / u32::from(scale.traffic_percent);
+    let soak_for = minutes(scale.soak_minutes);
+    let outcome = harness::run(&story, folder.path(), &Binaries::from_environment()?, soak_for).await;
     if outcome.verdict != Verdict::Passed {
         report::keep_logs(&folder.path().join("logs"), out)?;
     }
