@@ -170,6 +170,18 @@ impl Fleet {
         Ok(())
     }
 
+    /// Kills and removes all processes. The kernel adds their processor time to that of this process only after this.
+    ///
+    /// # Errors
+    /// A process does not exit.
+    pub async fn remove_all(&self) -> Result<()> {
+        let all: Vec<Id> = self.processes().keys().copied().collect();
+        for id in all {
+            self.remove(id).await?;
+        }
+        Ok(())
+    }
+
     async fn end(&self, id: Id, signal: Signal, deadline: Duration) -> Result<(ExitStatus, Duration)> {
         let began = Instant::now();
         let name = || format!("the {} of {}", id.1.as_str(), id.0.name);

@@ -365,7 +365,10 @@ async fn run_steps(
         .await
         .context("the clusterset does not start")?;
     let run = (story.run)(&mut harness).await;
-    Ok((harness.end(story).await?, run.err()))
+    let fleet = harness.testbed.fleet.clone();
+    let recorded = harness.end(story).await?;
+    fleet.remove_all().await?;
+    Ok((recorded, run.err()))
 }
 
 fn evaluate(story: &Story, figures: &Figures, checks: &[Check]) -> (Verdict, Vec<String>) {
