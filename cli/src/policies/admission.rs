@@ -267,11 +267,15 @@ impl AccessQuery<'_> {
             .authorizers(&caller, call)
             .first()
             .map(|(decider, _)| *decider);
+        let effect = match has_sidecar || self.caller.first_hop == FirstHop::Sidecar {
+            true => "",
+            false => "; neither pod has a sidecar, so the client sees a closed connection instead",
+        };
         let denied = |denial: Denial, decider: Decider<'_>| {
             Obstacle::Denied(
                 403,
                 decider.object.to_string(),
-                format!("{} ({decider})", denial.as_str()),
+                format!("{} ({decider}){effect}", denial.as_str()),
             )
         };
         match (verdict, asked) {

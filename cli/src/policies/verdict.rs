@@ -130,8 +130,22 @@ pub(crate) fn explain(
             ..ExplainedRequest::unchanged()
         };
     }
+    let wrong_port = known.and_then(|known| wrong_port(known.snapshot, &called));
     let routes = policies.routes(called);
-    routed(policies, known, (&routes, service), request)
+    let mut explained = routed(policies, known, (&routes, service), request);
+    explained.conflicts.extend(wrong_port);
+    explained
+}
+
+/// A sentence if the called service exists, but lacks the port.
+fn wrong_port(snapshot: &Snapshot, called: &Frontend<'_>) -> Option<String> {
+    let service = snapshot.service(called.scope, called.service)?;
+    service.port(Protocol::Tcp, called.port).is_none().then(|| {
+        format!(
+            "{} has no TCP port {}, so the call fails; write one of its ports in the URL",
+            called.service, called.port
+        )
+    })
 }
 
 /// What `routes` do with a request to `service`.

@@ -59,6 +59,12 @@ fn errors_are_logged_and_can_be_explained(shop: &Shop) {
         json!([explained["verdict"], backend["service"], backend["cluster"]]),
         json!(["passed", "shop/front", EKS])
     );
+    let url = "http://front.shop.svc.clusterset.local:1/";
+    let explained = shop
+        .clusterset
+        .json(&["explain", "request", "GET", url, "--from", AKS]);
+    let conflicts = explained["conflicts"].to_string();
+    assert!(conflicts.contains("shop/front has no TCP port 1,"), "{explained}");
 }
 
 fn the_tap_shows_matching_requests(shop: &Shop) {

@@ -44,7 +44,11 @@ pub(super) fn check_ignored(manifests: &Manifests, location: Location<'_>, findi
             format!("{what}{more} is not used by Tombolo"),
         );
         let Some(loss) = loss else {
-            findings.warning(about, message, "");
+            let advice = match what.as_str() {
+                "v1 Pod" => "only a running pod with its own `status.podIP` names a caller",
+                _ => "",
+            };
+            findings.warning(about, message, advice);
             continue;
         };
         let report = if loss.is_restriction {
@@ -225,6 +229,11 @@ mod tests {
                 "`tombolo convert` translates it",
             ),
             (document("v1", "ConfigMap", "{}"), false, "is not used by Tombolo"),
+            (
+                document("v1", "Pod", "{}"),
+                false,
+                "`status.podIP` names a caller",
+            ),
             (
                 route("{name: door, sectionName: https}"),
                 false,

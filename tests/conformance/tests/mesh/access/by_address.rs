@@ -102,6 +102,11 @@ fn rules_that_opt_in_know_callers_without_a_sidecar() {
                 "--without-sidecar",
             ]);
             assert_eq!(explained["verdict"], verdict, "{caller} {url}: {explained}");
+            assert_eq!(
+                explained["access"].to_string().contains("closed connection"),
+                (namespace, verdict) == (PLAIN, "denied"),
+                "{explained}"
+            );
         }
     }
     the_hosts_network_has_no_name(one, two);
