@@ -142,7 +142,7 @@ fn wrong_port(snapshot: &Snapshot, called: &Frontend<'_>) -> Option<String> {
     let service = snapshot.service(called.scope, called.service)?;
     service.port(Protocol::Tcp, called.port).is_none().then(|| {
         format!(
-            "{} has no TCP port {}, so the call fails; write one of its ports in the URL",
+            "{} has no TCP port {}; write one of its ports in the URL",
             called.service, called.port
         )
     })

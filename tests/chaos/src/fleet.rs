@@ -170,7 +170,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills and removes all processes. The kernel adds their processor time to that of this process only after this.
+    /// Kills and removes all processes. The processor time of a child counts for this process only once it was awaited.
     ///
     /// # Errors
     /// A process does not exit.

@@ -53,7 +53,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// The default traffic. An outage of 50 ms is visible, and the release binary leaves a small machine mostly idle.
+    /// The default traffic. An outage of 50 ms is visible.
     pub const STEADY: Self = Self {
         service: "checkout",
         gateway: 40.0,

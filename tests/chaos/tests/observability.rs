@@ -64,7 +64,7 @@ fn errors_are_logged_and_can_be_explained(shop: &Shop) {
         .clusterset
         .json(&["explain", "request", "GET", url, "--from", AKS]);
     let conflicts = explained["conflicts"].to_string();
-    assert!(conflicts.contains("shop/front has no TCP port 1,"), "{explained}");
+    assert!(conflicts.contains("shop/front has no TCP port 1;"), "{explained}");
 }
 
 fn the_tap_shows_matching_requests(shop: &Shop) {
