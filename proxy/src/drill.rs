@@ -307,6 +307,7 @@ async fn exchange(
         .write_all(plan::http_request(path, host).as_bytes())
         .await
         .map_err(io)?;
+    stream.flush().await.map_err(io)?;
     let mut received = Vec::new();
     loop {
         let read = stream.read_buf(&mut received).await.map_err(io)?;

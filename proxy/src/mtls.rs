@@ -113,6 +113,7 @@ pub(crate) async fn to_workload(
         let pod = options.pod.map(ToString::to_string).unwrap_or_default();
         let message = frame::encode(&v1::ForwardedCaller { source, pod }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
+        stream.flush().await?;
     }
     Ok((of_tls(stream), mode))
 }

@@ -72,6 +72,9 @@ async fn run(
 }
 
 fn compare(script: &Script, direct: &Journal, found: &Journal, way: Way) -> Result<(), String> {
+    // Calls wait for each other, so the first difference need not be the cause.
+    let stuck = script.calls().filter(|call| found[&call.id].is_stuck());
+    let stuck: Vec<_> = stuck.map(|call| (call.id, call.plot, &found[&call.id])).collect();
     for call in script.calls() {
         let (direct, found) = (&direct[&call.id], &found[&call.id]);
         let is_same = match way {
@@ -79,7 +82,9 @@ fn compare(script: &Script, direct: &Journal, found: &Journal, way: Way) -> Resu
             _ => direct == found,
         };
         if !is_same || found.is_stuck() {
-            return Err(format!("{call:?}\ndirectly: {direct:#?}\nhere: {found:#?}"));
+            return Err(format!(
+                "{call:?}\ndirectly: {direct:#?}\nhere: {found:#?}\nstuck: {stuck:?}"
+            ));
         }
     }
     Ok(())

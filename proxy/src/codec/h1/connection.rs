@@ -241,7 +241,7 @@ impl Writer {
             self.output.extend_from_slice(&data);
         } else {
             self.flush().await?;
-            self.half.write_all(&data).await?;
+            self.send(&data).await?;
         }
         encoding.end(&mut self.output);
         if self.output.len() >= COPIED_MAX {
@@ -260,7 +260,12 @@ impl Writer {
             return Ok(());
         }
         let output = std::mem::take(&mut self.output);
-        self.half.write_all(&output).await?;
+        self.send(&output).await
+    }
+
+    /// TLS keeps what its socket cannot take at once, and sends it only with a flush.
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.half.write_all(bytes).await?;
         self.half.flush().await
     }
 
@@ -268,5 +273,33 @@ impl Writer {
     pub(crate) async fn end(&mut self) -> io::Result<()> {
         self.flush().await?;
         self.half.shutdown().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, BufStream, duplex};
+
+    use super::*;
+    use crate::stream::layer;
+
+    #[tokio::test]
+    async fn a_stream_that_holds_bytes_back_sends_the_end_of_every_body() {
+        for length in [1, COPIED_MAX - 1, COPIED_MAX, READ_MAX] {
+            let (near, mut far) = duplex(2 * READ_MAX);
+            let (_reader, mut writer) =
+                split(layer(BufStream::with_capacity(1, 2 * READ_MAX, near), |_| None));
+            writer
+                .data(vec![7; length].into(), Encoding::Plain)
+                .await
+                .unwrap();
+            writer.flush().await.unwrap();
+            let mut body = vec![0; length];
+            assert!(
+                far.read_exact(&mut body).now_or_never().is_some(),
+                "{length} bytes"
+            );
+        }
     }
 }
