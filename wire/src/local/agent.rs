@@ -13,6 +13,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tombolo_daemon::seam::net::Network;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::uds::with_pings;
 use super::{MeshAddresses, connect_uds};
 use crate::v1::agent_client::AgentClient;
 use crate::v1::drain_reports_client::DrainReportsClient;
@@ -21,11 +22,6 @@ use crate::v1::pod_addresses_client::PodAddressesClient;
 
 /// Time limit for a connection within the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Interval of pings on an idle connection, and the timeout of their replies. They find a pod that ended without closing its
-/// connections.
-const PING_EVERY: Duration = Duration::from_secs(10);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to the agent, which opens itself again after a failure. Processes beside the agent use its socket. Sidecars in pods
 /// reach it through the process `mesh`.
@@ -84,11 +80,8 @@ impl AgentConnection {
                 Err(last)
             }
         });
-        let channel = Endpoint::from_static("http://mesh.tombolo")
-            .http2_keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PING_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(connector);
+        let channel =
+            with_pings(Endpoint::from_static("http://mesh.tombolo")).connect_with_connector_lazy(connector);
         Self::over(channel, &name)
     }
 

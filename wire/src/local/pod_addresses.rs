@@ -155,7 +155,10 @@ mod tests {
     use std::ops::Range;
     use std::time::Duration;
 
+    use tokio::net::UnixListener;
+
     use super::*;
+    use crate::v1::pod_addresses_server::PodAddressesServer;
 
     fn table(numbers: Range<u32>, account: &str) -> PodTable {
         let account: Arc<PodAccount> = Arc::new(account.parse().unwrap());
@@ -178,6 +181,33 @@ mod tests {
             assert_eq!(received, new);
             old = new;
         }
+    }
+
+    #[tokio::test]
+    async fn a_table_expires_while_the_agent_hangs() {
+        let (folder, seams) = (tempfile::tempdir().unwrap(), Seams::host());
+        let socket = folder.path().join("agent.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let (mut near, far) = tokio::io::duplex(4096);
+        let (_table, tables) = watch::channel(Some(table(0..1, "shop/web")));
+        let server =
+            tonic::transport::Server::builder().add_service(PodAddressesServer::new(PodServer(tables)));
+        tokio::spawn(
+            server.serve_with_incoming(stream::iter([std::io::Result::Ok(far)]).chain(stream::pending())),
+        );
+        let feed = PodFeed::start(
+            &AgentConnection::local(&socket, Arc::clone(&seams.network)),
+            seams,
+        );
+        let (mut newest, (mut connection, _)) = (feed.receiver(), listener.accept().await.unwrap());
+        tokio::select! {
+            copied = tokio::io::copy_bidirectional(&mut connection, &mut near) => panic!("{copied:?}"),
+            known = newest.wait_for(|table| !table.is_empty()) => drop(known.unwrap()),
+        }
+        // The connection stays open, but nothing answers.
+        tokio::time::pause();
+        let expired = tokio::time::timeout(2 * STALE_PODS_MAX, newest.wait_for(PodTable::is_empty));
+        assert!(expired.await.unwrap().is_ok());
     }
 
     #[tokio::test(start_paused = true)]
