@@ -177,6 +177,13 @@ impl Endpoint {
             && port != SIDECAR_ADMIN_PORT
             && !excluded.is_some_and(|list| contains_port(list, port))
     }
+
+    /// Whether sidecars of other clusters can connect to `port` with mTLS. Sidecars before release 0.3 accept only their own cluster.
+    #[must_use]
+    pub fn accepts_other_clusters(&self, port: u16) -> bool {
+        let version = self.labels.get(SIDECAR_LABEL);
+        self.needs_mtls(port) && version.is_some_and(|version| crate::confirmation::is_supported_by(version))
+    }
 }
 
 /// Whether a list such as `25,3000-3100` contains `port`.

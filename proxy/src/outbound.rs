@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
@@ -71,6 +71,8 @@ pub enum Destination {
     Service(Scope, Target),
     /// An address that belongs to no known service, and the namespace of the pod there if it has a sidecar.
     Address(SocketAddr, Option<Namespace>),
+    /// A pod with a sidecar in another cluster of this network, which a headless service lists.
+    Remote(SocketAddr, ClusterId, Namespace),
 }
 
 impl Outbound {
@@ -100,7 +102,7 @@ impl Outbound {
             Destination::Service(scope, target) => {
                 Callee::Service(PortId::of_target(*scope, target, client.protocol()))
             }
-            Destination::Address(to, _) => Callee::Address(*to),
+            Destination::Address(to, _) | Destination::Remote(to, ..) => Callee::Address(*to),
         };
         let mut record = FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, address);
         let end = tokio::select! {
@@ -150,7 +152,7 @@ impl Outbound {
             Protocol::Http(version) => version,
             _ => match Box::pin(self.connect((stream, protocol), destination, record)).await? {
                 Break((client, connected)) => {
-                    record.connected(connected.attempt.labels(&process.cluster), connected.attempts);
+                    record.connected(connected.labels(&process.cluster), connected.attempts);
                     return Ok(flow::relay(client, connected.backend, record).await);
                 }
                 Continue((client, version)) => {
@@ -261,7 +263,7 @@ impl Outbound {
                     ..Expectation::default()
                 })
             }
-            Destination::Service(..) | Destination::Address(..) => None,
+            Destination::Service(..) | Destination::Address(..) | Destination::Remote(..) => None,
         }
     }
 
@@ -297,6 +299,10 @@ impl Outbound {
                 let sidecar = (sidecar.clone())
                     .filter(|namespace| !policies.disables_mtls(snapshot, namespace, *address));
                 let (address, peer) = (*address, sidecar.map_or(Peer::Anyone, Peer::Workload));
+                vec![Attempt::Endpoint { address, peer }]
+            }
+            Destination::Remote(address, cluster, namespace) => {
+                let (address, peer) = (*address, Peer::Remote(cluster.clone(), namespace.clone()));
                 vec![Attempt::Endpoint { address, peer }]
             }
         };

@@ -35,7 +35,7 @@ pub use self::backend_tls::{AltName, BackendPolicy, BackendTls};
 pub use self::builder::Builder;
 pub use self::client::{client_address, is_trusted};
 pub use self::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
-pub use self::exits::{Exit, Exits};
+pub use self::exits::{Exit, Exits, Payload};
 pub use self::hostname::{Hostname, requested_host};
 pub use self::names::{CONTROLLER, short_name};
 use self::review::{Fault, Review};

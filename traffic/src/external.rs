@@ -64,16 +64,30 @@ pub fn is_host(host: &str) -> bool {
 /// The hosts outside the clusterset that callers of one namespace know.
 #[derive(Debug, Clone, Default)]
 pub struct Externals {
-    hosts: BTreeMap<ServiceName, BTreeMap<u16, Arc<ExternalPort>>>,
+    hosts: Hosts,
+    /// The ports that applications do not call with plain HTTP. A route can still send requests there.
+    others: Hosts,
     addresses: Vec<(IpNet, Arc<ExternalPort>)>,
     pub(crate) conflicts: Vec<Conflict>,
 }
+
+type Hosts = BTreeMap<ServiceName, BTreeMap<u16, Arc<ExternalPort>>>;
 
 impl Externals {
     /// `entries` of a host come in the order of their precedence.
     pub(crate) fn new(entries: impl IntoIterator<Item = Entry>) -> Self {
         let mut all = Self::default();
-        for Entry { ports, addresses, .. } in entries {
+        for Entry {
+            ports,
+            other_ports,
+            addresses,
+            ..
+        } in entries
+        {
+            for port in other_ports {
+                let known = all.others.entry(port.service.name.clone()).or_default();
+                known.entry(port.port).or_insert_with(|| Arc::new(port));
+            }
             let first = ports.first().map(|port| port.service.clone());
             for port in ports {
                 let port = Arc::new(port);
@@ -120,28 +134,21 @@ impl Externals {
     /// The port `port` of `host`, and the key of exactly this host.
     #[must_use]
     pub fn find(&self, host: &str, port: u16) -> Option<(&Arc<ExternalPort>, ServiceKey)> {
-        let name = external_name(host)?;
-        let found = self.names(&name).find_map(|ports| ports.get(&port))?;
-        Some((found, ServiceKey::new(found.service.namespace.clone(), name)))
+        find(&self.hosts, host, port)
     }
 
-    /// The ports of `name` and of the domains above it, the longest name first.
-    fn names<'s, 'n>(
-        &'s self,
-        name: &'n ServiceName,
-    ) -> impl Iterator<Item = &'s BTreeMap<u16, Arc<ExternalPort>>> + use<'s, 'n> {
-        let name = name.as_str();
-        let domains = name
-            .match_indices('.')
-            .map(|(dot, _)| format!("*{}", &name[dot..]));
-        let own = self.hosts.get(name).into_iter();
-        own.chain(domains.filter_map(|domain| self.hosts.get(domain.as_str())))
+    /// The same among the ports of all protocols.
+    #[must_use]
+    pub fn find_any(&self, host: &str, port: u16) -> Option<(&Arc<ExternalPort>, ServiceKey)> {
+        self.find(host, port).or_else(|| find(&self.others, host, port))
     }
 
     /// The service that `host` means as a destination. `namespace` is that of the object. None if it means several, or none.
     pub(crate) fn destination(&self, host: &str, namespace: &Namespace) -> Option<ServiceKey> {
         let of_host = |name: ServiceName| {
-            let port = self.names(&name).find_map(|ports| ports.values().next())?;
+            let port = names(&self.hosts, &name)
+                .chain(names(&self.others, &name))
+                .find_map(|ports| ports.values().next())?;
             Some(ServiceKey::new(port.service.namespace.clone(), name))
         };
         if let Some(known) = external_name(host).and_then(of_host) {
@@ -162,17 +169,35 @@ impl Externals {
                 .next()
                 .is_some_and(|port| host.covers(&port.service).is_some())
         };
-        let is_known = match host {
-            Host::External(name) => self.names(name).next().is_some(),
-            _ => false,
-        };
-        is_known || self.hosts.values().any(means)
+        [&self.hosts, &self.others].into_iter().any(|hosts| {
+            matches!(host, Host::External(name) if names(hosts, name).next().is_some())
+                || hosts.values().any(means)
+        })
     }
 
     /// Every port of every host.
     pub(crate) fn ports(&self) -> impl Iterator<Item = &Arc<ExternalPort>> {
         self.hosts.values().flat_map(BTreeMap::values)
     }
+}
+
+fn find<'h>(hosts: &'h Hosts, host: &str, port: u16) -> Option<(&'h Arc<ExternalPort>, ServiceKey)> {
+    let name = external_name(host)?;
+    let found = names(hosts, &name).find_map(|ports| ports.get(&port))?;
+    Some((found, ServiceKey::new(found.service.namespace.clone(), name)))
+}
+
+/// The ports of `name` and of the domains above it, the longest name first.
+fn names<'h, 'n>(
+    hosts: &'h Hosts,
+    name: &'n ServiceName,
+) -> impl Iterator<Item = &'h BTreeMap<u16, Arc<ExternalPort>>> + use<'h, 'n> {
+    let name = name.as_str();
+    let domains = name
+        .match_indices('.')
+        .map(|(dot, _)| format!("*{}", &name[dot..]));
+    let own = hosts.get(name).into_iter();
+    own.chain(domains.filter_map(|domain| hosts.get(domain.as_str())))
 }
 
 #[cfg(test)]

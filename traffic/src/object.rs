@@ -83,6 +83,10 @@ impl Object {
     /// # Errors
     /// [`InvalidObject`] if the object cannot be named.
     pub fn read(kind: Kind, mut document: Value) -> Result<(Self, Findings), InvalidObject> {
+        let mut findings = Findings::default();
+        if kind == Kind::ServiceEntry {
+            GatewayName::check_labels(&document["metadata"]["labels"], &mut findings);
+        }
         kind.keep_empty_rules(&mut document);
         remove_empty(&mut document);
         let Value::Object(mut document) = document else {
@@ -106,7 +110,6 @@ impl Object {
         let gateway =
             GatewayName::of_labels(&metadata["labels"], &namespace).filter(|_| kind == Kind::ServiceEntry);
         let annotations = annotations.chain(gateway.map(|name| (GATEWAY_MARK.to_owned(), name.to_string())));
-        let mut findings = Findings::default();
         let mut spec = document.remove("spec").unwrap_or_else(|| json!({}));
         schema::rename_aliases(&mut spec, kind.fields());
         for name in document.keys() {

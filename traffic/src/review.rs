@@ -1,5 +1,7 @@
 //! Finds what is wrong between objects: conflicts, contradicting modes, and subsets and authorizers that are not defined.
 
+mod egress;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::{Namespace, ServiceKey, shortened_list};
@@ -9,7 +11,7 @@ use crate::hosts::Host;
 use crate::kinds::access::authorizer;
 use crate::model::Action;
 use crate::object::{Kind, Object, ObjectName};
-use crate::policies::{CREDENTIAL_NEEDS_GATEWAY, Conflict, Policies};
+use crate::policies::{Conflict, Policies};
 
 /// Most names that one finding lists.
 const NAMED_MAX: usize = 5;
@@ -47,24 +49,24 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
             let text = "traces no request, because no TelemetryPolicy names a collector";
             (object.clone(), warning(text.to_owned()))
         }));
-        findings.extend(policies.credentials_without_gateway().map(|object| {
-            let severity = Severity::Unmet;
-            (
-                object.clone(),
-                Finding {
-                    severity,
-                    ..warning(CREDENTIAL_NEEDS_GATEWAY.to_owned())
-                },
-            )
-        }));
         let undescribed = policies.undescribed();
-        let own = undescribed.filter(|(object, _)| object.namespace == *namespace);
+        // An entry need not be exported to the namespace of the rules that accompany it.
+        let is_of_own_entry = |host: &str| {
+            let mut entries = for_all
+                .iter()
+                .filter(|one| one.name.kind == Kind::ServiceEntry && one.name.namespace == *namespace);
+            entries.any(|entry| egress::has_host(entry, host))
+        };
+        let own =
+            undescribed.filter(|(object, host)| object.namespace == *namespace && !is_of_own_entry(host));
         findings.extend(own.map(|(object, host)| {
             let text = format!("names the host {host}, but no ServiceEntry describes it");
             (object.clone(), warning(text))
         }));
     }
-    missing_authorizers(&objects.into_iter().collect::<Vec<_>>(), &mut findings);
+    let objects: Vec<&Object> = objects.into_iter().collect();
+    missing_authorizers(&objects, &mut findings);
+    findings.extend(egress::review(&objects));
     for (position, conflict) in lost {
         conflicts.remove(&conflict);
         let finding = Finding {

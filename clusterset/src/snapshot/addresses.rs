@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use super::{Import, SharedMap, Snapshot};
+use super::{Import, ImportedCluster, SharedMap, Snapshot};
+use crate::endpoint::Protocol;
 use crate::export::ServiceType;
 use crate::mesh::SIDECAR_LABEL;
 use crate::name::{ClusterId, Namespace};
+use crate::places::Target;
+use crate::policy::requires_end_to_end;
 
 /// An address of a Service or of a pod with a sidecar.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +30,15 @@ pub fn known_addresses(
     let mut found = BTreeMap::new();
     for service in snapshot.services.values().chain(snapshot.imports.values()) {
         add_service(&snapshot.cluster, service, &mut found);
+    }
+    for import in snapshot.imports.values() {
+        // Only the details say which cluster the pod must prove.
+        for (place, ..) in snapshot.protected_remote_pods(import) {
+            found.entry(place.ip()).or_insert_with(|| KnownAddress {
+                namespace: import.key.namespace.clone(),
+                has_sidecar: false,
+            });
+        }
     }
     for service in snapshot.services.values() {
         // Several Services and a node can share such an address. Only the details say which ports have a sidecar.
@@ -56,14 +68,49 @@ impl Snapshot {
     /// The endpoints of `service` that a pod of this cluster can call by their address: those of this cluster, and for a headless service
     /// those of clusters in the same network.
     pub fn direct_endpoints<'s>(&'s self, service: &'s Import) -> impl Iterator<Item = IpAddr> + 's {
+        let own = service.clusters.get(&self.cluster).map(AsRef::as_ref);
+        let near = own
+            .into_iter()
+            .chain(self.neighbours(service).map(|(_, cluster)| cluster));
+        let slices = near.flat_map(|cluster| &cluster.slices);
+        slices.flat_map(|slice| &slice.endpoints).map(|pod| pod.address)
+    }
+
+    /// The TCP ports of pods in other clusters that the headless `import` lists, and that a sidecar must not call in plain text. Each
+    /// comes with its target, and with whether the pod accepts mTLS from other clusters.
+    pub fn protected_remote_pods<'s>(
+        &'s self,
+        import: &'s Import,
+    ) -> impl Iterator<Item = (SocketAddr, Target, bool)> + 's {
+        let is_required = requires_end_to_end(&import.spec);
+        self.neighbours(import).flat_map(move |(id, cluster)| {
+            let ports = cluster.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+            let pods = ports.flat_map(|port| cluster.endpoints(port, None).map(|pod| (port.port, pod)));
+            pods.filter_map(move |(port, (pod, number))| {
+                let has_mtls = pod.accepts_other_clusters(number);
+                let target = || Target {
+                    service: import.key.clone(),
+                    port,
+                    endpoint: Some((id.clone(), pod.address)),
+                };
+                (has_mtls || is_required).then(|| (SocketAddr::new(pod.address, number), target(), has_mtls))
+            })
+        })
+    }
+
+    /// The parts of a headless `service` that other clusters of this network serve.
+    fn neighbours<'s>(
+        &'s self,
+        service: &'s Import,
+    ) -> impl Iterator<Item = (&'s ClusterId, &'s ImportedCluster)> + 's {
         let network = |id: &ClusterId| self.clusters.get(id).map(|view| &view.network);
         let is_headless = service.spec.service_type == ServiceType::Headless;
         let near = service.clusters.iter().filter(move |(id, _)| {
-            **id == self.cluster
-                || (is_headless && network(id).is_some_and(|other| Some(other) == network(&self.cluster)))
+            is_headless
+                && **id != self.cluster
+                && network(id).is_some_and(|other| Some(other) == network(&self.cluster))
         });
-        let slices = near.flat_map(|(_, cluster)| &cluster.slices);
-        slices.flat_map(|slice| &slice.endpoints).map(|pod| pod.address)
+        near.map(|(id, cluster)| (id, cluster.as_ref()))
     }
 
     /// Whether `to` belongs to a Service, an import or one of their endpoints. An external IP counts only with the ports of its Service.

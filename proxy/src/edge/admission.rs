@@ -66,6 +66,21 @@ impl<'a> Admitter<'a> {
         checked.inspect_err(|rejection| self.call.report(rejection, true))
     }
 
+    /// Admits a connection to `port` of a ServiceEntry. An egress gateway reads none of its requests.
+    pub(super) async fn entry(mut self, entry: &ObjectName, port: u16) -> Result<(), Rejection> {
+        let compiled = Arc::clone(&self.policy()?.compiled);
+        let policy = self
+            .served
+            .policies
+            .of_route(entry, &compiled, &self.edge.limiters);
+        if policy.rules.is_empty() {
+            return Ok(());
+        }
+        self.call.to.set_port(port);
+        let checked = self.checks(&policy).connection(&self.call, true).await.map(drop);
+        checked.inspect_err(|rejection| self.call.report(rejection, true))
+    }
+
     /// Admits a request, and changes its head as tokens and authorizers want. Returns what authorizers change of its response.
     pub(super) async fn request(
         mut self,

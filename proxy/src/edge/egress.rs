@@ -16,7 +16,7 @@ use tokio_rustls::rustls::server::Acceptor;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::Request;
-use tombolo_traffic::edge::Exit;
+use tombolo_traffic::edge::{Exit, Payload};
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_tunnel::ReadAhead;
 
@@ -30,7 +30,7 @@ use crate::flow::{self, detect::HELLO_TIMEOUT};
 use crate::http::answer;
 use crate::stream::rewound;
 use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
-use crate::upstream::egress_gateway::{TLS_HEADER, VERSIONS};
+use crate::upstream::egress_gateway::{CONTENT_HEADER, TLS, TLS_HEADER, VERSIONS};
 use crate::upstream::{Attempt, Peer, Route, Upstream};
 use crate::{access, mtls};
 
@@ -114,7 +114,7 @@ async fn route(
     let Subject::Workload { namespace, .. } = caller.subject() else {
         return Err((403, "only workloads may use an egress gateway".to_owned()));
     };
-    let (host, port, version) =
+    let (host, port, payload, version) =
         wish(head).ok_or_else(|| (400, "the request must be CONNECT HOST:PORT".to_owned()))?;
     let served = edge.served(&connection.gateway.service);
     let found = served
@@ -122,8 +122,8 @@ async fn route(
         .and_then(|served| Some((served, served.gateway.exits.as_ref()?)));
     let (served, exits) = found.ok_or_else(|| (503, "the Gateway was deleted".to_owned()))?;
     let (name, peer) = (caller.to_string(), access::peer(caller, false, None));
-    let admitter = Admitter::new(edge, served, connection, connection.client).of_caller(&name, &peer);
-    admitter
+    let admitter = || Admitter::new(edge, served, connection, connection.client).of_caller(&name, &peer);
+    admitter()
         .request(head, Version::Http1)
         .await
         .map_err(|answer| match answer.head.status {
@@ -133,8 +133,15 @@ async fn route(
                 "the access rules of the Gateway deny it; the log of its pods names the rule".to_owned(),
             ),
         })?;
-    let exit = exits.find(namespace, (&host, port), version.is_some());
+    let exit = exits.find(namespace, (&host, port), payload);
     let exit = exit.map_err(|reason| (403, reason))?;
+    if admitter().entry(exit.entry(), port).await.is_err() {
+        let entry = exit.entry();
+        return Err((
+            403,
+            format!("the access rules of {entry} deny it; the log of the gateway names the rule"),
+        ));
+    }
     let attempts = attempts(&edge.outbound.upstream, &exit, &host).await?;
     let callee = Callee::Service(PortId::tcp(Scope::Cluster, exit.service, port));
     Ok(Route {
@@ -143,22 +150,22 @@ async fn route(
     })
 }
 
-/// Host and port of a CONNECT, and the version of HTTP if the gateway is to begin TLS.
-fn wish(head: &RequestHead) -> Option<(String, u16, Option<Version>)> {
+/// Host and port of a CONNECT, and what will follow it.
+fn wish(head: &RequestHead) -> Option<(String, u16, Payload, Option<Version>)> {
     let (host, port) = head.authority().rsplit_once(':').filter(|_| head.is("CONNECT"))?;
-    let version = match head.headers.get(TLS_HEADER) {
-        Some(wanted) => Some(
-            VERSIONS
-                .into_iter()
-                .find(|(_, name)| name.as_bytes() == wanted)?
-                .0,
-        ),
-        None => None,
+    let content = head.headers.get(CONTENT_HEADER).unwrap_or_default();
+    let version = VERSIONS.into_iter().find(|(_, name)| name.as_bytes() == content);
+    let payload = match head.headers.get(TLS_HEADER) {
+        Some(_) => Payload::NeedsTls,
+        None if content == TLS.as_bytes() => Payload::Tls,
+        None => Payload::Plain,
     };
+    let host = host.trim_matches(['[', ']']).to_owned();
     Some((
-        host.trim_matches(['[', ']']).to_owned(),
+        host,
         port.parse().ok()?,
-        version,
+        payload,
+        version.map(|(version, _)| version),
     ))
 }
 

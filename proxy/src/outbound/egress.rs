@@ -247,7 +247,9 @@ impl<'c> EgressCheck<'c> {
             );
         }
         let authority = host.map_or_else(|| self.to.to_string(), |host| format!("{host}:{port}"));
-        self.upstream.through_gateway(gateway, authority).await
+        self.upstream
+            .through_gateway(gateway, authority, protocol == EgressProtocol::Tls)
+            .await
     }
 
     /// Whether the address alone allows a connection. It is counted then.
@@ -334,7 +336,7 @@ impl<'c> EgressCheck<'c> {
 
 /// Counts a request to a service that a route sends to `host`. With `Registered`, routes only find listed hosts.
 pub(super) fn count_routed(upstream: &Upstream, egress: &Egress, host: &ServiceName, port: u16) {
-    let outcome = match egress.listed.servers(host, port, EgressProtocol::Http) {
+    let outcome = match egress.listed.of_host(host, port, None) {
         Some(_) => Outcome::Listed,
         None => Outcome::Unlisted,
     };

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
@@ -72,7 +73,11 @@ impl<'t> FlowRecord<'t> {
 
     /// The flow has a backend. The process of the client counts it as a call.
     pub(crate) fn connected(&mut self, endpoint: EndpointLabels, attempts: usize) {
-        let (path, after) = (Some(endpoint.security), self.after());
+        let path = match endpoint.cluster == self.telemetry.process.cluster {
+            true => Some(endpoint.security),
+            false => Some(Security::Tunnel),
+        };
+        let after = self.after();
         tracing::debug!(flow = %self.info.callee, client = %self.info.client, ?endpoint, ?after, "flow connected");
         self.bytes = self
             .telemetry

@@ -60,10 +60,7 @@ impl BackendClient {
     /// There is no fallback to plain text.
     pub(crate) async fn connect(&self, backend: Backend, version: Version) -> io::Result<Backend> {
         let (stream, own) = backend.into_stream()?;
-        let encrypted = self
-            .configs
-            .connect(stream, &self.name, version == Version::Http2)
-            .await?;
+        let encrypted = self.configs.connect(stream, &self.name, Some(version)).await?;
         Ok(Backend::Connection(encrypted, own))
     }
 }

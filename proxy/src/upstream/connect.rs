@@ -22,8 +22,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::UdpSocket;
 use tombolo_clusterset::dispatch::{Dispatch, Step};
+use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::{Link, LinkState};
+use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, UdpFlow};
 
@@ -43,7 +44,7 @@ use super::{Links, Upstream};
 use crate::callee::Callee;
 use crate::keyed_semaphore::KeyedSemaphore;
 use crate::stream::of_flow;
-use crate::telemetry::FlowError;
+use crate::telemetry::{EndpointLabels, FlowError};
 
 /// Reasons that an error lists: those of the attempts that failed first.
 const REASONS_MAX: usize = 4;
@@ -118,6 +119,18 @@ pub(crate) struct BackendConnection {
     pub(crate) is_nested: bool,
     /// How many attempts were made.
     pub(crate) attempts: usize,
+}
+
+impl BackendConnection {
+    /// The connection as the telemetry of a sidecar names it. `own` is the cluster of this process.
+    pub(crate) fn labels(&self, own: &ClusterId) -> EndpointLabels {
+        let mut labels = self.attempt.labels(own);
+        // Only mTLS from pod to pod turns a flow into a connection.
+        if self.attempt.cluster().is_some() && matches!(self.backend, Backend::Connection(..)) {
+            labels.security = Security::Mtls;
+        }
+        labels
+    }
 }
 
 impl Upstream {
@@ -212,7 +225,7 @@ async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<BackendConnect
     Err(reasons)
 }
 
-fn link(links: &Links, cluster: &tombolo_clusterset::ClusterId) -> Link {
+fn link(links: &Links, cluster: &ClusterId) -> Link {
     links.get(cluster).copied().unwrap_or_default()
 }
 

@@ -25,10 +25,12 @@ use crate::codec::h1::head::{Search, take_response};
 use crate::codec::message::REASON_HEADER;
 use crate::stream::rewound;
 
-/// Asks the gateway to begin TLS. The value is the protocol within it, as in ALPN.
+/// Asks the gateway to refuse the call unless it begins TLS. Without this header, it begins TLS if its own rules say so.
 pub(crate) const TLS_HEADER: &str = "x-tombolo-begin-tls";
 
-/// The values of that header.
+/// Says what the connection will carry, if that is known: [`TLS`] or one of [`VERSIONS`].
+pub(crate) const CONTENT_HEADER: &str = "x-tombolo-content";
+pub(crate) const TLS: &str = "tls";
 pub(crate) const VERSIONS: [(Version, &str); 2] = [(Version::Http1, "http/1.1"), (Version::Http2, "h2")];
 
 /// Time limit for the answer. The gateway needs at most 8 s for the name and 10 s for the connection.
@@ -43,6 +45,9 @@ pub(super) enum GatewayError {
     /// It would not. Its other pods decide alike.
     #[error("the egress gateway refused the call: {0}")]
     Refusal(String),
+    /// Its rate limit is reached.
+    #[error("the egress gateway refused the call: {0}")]
+    Limit(String),
     #[error("the egress gateway gave no connection: {0}")]
     Failure(#[from] io::Error),
 }
@@ -53,10 +58,11 @@ impl Upstream {
         &self,
         gateway: &GatewayName,
         authority: String,
+        is_tls: bool,
     ) -> Result<Vec<Attempt>, NoRoute> {
         let mut pods = self.await_gateway(gateway).await?;
         pods.shuffle(&mut self.process.rng());
-        let peer = peer(gateway, authority, Some(Peer::Anyone))?;
+        let peer = peer(gateway, authority, Some(Peer::Anyone), is_tls)?;
         let attempt = |address| Attempt::Endpoint {
             address,
             peer: peer.clone(),
@@ -83,8 +89,13 @@ impl Upstream {
     }
 }
 
-/// `server` is that of [`EgressTarget`].
-pub(super) fn peer(gateway: &GatewayName, authority: String, server: Option<Peer>) -> Result<Peer, NoRoute> {
+/// `server` is that of [`EgressTarget`]. `is_tls`: the application speaks TLS.
+pub(super) fn peer(
+    gateway: &GatewayName,
+    authority: String,
+    server: Option<Peer>,
+    is_tls: bool,
+) -> Result<Peer, NoRoute> {
     let service = gateway.service();
     let namespace = service
         .ok_or_else(|| NoRoute::NoEgressGateway(gateway.to_string()))?
@@ -92,6 +103,7 @@ pub(super) fn peer(gateway: &GatewayName, authority: String, server: Option<Peer
     Ok(Peer::Gateway(Arc::new(EgressTarget {
         namespace,
         authority,
+        is_tls: is_tls || server.as_ref().is_some_and(|server| *server != Peer::Anyone),
         server,
     })))
 }
@@ -132,18 +144,16 @@ async fn ask(
     target: &EgressTarget,
     version: Option<Version>,
 ) -> Result<Stream, GatewayError> {
-    let EgressTarget {
-        authority, server, ..
-    } = target;
-    let (_, protocol) = VERSIONS
-        .into_iter()
-        .find(|(own, _)| Some(*own) == version)
-        .unwrap_or(VERSIONS[0]);
-    let tls = match server {
-        None => format!("{TLS_HEADER}: {protocol}\r\n"),
-        Some(_) => String::new(),
-    };
-    let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{tls}\r\n");
+    let authority = &target.authority;
+    let mut request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n");
+    let http = VERSIONS.into_iter().find(|(own, _)| Some(*own) == version);
+    if let Some(content) = target.is_tls.then_some(TLS).or(http.map(|(_, name)| name)) {
+        request.extend([CONTENT_HEADER, ": ", content, "\r\n"]);
+    }
+    if target.server.is_none() {
+        request.extend([TLS_HEADER, ": required\r\n"]);
+    }
+    request.push_str("\r\n");
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
     let (mut input, mut search) = (BytesMut::new(), Search::default());
@@ -162,6 +172,7 @@ async fn ask(
     match head.status {
         // A server that speaks first may have done so already.
         200 => Ok(rewound(input, stream)),
+        429 => Err(GatewayError::Limit(reason())),
         400..500 => Err(GatewayError::Refusal(reason())),
         _ => Err(io::Error::other(reason()).into()),
     }

@@ -78,7 +78,7 @@ impl Upstream {
         let found = compiled
             .policies
             .externals()
-            .find(id.service.name.as_str(), id.port);
+            .find_any(id.service.name.as_str(), id.port);
         let (entry, service) = found.ok_or_else(|| NoRoute::UnknownHost(id.service.name.to_string()))?;
         // A gateway connects only to addresses that the entry lists.
         let is_listed = |to: &SocketAddr| entry.addresses.iter().any(|network| network.contains(&to.ip()));
@@ -111,7 +111,7 @@ impl Upstream {
                     Some(ip) => SocketAddr::new(ip, id.port).to_string(),
                     None => format!("{}:{}", key.host, id.port),
                 };
-                egress_gateway::peer(gateway, authority, server)?
+                egress_gateway::peer(gateway, authority, server, false)?
             }
             // The settings refuse the requests of a Secret without a gateway. TLS stays required nevertheless.
             (None, server) => server.unwrap_or_else(|| Peer::Host(key.host.as_str().into())),

@@ -50,7 +50,7 @@ impl Route {
 /// An endpoint, and the path to it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attempt {
-    /// Connect to an address in this cluster or outside the clusterset.
+    /// Connect to an address, without a tunnel.
     Endpoint {
         /// The address.
         address: SocketAddr,
@@ -80,6 +80,8 @@ pub enum Peer {
     Anyone,
     /// A workload of this cluster and namespace, over mTLS.
     Workload(Namespace),
+    /// A workload of another cluster on this network, over mTLS.
+    Remote(ClusterId, Namespace),
     /// A host outside the clusterset, over TLS.
     Host(Arc<str>),
     /// The same, with an authority, a client certificate or names of the user.
@@ -99,6 +101,8 @@ pub struct EgressTarget {
     pub(crate) authority: String,
     /// The identity that the server must prove to this process. None: the gateway begins TLS.
     pub(crate) server: Option<Peer>,
+    /// Whether the gateway gets TLS, from this process or from the application.
+    pub(crate) is_tls: bool,
 }
 
 impl Attempt {
@@ -123,7 +127,7 @@ impl Attempt {
     pub(crate) fn security(&self) -> Security {
         match self {
             Self::Endpoint {
-                peer: Peer::Workload(_),
+                peer: Peer::Workload(_) | Peer::Remote(..),
                 ..
             } => Security::Mtls,
             Self::Endpoint { .. } | Self::Application { .. } => Security::Plain,
@@ -133,8 +137,16 @@ impl Attempt {
 
     /// The attempt as telemetry names it. `own` is the cluster of this process.
     pub(crate) fn labels(&self, own: &ClusterId) -> EndpointLabels {
+        let cluster = match self {
+            Self::Endpoint {
+                peer: Peer::Remote(cluster, _),
+                ..
+            }
+            | Self::Cluster { cluster, .. } => cluster,
+            Self::Endpoint { .. } | Self::Application { .. } => own,
+        };
         EndpointLabels {
-            cluster: self.cluster().unwrap_or(own).clone(),
+            cluster: cluster.clone(),
             address: self.address(),
             security: self.security(),
             version: None,

@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 use tombolo_clusterset::Namespace;
 
 use crate::egress::GatewayName;
+use crate::external::is_host;
 use crate::finding::Findings;
 use crate::kinds::{self, destination_rule};
 use crate::object::{Kind, Object};
+use crate::policies::Settings;
 
 /// The group of Gateway API.
 pub const GATEWAY_API: &str = "gateway.networking.k8s.io";
@@ -137,13 +139,17 @@ impl Document {
         names_gateway.then(|| Self::of_object(object, json!({ "spec": object.spec }).to_string()))
     }
 
-    /// The document of a ServiceEntry that names a gateway, or of a DestinationRule that names a Secret. None for other objects.
+    /// The document of a ServiceEntry that names a gateway, or of a DestinationRule that names an outside host or a Secret. None for
+    /// other objects.
     #[must_use]
     pub fn of_egress(object: &Object) -> Option<Self> {
         let is_needed = match object.name.kind {
             Kind::ServiceEntry => GatewayName::of(object).is_some(),
-            Kind::DestinationRule => destination_rule::settings(object, &mut Findings::default())
-                .is_some_and(|rule| rule.credentials().next().is_some()),
+            Kind::DestinationRule => {
+                let names_secret = |rule: Settings| rule.credentials().next().is_some();
+                object.spec["host"].as_str().is_some_and(is_host)
+                    || destination_rule::settings(object, &mut Findings::default()).is_some_and(names_secret)
+            }
             _ => false,
         };
         is_needed.then(|| Self::of_object(object, object.encode()))

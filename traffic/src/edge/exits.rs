@@ -11,10 +11,12 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 use crate::egress::{ListedPort, Listings, host_name};
 use crate::external::Address;
 use crate::finding::Findings;
+use crate::hosts::external_name;
+use crate::keys::KeyPair;
 use crate::kinds::service_entry::{self, Entry};
 use crate::model::{Credential, HostKeys, HostTrust};
-use crate::object::Object;
-use crate::policies::Policies;
+use crate::object::{Object, ObjectName};
+use crate::policies::{Policies, Settings};
 
 /// Metadata servers outside the link-local ranges: those of Azure, Alibaba Cloud, AWS and Google Cloud.
 const METADATA_SERVERS: [IpAddr; 4] = [
@@ -24,13 +26,24 @@ const METADATA_SERVERS: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// The ServiceEntries of one gateway, and their DestinationRules with Secrets.
+/// The ServiceEntries of one gateway, and the DestinationRules of their hosts.
 #[derive(Debug, Default)]
 pub struct Exits {
     /// The oldest comes first.
     entries: Vec<(Arc<Object>, Entry)>,
-    rules: Vec<Arc<Object>>,
+    rules: Vec<(Arc<Object>, Settings)>,
     keys: BTreeMap<(Namespace, Credential), Result<HostKeys, String>>,
+}
+
+/// What a sidecar says about the bytes that it will send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Payload {
+    /// They are plain, or unknown. The rules of the gateway decide about TLS.
+    Plain,
+    /// They are plain, and must not leave without TLS.
+    NeedsTls,
+    /// They are TLS already.
+    Tls,
 }
 
 /// The way of one connection.
@@ -41,9 +54,11 @@ pub struct Exit {
     /// The servers to try.
     pub servers: Vec<(Address, u16)>,
     /// The name of the server and the certificates, if the gateway begins TLS.
-    pub tls: Option<(Arc<str>, Arc<HostTrust>)>,
+    pub tls: Option<ServerTrust>,
     listed: ListedPort,
 }
+
+type ServerTrust = (Arc<str>, Arc<HostTrust>);
 
 impl Exits {
     pub(super) fn add_entry(&mut self, object: Arc<Object>) {
@@ -51,8 +66,8 @@ impl Exits {
         self.entries.extend(entry.map(|entry| (object, entry)));
     }
 
-    pub(super) fn add_rule(&mut self, rule: Arc<Object>) {
-        self.rules.push(rule);
+    pub(super) fn add_rule(&mut self, rule: Arc<Object>, settings: Settings) {
+        self.rules.push((rule, settings));
     }
 
     pub(super) fn add_keys(&mut self, name: (Namespace, Credential), keys: Result<HostKeys, String>) {
@@ -60,15 +75,19 @@ impl Exits {
     }
 
     /// Whether `rule` is for a host of an entry in its namespace.
-    pub(super) fn are_concerned_by(&self, rule: &Object) -> bool {
-        let namespace = &rule.name.namespace;
-        let own = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.namespace == *namespace);
-        let objects = own.map(|(object, _)| &**object).chain([rule]);
-        let policies = Policies::new(objects, namespace.clone());
-        policies.credentials_without_gateway().next().is_none()
+    pub(super) fn are_concerned_by(&self, rule: &Object, settings: &Settings) -> bool {
+        let mut ports = self.entries.iter().flat_map(|(_, entry)| &entry.listed);
+        ports.any(|port| settings.concern(&rule.name, port))
+    }
+
+    /// The client certificates, each with its Secret.
+    pub(super) fn certificates(&self) -> impl Iterator<Item = (String, &KeyPair)> {
+        self.keys.iter().filter_map(|((namespace, credential), keys)| {
+            Some((
+                format!("{namespace}/{}", credential.secret),
+                keys.as_ref().ok()?.client.as_ref()?,
+            ))
+        })
     }
 
     /// The way for a workload of the namespace `caller` to `host`, which is a name or an IP address.
@@ -79,7 +98,7 @@ impl Exits {
         &self,
         caller: &Namespace,
         (host, port): (&str, u16),
-        begins_tls: bool,
+        payload: Payload,
     ) -> Result<Exit, String> {
         let visible = self
             .entries
@@ -89,13 +108,19 @@ impl Exits {
         let ports = own.iter().chain(&others).flat_map(|(_, entry)| &entry.listed);
         let listings: Listings = ports.filter(|listed| listed.number == port).cloned().collect();
         let by_address = || {
-            let ip: IpAddr = host.parse().ok().filter(|_| !begins_tls)?;
+            let ip: IpAddr = host.parse().ok()?;
             let listed = listings.of_address(SocketAddr::new(ip, port))?;
             Some((listed, listed.hosts.first()?, Address::Ip(ip)))
         };
         let by_name = || {
             let name = host_name(host)?;
-            let listed = listings.of_host(&name, port, begins_tls.then_some(EgressProtocol::Http))?;
+            let protocol = if payload == Payload::Tls {
+                EgressProtocol::Tls
+            } else {
+                EgressProtocol::Http
+            };
+            let listed = (listings.of_host(&name, port, Some(protocol)))
+                .or_else(|| listings.of_host(&name, port, None))?;
             Some((
                 listed,
                 listed.pattern(&name)?.1,
@@ -106,52 +131,94 @@ impl Exits {
             let host = host.escape_debug();
             format!("no ServiceEntry of this gateway has {host} with port {port} for the namespace {caller}; see `tombolo get gateways`")
         })?;
+        let name = match &called {
+            Address::Name(name) => name,
+            Address::Ip(_) => pattern.as_str(),
+        };
+        let tls = match payload {
+            Payload::Tls => None,
+            Payload::Plain | Payload::NeedsTls => self.tls(caller, listed, name, payload)?,
+        };
         Ok(Exit {
             service: ServiceKey::new(listed.object.namespace.clone(), pattern.clone()),
             servers: listed.servers(called),
-            tls: begins_tls.then(|| self.tls(caller, listed, host)).transpose()?,
+            tls,
             listed: listed.clone(),
         })
     }
 
-    /// Only rules in the namespace of the entry count. Otherwise any team could use the certificate of another one.
+    /// Only rules in the namespace of the entry count. Otherwise any team could use the certificate of another one, or turn TLS off.
     fn tls(
         &self,
         caller: &Namespace,
         listed: &ListedPort,
         host: &str,
-    ) -> Result<(Arc<str>, Arc<HostTrust>), String> {
+        payload: Payload,
+    ) -> Result<Option<ServerTrust>, String> {
         let (namespace, port) = (&listed.object.namespace, listed.number);
         let missing = || {
             format!(
                 "no DestinationRule in {namespace} gives the namespace {caller} a `credentialName` for {host} with port {port}"
             )
         };
-        let entry = self
-            .entries
+        let plain = || {
+            if payload == Payload::NeedsTls {
+                Err(missing())
+            } else {
+                Ok(None)
+            }
+        };
+        let service = ServiceKey::new(namespace.clone(), external_name(host).ok_or_else(missing)?);
+        let rules = self
+            .rules
             .iter()
-            .map(|(object, _)| object)
-            .filter(|object| object.name == listed.object);
-        let rules = self.rules.iter().filter(|rule| rule.name.namespace == *namespace);
-        let policies = Policies::new(entry.chain(rules).map(AsRef::as_ref), caller.clone());
-        let (_, service) = policies.externals().find(host, port).ok_or_else(missing)?;
-        let policy = policies.settings(&service, port).policy;
+            .filter(|(rule, _)| rule.name.namespace == *namespace);
+        if !rules
+            .clone()
+            .any(|(_, settings)| settings.has_credential(&service, port))
+        {
+            return plain();
+        }
+        let entries = self.entries.iter().map(|(object, _)| object);
+        let objects = entries
+            .filter(|object| object.name == listed.object)
+            .chain(rules.map(|(rule, _)| rule));
+        let policy = Policies::new(objects.map(AsRef::as_ref), caller.clone())
+            .settings(&service, port)
+            .policy;
         if let Some(reason) = &policy.refusal {
             return Err(reason.to_string());
         }
-        let tls = policy.tls.as_ref().ok_or_else(missing)?;
-        let name = (namespace.clone(), tls.credential.clone().ok_or_else(missing)?);
+        let Some((tls, credential)) = policy
+            .tls
+            .as_ref()
+            .and_then(|tls| Some((tls, tls.credential.clone()?)))
+        else {
+            // The Secret is for other callers. This one passes only if a rule of its own says so.
+            return if policy.objects.is_empty() {
+                Err(missing())
+            } else {
+                plain()
+            };
+        };
+        let name = (namespace.clone(), credential);
         let trust = HostTrust {
             keys: self.keys.get(&name).ok_or_else(missing)?.clone()?,
             names: Arc::clone(&tls.trust.names),
             ..HostTrust::default()
         };
         let name = tls.name.clone().unwrap_or_else(|| service.name.as_str().into());
-        Ok((name, Arc::new(trust)))
+        Ok(Some((name, Arc::new(trust))))
     }
 }
 
 impl Exit {
+    /// The ServiceEntry.
+    #[must_use]
+    pub fn entry(&self) -> &ObjectName {
+        &self.listed.object
+    }
+
     /// Whether the gateway may connect to `ip`. The owner of a name chooses its addresses. So an address of the gateway's own host, link or
     /// cluster needs an entry that names exactly this address.
     #[must_use]

@@ -84,21 +84,22 @@ impl GatewayReport {
             name: gateway.name.name.to_string(),
             listeners: listeners.collect(),
             problems: gateway.problems.clone(),
-            warnings: gateway
-                .listeners
-                .iter()
-                .filter_map(|one| expired(one, now))
-                .collect(),
+            warnings: expired(gateway, now).collect(),
         }
     }
 }
 
-fn expired(listener: &Listener, now: SystemTime) -> Option<String> {
-    let first = listener.tls.keys.iter().filter_map(|pair| pair.expires).min()?;
-    (SystemTime::from(first) < now).then(|| {
-        format!(
-            "the listener {} has a certificate that expired at {first}",
-            listener.name
-        )
+/// A sentence for each listener and each client certificate that has expired.
+fn expired(gateway: &Gateway, now: SystemTime) -> impl Iterator<Item = String> {
+    let of_listeners = gateway.listeners.iter().map(|listener| {
+        let first = listener.tls.keys.iter().filter_map(|pair| pair.expires).min();
+        (format!("the listener {}", listener.name), first)
+    });
+    let of_clients = gateway.exits.iter().flat_map(|exits| exits.certificates());
+    let all =
+        of_listeners.chain(of_clients.map(|(secret, pair)| (format!("the Secret {secret}"), pair.expires)));
+    all.filter_map(move |(owner, end)| {
+        let end = end.filter(|end| SystemTime::from(*end) < now)?;
+        Some(format!("{owner} has a certificate that expired at {end}"))
     })
 }

@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
 use super::document::Document;
 use super::references::{Reference, References};
@@ -29,6 +30,14 @@ impl KeyPair {
         let key = PrivateKeyDer::from_pem_slice(&entry(secret, "tls.key")?)
             .map_err(|_| format!("tls.key of {name} is not a private key in PEM without a password"))?;
         let first = chain.first().and_then(|first| parse_x509_certificate(first).ok());
+        if first
+            .as_ref()
+            .is_some_and(|(_, first)| first.version() != X509Version::V3)
+        {
+            return Err(format!(
+                "tls.crt of {name} has an X.509 version before 3; issue it again with an extension such as subjectAltName"
+            ));
+        }
         let expires =
             first.and_then(|(_, first)| Timestamp::from_second(first.validity().not_after.timestamp()).ok());
         let certified = CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| {

@@ -7,6 +7,7 @@ use serde_json::Value;
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 use crate::edge::{EGRESS_CLASS, short_name};
+use crate::finding::Findings;
 use crate::object::Object;
 
 /// The label of a ServiceEntry that names its gateway: `NAME` or `NAME.NAMESPACE`.
@@ -40,6 +41,24 @@ impl GatewayName {
         let is_off = matches!(name.as_str(), "" | "none") && namespace.is_none();
         let namespace = namespace.as_deref().unwrap_or(own.as_str());
         (!is_off).then(|| Self(format!("{namespace}/{name}").into()))
+    }
+
+    /// Warns of `labels` that name no gateway, but probably were meant to.
+    pub(crate) fn check_labels(labels: &Value, findings: &mut Findings) {
+        for (label, value) in labels.as_object().into_iter().flatten() {
+            let letters = label.to_ascii_lowercase().replace(['-', '_'], "");
+            let text = match label.as_str() {
+                GATEWAY_LABEL | WAYPOINT_LABEL if value != "" => continue,
+                GATEWAY_LABEL | WAYPOINT_LABEL => {
+                    "is empty, so the calls are direct; name a Gateway".to_owned()
+                }
+                _ if label.starts_with("tombolo.io/") || letters.ends_with("egressgateway") => {
+                    format!("is not known, so the calls are direct; did you mean `{GATEWAY_LABEL}`?")
+                }
+                _ => continue,
+            };
+            findings.warning(&format!("metadata.labels.{}", label.escape_debug()), text);
+        }
     }
 
     /// The gateway of a ServiceEntry that was read.

@@ -401,6 +401,9 @@ fn workload(value: &Value) -> Result<WorkloadMatch, String> {
         WorkloadMatch { foreign: Some(_), .. } if ["cluster", "namespace", "serviceAccount"].into_iter().any(|field| text(field).is_some()) => {
             Err("has a `spiffeId` of another trust domain beside a workload of the clusterset; give each its own entry".to_owned())
         }
+        WorkloadMatch { cluster: None, namespace: None, service_account: None, accepts_address: true, .. } => {
+            Err("has only `proof`; add the `cluster` or the `namespace` of the callers".to_owned())
+        }
         WorkloadMatch {
             cluster: None,
             namespace: None,

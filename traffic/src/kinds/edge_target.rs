@@ -13,7 +13,7 @@ use crate::object::{Kind, Object, ObjectName};
 pub enum EdgeTarget {
     /// All calls to a Gateway.
     Gateway(ServiceKey),
-    /// The requests that a route gets from any Gateway.
+    /// The requests that a route gets from any Gateway, or the calls to a ServiceEntry at its egress gateway.
     Route(ObjectName),
     /// All Gateways and routes of a namespace. A policy with a mistake may mean any of them.
     Namespace(Namespace),

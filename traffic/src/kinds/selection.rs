@@ -6,8 +6,10 @@ use serde::Deserialize;
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 use super::access::{everything, is_root};
+use super::edge_target::EdgeTarget;
 use crate::finding::Findings;
 use crate::mtls::Covers;
+use crate::object::{Kind, ObjectName};
 use crate::schema::{Field, Shape, applied};
 
 /// The label by which policies select the edge of one Gateway (GEP-1762).
@@ -107,6 +109,18 @@ impl Target {
                 findings.warning(PATH, text);
                 let labels = [(GATEWAY_LABEL.to_owned(), self.name.clone())];
                 Some(Covers::Pods(Some(namespace.clone()), labels.into(), None))
+            }
+            ("networking.istio.io", "ServiceEntry") => {
+                let text = format!(
+                    "has no effect for the ServiceEntry {}, unless it names an egress gateway",
+                    self.name
+                );
+                findings.warning(PATH, text);
+                Some(Covers::Edge(EdgeTarget::Route(ObjectName {
+                    kind: Kind::ServiceEntry,
+                    namespace: namespace.clone(),
+                    name: self.name.as_str().into(),
+                })))
             }
             (
                 "gateway.networking.k8s.io" | "networking.istio.io",

@@ -99,6 +99,8 @@ pub(crate) struct Entry {
     pub(crate) listed: Vec<ListedPort>,
     /// Each host with each port that carries HTTP requests.
     pub(crate) ports: Vec<ExternalPort>,
+    /// Each host with each other port.
+    pub(crate) other_ports: Vec<ExternalPort>,
     /// Addresses that mean the first host.
     pub(crate) addresses: Arc<[IpNet]>,
     pub(crate) callers: Callers,
@@ -159,7 +161,7 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         );
         findings.unmet("metadata.labels", text);
     }
-    let (mut ports, mut listed) = (Vec::new(), Vec::new());
+    let (mut ports, mut other_ports, mut listed) = (Vec::new(), Vec::new(), Vec::new());
     for (at, port) in spec.ports.iter().enumerate() {
         if !port.is_tcp(&format!("spec.ports[{at}]"), findings) {
             continue;
@@ -182,10 +184,11 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             protocol,
             endpoints: Arc::clone(&endpoints),
         });
-        if protocol.is_some_and(|protocol| protocol != EgressProtocol::Http) {
-            continue;
-        }
-        ports.extend(hosts.iter().map(|host| ExternalPort {
+        let list = match protocol {
+            None | Some(EgressProtocol::Http) => &mut ports,
+            Some(EgressProtocol::Tls | EgressProtocol::Tcp) => &mut other_ports,
+        };
+        list.extend(hosts.iter().map(|host| ExternalPort {
             object: object.name.clone(),
             service: ServiceKey::new(object.name.namespace.clone(), host.clone()),
             port: port.number,
@@ -200,6 +203,7 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         namespace: object.name.namespace.clone(),
         listed,
         ports,
+        other_ports,
         addresses,
         callers: Callers::exported_to(&spec.export_to, &object.name.namespace, findings),
     })

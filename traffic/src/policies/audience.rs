@@ -11,6 +11,7 @@ use crate::finding::Findings;
 use crate::hosts::Host;
 use crate::kinds::access::is_root;
 use crate::kinds::service_entry;
+use crate::mtls::Covers;
 use crate::object::{Kind, Object, ObjectName, PROBLEMS_ANNOTATION};
 
 /// The sidecars that need an object.
@@ -51,10 +52,15 @@ impl Policies {
         // A Gateway enforces the policies of the routes of any namespace.
         let may_concern_edge =
             |object: &&Object| object.is_for_edge() || object.annotations.contains_key(PROBLEMS_ANNOTATION);
+        let of_entries = self
+            .access
+            .iter()
+            .filter(|(_, policy)| policy.covers.iter().any(|one| matches!(one, Covers::Edge(_))));
         let of_edge: BTreeSet<&ObjectName> = objects
             .iter()
             .filter(may_concern_edge)
             .map(|one| &one.name)
+            .chain(of_entries.map(|(origin, _)| &origin.name))
             .collect();
         let local = local.filter(|origin| !of_edge.contains(&origin.name));
         let local = local.map(|origin| {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tombolo_clusterset::ServiceKey;
 
 use super::{Conflict, Origin, Policies, conflicts};
+use crate::egress::ListedPort;
 use crate::hosts::Host;
 use crate::kinds::access::is_root;
 use crate::kinds::callers::Callers;
@@ -108,7 +109,7 @@ impl Policies {
         }
         // As in Istio, the names of the rule replace those of the entry.
         if let Some(tls) = policy.tls.as_mut().filter(|tls| tls.trust.names.is_empty())
-            && let Some((entry, _)) = self.externals.find(service.name.as_str(), port)
+            && let Some((entry, _)) = self.externals.find_any(service.name.as_str(), port)
         {
             Arc::make_mut(&mut tls.trust).names = Arc::clone(&entry.subject_alt_names);
         }
@@ -138,29 +139,6 @@ impl Policies {
                     && callers.are_in(&self.caller)
                     && subsets.iter().any(|rule| *rule.name == *name)
             })
-    }
-
-    /// The rules of the callers' namespace that name a Secret, but no host of an entry with a gateway.
-    pub(crate) fn credentials_without_gateway(&self) -> impl Iterator<Item = &ObjectName> {
-        let own = self
-            .settings
-            .iter()
-            .filter(|(origin, _)| origin.name.namespace == self.caller);
-        let unusable = own.filter(|(_, rule)| {
-            let mut ports = self.externals.ports();
-            rule.credentials().next().is_some()
-                && !ports.any(|port| {
-                    // A rule can name one host of an entry for a whole domain.
-                    let is_below = |host: &Host| {
-                        matches!(host, Host::External(name) if self.externals.find(name.as_str(), port.port).is_some_and(|(found, _)| found == port))
-                    };
-                    let mut hosts = rule.hosts.iter();
-                    port.gateway.is_some()
-                        && port.object.namespace == self.caller
-                        && hosts.any(|host| host.covers(&port.service).is_some() || is_below(host))
-                })
-        });
-        unusable.map(|(origin, _)| &origin.name)
     }
 
     fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = Candidate<'_>> {
@@ -200,7 +178,7 @@ impl Policies {
             let text = "names files, which only a rule of the caller's namespace or of the whole mesh may do";
             return Some(format!("{} {text}", origin.name).into());
         }
-        let (entry, _) = self.externals.find(host, port)?;
+        let (entry, _) = self.externals.find_any(host, port)?;
         if tls.credential.is_some() && (entry.gateway.is_none() || entry.object.namespace != *namespace) {
             return Some(format!("{} {CREDENTIAL_NEEDS_GATEWAY}", origin.name).into());
         }
@@ -221,6 +199,28 @@ impl Settings {
     pub(crate) fn credentials(&self) -> impl Iterator<Item = &Credential> {
         let policies = self.ports.values().chain([&self.policy]);
         policies.filter_map(|policy| policy.tls.as_ref()?.credential.as_ref())
+    }
+
+    /// Whether the object is for a host of `listed`, which must be in its own namespace.
+    pub(crate) fn concern(&self, origin: &ObjectName, listed: &ListedPort) -> bool {
+        let namespace = &listed.object.namespace;
+        let is_meant = |host: &Host| {
+            let mut services = listed
+                .hosts
+                .iter()
+                .map(|name| ServiceKey::new(namespace.clone(), name.clone()));
+            // A rule can name one host of an entry for a whole domain.
+            services.any(|service| host.covers(&service).is_some())
+                || matches!(host, Host::External(name) if listed.pattern(name).is_some())
+        };
+        origin.namespace == *namespace && self.hosts.iter().any(is_meant)
+    }
+
+    /// Whether the object names a Secret for `port` of `service`, for any callers.
+    pub(crate) fn has_credential(&self, service: &ServiceKey, port: u16) -> bool {
+        let tls = self.ports.get(&port).unwrap_or(&self.policy).tls.as_ref();
+        tls.is_some_and(|tls| tls.credential.is_some())
+            && self.hosts.iter().any(|host| host.covers(service).is_some())
     }
 
     /// Whether the object sets more than subsets.

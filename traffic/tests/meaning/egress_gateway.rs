@@ -1,7 +1,8 @@
 //! Which ServiceEntries and Secrets an egress gateway uses, and for whom.
 
 use serde_json::{Value, json};
-use tombolo_traffic::edge::{Document, Exit, Gateway, gateways, strays};
+use tombolo_traffic::edge::report::GatewayReport;
+use tombolo_traffic::edge::{Document, Exit, Gateway, Payload, gateways, strays};
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Kind, Object, Policies};
 
@@ -62,8 +63,28 @@ fn open_gateway(others: Vec<Document>) -> Gateway {
 }
 
 fn find(gateway: &Gateway, caller: &str, host: &str, begins_tls: bool) -> Result<Exit, String> {
+    let payload = if begins_tls {
+        Payload::NeedsTls
+    } else {
+        Payload::Plain
+    };
+    find_for(gateway, caller, host, payload)
+}
+
+fn find_for(gateway: &Gateway, caller: &str, host: &str, payload: Payload) -> Result<Exit, String> {
     let exits = gateway.exits.as_ref().expect("an egress gateway");
-    exits.find(&caller.parse().expect("a namespace"), (host, 80), begins_tls)
+    exits.find(&caller.parse().expect("a namespace"), (host, 80), payload)
+}
+
+fn findings(objects: &[(Kind, Value)]) -> Vec<String> {
+    let read = |(kind, value): &(Kind, Value)| Object::read(*kind, value.clone()).expect("an object");
+    let (objects, own): (Vec<_>, Vec<_>) = objects.iter().map(read).unzip();
+    let own = own
+        .iter()
+        .flat_map(|findings| findings.all().iter().map(ToString::to_string));
+    let together = review(&objects).into_iter();
+    own.chain(together.map(|(name, finding)| format!("{name} {}", finding.sentence())))
+        .collect()
 }
 
 #[test]
@@ -238,4 +259,124 @@ fn a_secret_without_a_gateway_fails_the_requests_and_is_reported() {
             "{name} {labels}"
         );
     }
+}
+
+#[test]
+fn plain_bytes_get_tls_or_a_refusal_whatever_the_sidecar_knows() {
+    const SELECTOR: &str = "workloadSelector: {matchLabels: {app: web}}";
+    let with = |spec: &str| value("infra/b", "{}", &format!("spec: {spec}"));
+    let for_domain =
+        || with("{host: '*.bank.example', trafficPolicy: {tls: {mode: MUTUAL, credentialName: client}}}");
+    let without_tls = |more| value("infra/c", "{}", &format!("spec: {{host: {HOST}, {more}}}"));
+    let table = [
+        (vec![], Some(false)),
+        (vec![rule("infra/a", "")], Some(true)),
+        (vec![for_domain()], Some(true)),
+        (
+            vec![
+                rule("infra/a", ""),
+                value("web/a", "{}", &format!("spec: {{host: {HOST}}}")),
+            ],
+            Some(true),
+        ),
+        (vec![rule("infra/a", "exportTo: ['.']")], None),
+        (vec![rule("infra/a", SELECTOR)], None),
+        // The owner of the entry makes exceptions.
+        (vec![for_domain(), without_tls("")], Some(false)),
+        (
+            vec![
+                rule("infra/a", "exportTo: [shop]"),
+                without_tls("exportTo: [web]"),
+            ],
+            Some(false),
+        ),
+    ];
+    for (rules, has_tls) in table {
+        for protocol in ["HTTP", "TCP", "TLS"] {
+            let mut entry = entry("infra/a", OURS, "exportTo: [web]");
+            entry["spec"]["ports"][0]["protocol"] = protocol.into();
+            let all = rules.iter().map(|rule| istio("DestinationRule", rule.clone()));
+            let gateway = open_gateway(
+                all.chain([istio("ServiceEntry", entry), secret("infra")])
+                    .collect(),
+            );
+            let begins_tls = |payload| {
+                find_for(&gateway, "web", HOST, payload)
+                    .ok()
+                    .map(|exit| exit.tls.is_some())
+            };
+            assert_eq!(begins_tls(Payload::Plain), has_tls, "{protocol} {rules:?}");
+            assert_eq!(
+                begins_tls(Payload::NeedsTls),
+                has_tls.filter(|has| *has),
+                "{protocol} {rules:?}"
+            );
+            assert_eq!(begins_tls(Payload::Tls), Some(false), "{protocol} {rules:?}");
+        }
+    }
+}
+
+#[test]
+fn what_avoids_the_gateway_or_its_tls_is_reported() {
+    let ours = || (Kind::ServiceEntry, entry("infra/a", OURS, "exportTo: [web]"));
+    let other = |labels, more| (Kind::ServiceEntry, entry("third/b", labels, more));
+    let mut without_mode = rule("infra/a", "");
+    without_mode["spec"]["trafficPolicy"]["tls"] = json!({ "credentialName": "client" });
+    let table = [
+        ((Kind::DestinationRule, rule("infra/a", "")), None),
+        (
+            (Kind::DestinationRule, without_mode),
+            Some("credentialName needs a `mode`"),
+        ),
+        (
+            (
+                Kind::DestinationRule,
+                rule("infra/a", "workloadSelector: {matchLabels: {app: web}}"),
+            ),
+            Some("which an egress gateway cannot check"),
+        ),
+        (
+            other("{}", ""),
+            Some("third/b can let calls to *.bank.example avoid the egress gateway of ServiceEntry/infra/a"),
+        ),
+        (other("{}", "exportTo: ['.']"), None),
+        (other(OURS, ""), None),
+        (
+            other("{tombolo.io/egress-gateway: ''}", "exportTo: ['.']"),
+            Some("is empty, so the calls are direct"),
+        ),
+        (
+            other("{tombolo.io/egress-gatway: exit}", "exportTo: ['.']"),
+            Some("did you mean"),
+        ),
+        (
+            other("{tombolo.dev/EgressGateway: exit}", "exportTo: ['.']"),
+            Some("did you mean"),
+        ),
+    ];
+    for (object, expected) in table {
+        let found = findings(&[ours(), object]);
+        let is_expected = found.len() == usize::from(expected.is_some())
+            && found.iter().zip(expected).all(|(one, part)| one.contains(part));
+        assert!(is_expected, "{expected:?}: {found:?}");
+    }
+}
+
+#[test]
+fn an_expired_client_certificate_is_reported() {
+    let documents = vec![
+        istio("ServiceEntry", entry("infra/a", OURS, "")),
+        istio("DestinationRule", rule("infra/a", "")),
+        secret("infra"),
+    ];
+    let gateway = open_gateway(documents);
+    let warnings = |year: &str| {
+        let now: jiff::Timestamp = format!("{year}-01-01T00:00:00Z").parse().unwrap();
+        GatewayReport::new(&gateway, now.into(), |_| (None, None)).warnings
+    };
+    assert_eq!(warnings("2030"), [""; 0]);
+    assert_eq!(
+        warnings("5000"),
+        ["the Secret infra/client has a certificate that expired at 4096-01-01T00:00:00Z"]
+    );
 }

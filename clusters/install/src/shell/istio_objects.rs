@@ -37,7 +37,7 @@ pub async fn list(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<Ve
                 "apiVersion": resource.api_version, "kind": resource.kind, "spec": object.data["spec"],
                 "metadata": {
                     "name": metadata.name, "namespace": metadata.namespace, "annotations": metadata.annotations,
-                    "creationTimestamp": metadata.creation_timestamp,
+                    "labels": metadata.labels, "creationTimestamp": metadata.creation_timestamp,
                 },
             }))
         };

@@ -220,6 +220,7 @@ async fn dial(
     };
     let connected = connected.map_err(|error| match error.kind {
         ErrorKind::Forbidden => Failure::new(403, None, error.detail),
+        ErrorKind::OverLimit => Failure::new(429, None, error.detail),
         _ => Failure::unreachable(error.detail),
     })?;
     let endpoint = candidates

@@ -8,11 +8,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use tokio::time::timeout;
-use tombolo_clusterset::confirmation::is_supported_by;
 use tombolo_clusterset::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::{ClusterId, Endpoint, LinkState, Snapshot};
+use tombolo_clusterset::{ClusterId, LinkState, Snapshot};
 
 use super::endpoint::to_sidecar;
 use super::error::CONNECT_TIMEOUT;
@@ -65,6 +63,7 @@ pub(super) async fn connect(
         caller: None,
         pod: None,
         may_nest: false,
+        ends_with_link: true,
     };
     let is_near = link.rtt.is_some_and(|rtt| rtt <= SHARED_RTT_MAX);
     let may_share = is_near && route.version == Some(Version::Http1);
@@ -125,17 +124,14 @@ fn addresses(
             None => one.readiness == Readiness::Ready,
         });
         wanted
-            .map(|(one, port)| accepts_other_clusters(one, port).then(|| SocketAddr::new(one.address, port)))
+            .map(|(one, port)| {
+                one.accepts_other_clusters(port)
+                    .then(|| SocketAddr::new(one.address, port))
+            })
             .collect()
     };
     match is_on_network && port.protocol == Protocol::Tcp {
         true => all().unwrap_or_default(),
         false => Vec::new(),
     }
-}
-
-/// Sidecars before release 0.3 accept only callers of their own cluster.
-fn accepts_other_clusters(endpoint: &Endpoint, port: u16) -> bool {
-    let version = endpoint.labels.get(SIDECAR_LABEL);
-    endpoint.needs_mtls(port) && version.is_some_and(|version| is_supported_by(version))
 }

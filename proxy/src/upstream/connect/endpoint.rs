@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 use tokio::time::timeout;
-use tombolo_clusterset::{ClusterId, LinkState};
+use tombolo_clusterset::{ClusterId, LinkState, Namespace};
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
@@ -20,7 +21,7 @@ use crate::codec::Version;
 use crate::mtls::{Options, Origin};
 use crate::stream::revocable;
 use crate::upstream::route::{Peer, Route};
-use crate::upstream::{Upstream, egress_gateway};
+use crate::upstream::{Links, Upstream, egress_gateway};
 use crate::{foreign, mtls};
 
 /// Time limit for a connection to an address that belongs to no service. There is nothing else to try, and the client has a limit of its
@@ -33,6 +34,9 @@ const HANDSHAKES_MAX: u32 = 3;
 
 /// Most handshakes with one sidecar at once. Further connections wait for their turn. The sidecar allows a host many more.
 pub(super) const HANDSHAKES_AT_ONCE: usize = 16;
+
+/// How long a link must be down before direct connections are reset. It is down for up to a second while a gateway is replaced.
+const LINK_GRACE: Duration = Duration::from_secs(2);
 
 /// A connection to an endpoint.
 pub(super) struct EndpointConnection {
@@ -51,12 +55,14 @@ pub(super) async fn tcp(
     peer: &Peer,
 ) -> Result<(Backend, bool), ConnectError> {
     // The sidecar of this pod does not catch its own connections, so the application answers.
-    let namespace = match peer {
-        Peer::Workload(namespace) if !upstream.process.pod.contains(&address.ip()) => Some(namespace.clone()),
-        Peer::Gateway(target) => Some(target.namespace.clone()),
+    let here = |namespace: &Namespace| (upstream.process.cluster.clone(), namespace.clone());
+    let sidecar = match peer {
+        Peer::Workload(namespace) if !upstream.process.pod.contains(&address.ip()) => Some(here(namespace)),
+        Peer::Remote(cluster, namespace) => Some((cluster.clone(), namespace.clone())),
+        Peer::Gateway(target) => Some(here(&target.namespace)),
         _ => None,
     };
-    let turn = match namespace {
+    let turn = match sidecar {
         Some(_) => Some(upstream.connector.handshakes.acquire(address).await),
         None => None,
     };
@@ -71,9 +77,8 @@ pub(super) async fn tcp(
             _ => CONNECT_TIMEOUT,
         };
         let connecting = async {
-            match namespace {
-                Some(namespace) => {
-                    let cluster = upstream.process.cluster.clone();
+            match sidecar {
+                Some((cluster, namespace)) => {
                     let key = Key {
                         address,
                         cluster,
@@ -81,6 +86,7 @@ pub(super) async fn tcp(
                         caller: source,
                         pod,
                         may_nest,
+                        ends_with_link: false,
                     };
                     to_sidecar(&upstream, &key, may_share, limit).await
                 }
@@ -127,7 +133,7 @@ pub(super) async fn tcp(
         let encrypted = upstream
             .connector
             .authorities
-            .connect(stream, name, is_http2)
+            .connect(stream, name, route.version)
             .await;
         stream = encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
     } else if let Peer::PrivateHost(name, trust) = peer {
@@ -137,7 +143,7 @@ pub(super) async fn tcp(
                 .private
                 .of(trust, upstream.process.now())
                 .await?;
-            configs.connect(stream, name, is_http2).await
+            configs.connect(stream, name, route.version).await
         });
         stream = encrypted
             .await
@@ -172,7 +178,7 @@ pub(super) async fn to_sidecar(
     let mut handshakes = 0;
     let error = loop {
         let (mut stream, own) = dial(upstream, address, limit).await?;
-        if key.cluster != process.cluster {
+        if key.ends_with_link {
             stream = until_link_is_down(upstream, key.cluster.clone(), stream);
         }
         handshakes += 1;
@@ -200,21 +206,23 @@ pub(super) async fn to_sidecar(
 
 /// Resets a direct connection when its cluster is lost, as gateways reset their flows. Its requests would otherwise wait for minutes.
 fn until_link_is_down(upstream: &Upstream, cluster: ClusterId, stream: Stream) -> Stream {
-    let mut links = upstream.links.clone();
-    let lost = async move {
-        let is_down = links
-            .wait_for(|links| link(links, &cluster).state == LinkState::Down)
-            .await
-            .is_ok();
-        if !is_down {
-            std::future::pending::<()>().await;
-        }
-    };
     revocable(
         stream,
         "the link to the cluster of the endpoint is down; see `tombolo get links`",
-        lost,
+        link_is_lost(upstream.links.clone(), cluster),
     )
+}
+
+/// Resolves when the link to `cluster` has been down for [`LINK_GRACE`].
+async fn link_is_lost(mut links: watch::Receiver<Arc<Links>>, cluster: ClusterId) {
+    let is_down = |links: &Arc<Links>| link(links, &cluster).state == LinkState::Down;
+    while links.wait_for(is_down).await.is_ok() {
+        let returned = timeout(LINK_GRACE, links.wait_for(|links| !is_down(links)));
+        if !matches!(returned.await, Ok(Ok(_))) {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 fn failed(address: SocketAddr, step: &str, error: &io::Error) -> ConnectError {
@@ -257,4 +265,34 @@ pub(super) async fn udp(address: SocketAddr, peer: &Peer) -> Result<Backend, Con
         .await
         .map_err(|error| ConnectError::of(address, error))?;
     Ok(Backend::Datagrams(DatagramBackend::Socket(socket)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tombolo_clusterset::Link;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_that_returns_at_once_is_not_lost() {
+        let cluster: ClusterId = "west".parse().unwrap();
+        let (sender, links) = watch::channel(Arc::default());
+        let mut lost = pin!(link_is_lost(links, cluster.clone()));
+        for (state, seconds, is_lost) in [
+            (LinkState::Down, 1.5, false),
+            (LinkState::Up, 60.0, false),
+            (LinkState::Down, 1.5, false),
+            (LinkState::Down, 1.0, true),
+        ] {
+            let link = Link {
+                state,
+                ..Link::default()
+            };
+            sender.send_replace(Arc::new([(cluster.clone(), link)].into()));
+            let waited = timeout(Duration::from_secs_f32(seconds), &mut lost).await;
+            assert_eq!(waited.is_ok(), is_lost, "{state:?} for {seconds} s");
+        }
+    }
 }

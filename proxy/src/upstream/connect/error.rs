@@ -121,6 +121,7 @@ pub(super) fn not_connected(callee: &Callee, reasons: &[ConnectError]) -> FlowEr
     let (kind, text) = match reasons {
         [] => (ErrorKind::NotConnected, "no backend answered in time".to_owned()),
         _ if reasons.iter().all(denies) => (ErrorKind::Forbidden, texts.join("; ")),
+        [ConnectError::Egress(GatewayError::Limit(_))] => (ErrorKind::OverLimit, texts.join("; ")),
         _ => (ErrorKind::NotConnected, texts.join("; ")),
     };
     FlowError::new(kind, format_args!("{callee} was not reached: {text}"))

@@ -39,6 +39,8 @@ pub(super) struct Key {
     pub(super) pod: Option<Arc<PodAccount>>,
     /// Whether the sidecar of that caller offers its own TLS connection.
     pub(super) may_nest: bool,
+    /// Whether the connection is reset when the link to `cluster` is lost.
+    pub(super) ends_with_link: bool,
 }
 
 #[derive(Debug, Default)]

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::ReadAhead;
 
+use crate::codec::Version;
 use crate::stream::of_tls;
 
 /// Time limit for a handshake: a slow server far away needs a second.
@@ -22,20 +23,26 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Authorities(OnceCell<Configs>);
 
-/// A configuration for each version of HTTP.
+/// A configuration for each version of HTTP, and one without ALPN.
 #[derive(Debug)]
 pub(in crate::upstream) struct Configs {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
+    other: Arc<ClientConfig>,
 }
 
 impl Authorities {
     /// Connects to a server that must prove `name`. There is no fallback to plain text.
-    pub(super) async fn connect(&self, stream: Stream, name: &str, http2: bool) -> io::Result<Stream> {
+    pub(super) async fn connect(
+        &self,
+        stream: Stream,
+        name: &str,
+        version: Option<Version>,
+    ) -> io::Result<Stream> {
         self.0
             .get_or_try_init(read)
             .await?
-            .connect(stream, name, http2)
+            .connect(stream, name, version)
             .await
     }
 }
@@ -46,15 +53,20 @@ impl Configs {
         &self,
         stream: Stream,
         name: &str,
-        http2: bool,
+        version: Option<Version>,
     ) -> io::Result<Stream> {
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        let config = if http2 { &self.http2 } else { &self.http1 };
+        let config = match version {
+            Some(Version::Http1) => &self.http1,
+            Some(Version::Http2) => &self.http2,
+            None => &self.other,
+        };
         let handshake = TlsConnector::from(Arc::clone(config)).connect(name, ReadAhead::new(stream));
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
-            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        if http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+            .map_err(explained)?;
+        if version == Some(Version::Http2) && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             return Err(io::Error::other("the server does not speak HTTP/2"));
         }
         Ok(of_tls(stream))
@@ -78,8 +90,22 @@ impl Configs {
         Self {
             http1: speaking(b"http/1.1"),
             http2: speaking(b"h2"),
+            other: Arc::new(config.clone()),
         }
     }
+}
+
+/// Names the fix for certificates that OpenSSL accepts and rustls does not. rustls has only the names of these errors.
+fn explained(error: io::Error) -> io::Error {
+    let text = error.to_string();
+    let cause = if text.contains("CaUsedAsEndEntity") {
+        "the certificate of the server is that of an authority; issue it with `basicConstraints=CA:FALSE`"
+    } else if text.contains("UnsupportedCertVersion") {
+        "the certificate of the server has an X.509 version before 3; issue it with a subjectAltName"
+    } else {
+        return error;
+    };
+    io::Error::new(error.kind(), cause)
 }
 
 async fn read() -> io::Result<Configs> {
@@ -139,7 +165,11 @@ mod tests {
         let authorities = Authorities(OnceCell::new_with(Some(Configs::new(roots).unwrap())));
         let stream = HostNetwork.dial(address).await.unwrap();
         let mut stream = authorities
-            .connect(stream, name, http2)
+            .connect(
+                stream,
+                name,
+                Some(if http2 { Version::Http2 } else { Version::Http1 }),
+            )
             .await
             .map_err(|error| error.to_string())?;
         stream.write_all(b"hello").await.unwrap();

@@ -26,6 +26,8 @@ struct Index {
     services: HashMap<SocketAddr, (Scope, Target)>,
     /// The pods of this cluster that Services lead to.
     pods: HashMap<IpAddr, Pod>,
+    /// The ports of pods in other clusters of this network that need mTLS.
+    remote: HashMap<SocketAddr, Destination>,
     /// The ports at external IPs of Services, with the namespace if all endpoints have a sidecar. The platform chooses the endpoint,
     /// because it has rules of its own for these addresses.
     external: HashMap<SocketAddr, Option<Namespace>>,
@@ -93,7 +95,23 @@ impl Index {
         for service in snapshot.services.values() {
             index.add_external(&snapshot.cluster, service);
         }
+        for import in snapshot.imports.values() {
+            index.add_remote(snapshot, import);
+        }
         index
+    }
+
+    fn add_remote(&mut self, snapshot: &Snapshot, import: &Import) {
+        for (address, target, has_mtls) in snapshot.protected_remote_pods(import) {
+            let destination = match target.endpoint {
+                Some((cluster, _)) if has_mtls => {
+                    Destination::Remote(address, cluster, target.service.namespace)
+                }
+                // The service requires mTLS from pod to pod, so its usual path refuses the call.
+                _ => Destination::Service(Scope::Clusterset, target),
+            };
+            self.remote.insert(address, destination);
+        }
     }
 
     fn add_external(&mut self, cluster: &ClusterId, service: &Import) {
@@ -125,6 +143,7 @@ impl Index {
         }
         let sidecar = match self.pods.get(&to.ip()) {
             Some(pod) => pod.sidecar(&snapshot.cluster, to.port()),
+            None if self.remote.contains_key(&to) => return self.remote.get(&to).cloned(),
             None if snapshot.addresses.contains_key(&to.ip()) => return None,
             None => None,
         };
@@ -208,7 +227,9 @@ impl Destinations {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tombolo_clusterset::snapshot::KnownAddress;
+    use tombolo_clusterset::export::ServiceType;
+    use tombolo_clusterset::policy::END_TO_END_ANNOTATION;
+    use tombolo_clusterset::snapshot::{KnownAddress, known_addresses};
     use tombolo_test_support::fixtures::{self, key};
 
     use super::*;
@@ -271,6 +292,61 @@ mod tests {
                 panic!("the platform chooses the endpoint");
             };
             assert_eq!(sidecar.as_ref().map(AsRef::as_ref), expected, "{labels:?}");
+        }
+    }
+
+    #[test]
+    fn headless_pods_of_other_clusters_on_this_network_are_called_with_mtls() {
+        let (checkout, to) = (key("shop/checkout"), SocketAddr::from(([192, 0, 2, 9], 8080)));
+        let plain = Destination::Address(to, None);
+        let mtls = Destination::Remote(to, fixtures::cluster("near"), checkout.namespace.clone());
+        let target = Target {
+            service: checkout.clone(),
+            port: 80,
+            endpoint: Some((fixtures::cluster("near"), to.ip())),
+        };
+        let refused = Destination::Service(Scope::Clusterset, target);
+        for (version, is_required, is_near, expected) in [
+            (Some("0.3.0"), false, true, &mtls),
+            (Some("0.3.0"), true, true, &mtls),
+            (Some("0.3.0"), true, false, &plain),
+            (Some("0.2.0"), false, true, &plain),
+            (Some("0.2.0"), true, true, &refused),
+            (None, false, true, &plain),
+            (None, true, true, &refused),
+        ] {
+            let mut snapshot = fixtures::snapshot();
+            let mut import = snapshot.imports[&checkout].as_ref().clone();
+            import.spec.service_type = ServiceType::Headless;
+            let required = (END_TO_END_ANNOTATION.to_owned(), "required".to_owned());
+            import.spec.annotations.extend(is_required.then_some(required));
+            let mut remote = import.clusters[&snapshot.cluster].clone();
+            remote.slices.truncate(1);
+            remote.slices[0].ports[0].port = to.port();
+            let pod = &mut remote.slices[0].endpoints[0];
+            pod.address = to.ip();
+            let label = version.map(|version| (SIDECAR_LABEL.to_owned(), version.to_owned()));
+            pod.labels = BTreeMap::from_iter(label).into();
+            import.clusters.insert(fixtures::cluster("near"), remote);
+            let mut view = snapshot.clusters[&snapshot.cluster].clone();
+            if !is_near {
+                view.network = "other".parse().unwrap();
+            }
+            snapshot.clusters.insert(fixtures::cluster("near"), view);
+            snapshot.imports.insert(checkout.clone(), Arc::new(import));
+            let is_known = known_addresses(&snapshot, &snapshot.addresses).contains_key(&to.ip());
+            assert_eq!(is_known, *expected != plain, "the sidecar asks for details");
+            let index = Index::new(&Arc::new(snapshot));
+            assert_eq!(
+                index.destination(to).as_ref(),
+                Some(expected),
+                "{version:?} {is_required} {is_near}"
+            );
+            let unlisted = SocketAddr::new(to.ip(), 7000);
+            assert_eq!(
+                index.destination(unlisted),
+                Some(Destination::Address(unlisted, None))
+            );
         }
     }
 

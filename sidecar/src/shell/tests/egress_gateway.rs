@@ -216,6 +216,80 @@ fn no_call_passes_a_gateway_that_is_missing_false_or_unwilling() {
 }
 
 #[test]
+fn an_access_rule_can_protect_one_entry() {
+    let table = [
+        (
+            "DENY",
+            json!({ "from": [{ "source": { "namespaces": ["shop"] } }] }),
+            false,
+        ),
+        (
+            "DENY",
+            json!({ "to": [{ "operation": { "ports": ["443"] } }] }),
+            true,
+        ),
+        // The gateway sees no path, so it must assume this one.
+        (
+            "DENY",
+            json!({ "to": [{ "operation": { "paths": ["/admin"] } }] }),
+            false,
+        ),
+        (
+            "ALLOW",
+            json!({ "from": [{ "source": { "namespaces": ["bank"] } }] }),
+            false,
+        ),
+        (
+            "ALLOW",
+            json!({ "to": [{ "operation": { "ports": ["80"] } }] }),
+            true,
+        ),
+    ];
+    for (action, rule, passes) in table {
+        let target = json!({ "group": "networking.istio.io", "kind": "ServiceEntry", "name": "entry-0" });
+        let spec = json!({ "targetRefs": [target], "action": action, "rules": [rule] });
+        let policy = json!({ "metadata": { "name": "one", "namespace": "shop" }, "spec": spec });
+        in_network(async move |_| {
+            let _pod = Pod::capturing(snapshot_of("Any", &[])).await;
+            let _gateway = gateway(
+                snapshot_of("Any", &[(Kind::AuthorizationPolicy, policy)]),
+                "infra",
+                "All",
+            )
+            .await;
+            let answer = call(LISTED, 80, &get("listed.example"));
+            let expected = if passes {
+                " 200 "
+            } else {
+                "the access rules of ServiceEntry/shop/entry-0 deny it"
+            };
+            assert!(answer.contains(expected), "{spec}: {answer}");
+            assert!(call(LISTED, 80, &get("a.wild.example")).contains(" 200 "));
+        });
+    }
+}
+
+#[test]
+fn the_rate_limit_of_the_gateway_answers_429() {
+    let target = json!({ "kind": "Gateway", "name": "exit" });
+    let spec = json!({ "targetRefs": [target], "rateLimits": [{ "requests": 1, "per": "1h" }] });
+    let policy = json!({ "metadata": { "name": "one", "namespace": "infra" }, "spec": spec });
+    in_network(async move |_| {
+        let _pod = Pod::capturing(snapshot_of("Any", &[])).await;
+        let _gateway = gateway(
+            snapshot_of("Any", &[(Kind::TrafficPolicy, policy)]),
+            "infra",
+            "All",
+        )
+        .await;
+        for status in [" 200 ", " 429 "] {
+            let answer = call(LISTED, 80, &get("listed.example"));
+            assert!(answer.contains(status), "{answer}");
+        }
+    });
+}
+
+#[test]
 fn a_client_without_an_identity_gets_no_connection() {
     in_network(async |reached| {
         let _gateway = gateway(snapshot_of("Any", &[]), "infra", "All").await;

@@ -226,6 +226,9 @@ async fn a_gateway_cannot_read_calls_between_sidecars() {
     let rules = json!({ "rules": [{ "from": [{ "cluster": "home", "namespace": "shop", "serviceAccount": "client" }] }] });
     let pair = Pair::start(|_, server| server.policy(Kind::AccessPolicy, "callers", rules)).await;
     assert!(pair.answers(Behaviour::Nests).await);
+    pair.caller
+        .wait_for_admin("/metrics", r#"connection_security_policy="mutual_tls""#)
+        .await;
     assert!(pair.gateway.seen.lock().len() > 40_000 * MARKER.len());
     assert!(!pair.gateway_saw_the_marker());
 

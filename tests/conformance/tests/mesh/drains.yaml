@@ -13,6 +13,7 @@ data:
     events {}
     http {
       access_log off;
+      client_header_timeout 10m; # A test keeps a connection open during a rollout.
       client_body_temp_path /tmp/body;
       proxy_temp_path /tmp/proxy;
       fastcgi_temp_path /tmp/fastcgi;

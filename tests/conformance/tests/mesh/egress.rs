@@ -21,7 +21,7 @@ fn calls_leave_through_the_gateway() {
     let suite = GatewayApiSuite::get().expect("the suite is built");
     let image =
         debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]).expect("the image is built");
-    let (testbed, _installation) =
+    let (testbed, installation) =
         start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--edge --istio-kinds");
     let cluster = testbed.cluster("c1");
     suite.prepare(cluster).expect("the cluster accepts Gateway API");
@@ -65,6 +65,22 @@ fn calls_leave_through_the_gateway() {
         &format!("--http2-prior-knowledge {url}"),
         "HTTP/2.0 CN=first",
     );
+
+    for port in [8081, 8082] {
+        await_answer(cluster, &format!("http://{HOST}:{port}"), "HTTP/1.1 CN=first");
+    }
+    let checked = installation.run(&["check", "--context=c1", "--istio-kinds"]);
+    checked.expect("the objects have no problem");
+
+    println!("a rule of the caller does not turn TLS off");
+    let own_rule = json!({
+        "apiVersion": "networking.istio.io/v1", "kind": "DestinationRule", "metadata": { "name": "own", "namespace": "callers" },
+        "spec": { "host": HOST, "trafficPolicy": { "connectionPool": { "http": { "h2UpgradePolicy": "UPGRADE" } } } },
+    });
+    apply(cluster, &own_rule.to_string());
+    await_answer(cluster, &url, "HTTP/2.0 CN=first");
+    run(cluster, &["delete", "destinationrule/own", "--namespace=callers"]);
+    await_answer(cluster, &url, "HTTP/1.1 CN=first");
 
     println!("the certificate is renewed, and the pods of the gateway are replaced");
     let before = callers.failures();
@@ -118,11 +134,17 @@ fn entry(server: &Value) -> String {
         { "number": 80, "name": "http", "protocol": "HTTP" },
         { "number": 443, "name": "tls", "protocol": "TLS" },
         { "number": 8080, "name": "mutual", "protocol": "HTTP", "targetPort": 443 },
+        { "number": 8081, "name": "bytes", "protocol": "TCP", "targetPort": 443 },
+        { "number": 8082, "name": "routed", "protocol": "HTTP" },
+        { "number": 8443, "name": "https", "protocol": "HTTPS", "targetPort": 443 },
     ]);
     json!({
         "apiVersion": "networking.istio.io/v1", "kind": "ServiceEntry",
         "metadata": { "name": "bank", "namespace": "egress", "labels": { "tombolo.io/egress-gateway": "exit" } },
-        "spec": { "hosts": [HOST], "ports": ports, "resolution": "STATIC", "endpoints": [{ "address": server }] },
+        "spec": {
+            "hosts": [HOST], "addresses": ["192.0.2.1"], "ports": ports, "exportTo": ["callers"],
+            "resolution": "STATIC", "endpoints": [{ "address": server }],
+        },
     })
     .to_string()
 }

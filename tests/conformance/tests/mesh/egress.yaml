@@ -43,3 +43,17 @@ spec:
     portLevelSettings:
       - port: {number: 8080}
         tls: {mode: MUTUAL, credentialName: client}
+      - port: {number: 8081}
+        tls: {mode: MUTUAL, credentialName: client}
+      - port: {number: 8443}
+        tls: {mode: MUTUAL, credentialName: client}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: bank, namespace: egress}
+spec:
+  hosts: [api.bank.example]
+  http:
+    - match: [{port: 8082}]
+      route: [{destination: {host: api.bank.example, port: {number: 8443}}}]
+    - route: [{destination: {host: api.bank.example}}]

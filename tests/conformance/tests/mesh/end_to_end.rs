@@ -64,6 +64,50 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     };
     await_direct_calls(one, IN_ONE);
 
+    println!("headless");
+    apply(one, include_str!("end_to_end.yaml"));
+    let call = |options: &str| {
+        let line = format!("curl --silent --fail --max-time 100 {options}");
+        three.exec("callers", "deployment/caller", &Vec::from_iter(line.split(' ')))
+    };
+    // The policy refuses plain text, and callers that a gateway speaks for.
+    within(TIMEOUT, "a pod of the headless service answers", || {
+        call("http://peers.shop.svc.clusterset.local:8080").map_err(|error| format!("{error:#}"))
+    });
+
+    for cluster in [three, one] {
+        println!("rollout in {}", cluster.name());
+        // Without HTTP, the sidecars keep one connection. The server closes it when it gets a line.
+        let script = "(until [ -e /tmp/over ]; do sleep 0.2; done; rm /tmp/over; printf 'GET / HTTP/1.0\\r\\n\\r\\n') \
+                      | nc -v peers-tcp.shop.svc.clusterset.local 80 2>/tmp/connected";
+        let shell = |script: &str| three.exec("callers", "deployment/caller", &["sh", "-c", script]);
+        within(TIMEOUT, "the service is imported", || {
+            call("http://peers-tcp.shop.svc.clusterset.local").map_err(|error| format!("{error:#}"))
+        });
+        thread::scope(|scope| {
+            let connection = scope.spawn(|| shell(script));
+            within(TIMEOUT, "the connection is open", || {
+                shell("grep succeeded /tmp/connected && rm /tmp/connected")
+                    .map_err(|error| format!("{error:#}"))
+            });
+            for step in ["restart", "status"] {
+                run(
+                    cluster,
+                    &[
+                        "rollout",
+                        step,
+                        "deployment/tombolo",
+                        "--namespace=tombolo-system",
+                    ],
+                );
+            }
+            await_direct_calls(one, IN_ONE);
+            shell("touch /tmp/over").expect("the file is created");
+            let answer = connection.join().expect("the call does not panic");
+            assert!(answer.expect("the connection is not reset").contains("200 OK"));
+        });
+    }
+
     // In both cases the lease of c1 stays alive, so only the reports about links can move the calls.
     println!("drill");
     thread::scope(|scope| {

@@ -89,7 +89,7 @@ fn a_proof_that_cannot_work_is_reported() {
         (json!({ "rules": foreign }), "only a certificate proves"),
         (
             json!({ "rules": [{ "from": [{ "proof": "Address" }] }] }),
-            "is empty",
+            "has only `proof`",
         ),
     ] {
         let (_, findings) = Object::read(Own, json!({ "metadata": { "name": "a" }, "spec": spec })).unwrap();

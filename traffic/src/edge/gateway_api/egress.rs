@@ -15,6 +15,7 @@ use crate::egress::GatewayName;
 use crate::finding::Findings;
 use crate::kinds::destination_rule;
 use crate::model::HostKeys;
+use crate::object::Object;
 
 /// The protocols of its listener. The second one is that of Istio's waypoints.
 const PROTOCOLS: [&str; 2] = ["TCP", "HBONE"];
@@ -77,22 +78,29 @@ fn add_rule<'d>(
     (owner, rule): (&Document, &'d Document),
     references: &References<'d>,
 ) {
-    let Some(object) = rule.object().filter(|object| exits.are_concerned_by(object)) else {
+    let read = |object: Arc<Object>| {
+        Some((
+            destination_rule::settings(&object, &mut Findings::default())?,
+            object,
+        ))
+    };
+    let Some((settings, object)) = rule.object().and_then(read) else {
         return;
     };
-    let settings = destination_rule::settings(&object, &mut Findings::default());
+    if !exits.are_concerned_by(&object, &settings) {
+        return;
+    }
     let namespace = references.uses(rule).namespace.as_str();
-    for credential in settings.iter().flat_map(|settings| settings.credentials()) {
+    for credential in settings.credentials() {
         let granted = references.check(owner, ["", "Secret", namespace, &credential.secret]);
         let keys = granted
             .map_err(|fault| fault.text)
             .and_then(|()| references.want("Secret", namespace, &credential.secret))
-            .and_then(|secret| HostKeys::read(secret, credential.is_mutual))
-            .map_err(|text| format!("{rule}: {text}"));
+            .and_then(|secret| HostKeys::read(secret, credential.is_mutual));
         if let Err(problem) = &keys {
-            gateway.note(problem.clone());
+            gateway.note(format!("{rule}: {problem}"));
         }
         exits.add_keys((rule.namespace.clone(), credential.clone()), keys);
     }
-    exits.add_rule(object);
+    exits.add_rule(object, settings);
 }
