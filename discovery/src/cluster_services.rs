@@ -32,6 +32,12 @@ impl ClusterServices {
         all
     }
 
+    /// Whether the cluster has this Service.
+    #[must_use]
+    pub fn contains(&self, key: &ServiceKey) -> bool {
+        self.all.contains_key(key)
+    }
+
     /// Reads all Services anew. Returns whether any of them has changed.
     pub fn replace(&mut self, manifests: &Manifests, cluster: &ClusterId) -> bool {
         let known = self.all.keys().chain(manifests.services.keys());

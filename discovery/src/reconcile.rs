@@ -158,12 +158,12 @@ impl Reconciler {
 
     /// Replaces all objects.
     pub fn set_manifests(&mut self, manifests: Manifests, now_unix_ms: u64, rng: &mut impl Rng) {
-        self.set_policies(&manifests);
         let known = self.exports.validity.keys().chain(self.identities.exports.keys());
         let keys = known.chain(manifests.exports.keys()).cloned().collect();
         if self.services.replace(&manifests, &self.site.cluster) {
             self.mark_metadata_dirty();
         }
+        self.set_policies(&manifests);
         if self.manifests.replace(manifests).is_none() {
             self.dirty = Dirty::All;
         }
@@ -189,6 +189,7 @@ impl Reconciler {
         }
         if self.services.refresh(manifests, &self.site.cluster, &keys) {
             self.mark_metadata_dirty();
+            self.refresh_waypoints(&keys);
         }
         let Some(manifests) = &self.manifests else {
             return;

@@ -9,7 +9,6 @@ use ipnet::IpNet;
 use tombolo_clusterset::ServiceName;
 use tombolo_clusterset::egress::EgressProtocol;
 
-pub(crate) use self::gateway::GATEWAY_MARK;
 pub use self::gateway::{GATEWAY_LABEL, GatewayName};
 use crate::external::{Address, Endpoint};
 use crate::hosts::external_name;

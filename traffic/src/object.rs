@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use tombolo_clusterset::Namespace;
 
 pub use self::kind::Kind;
-use crate::egress::{GATEWAY_MARK, GatewayName};
+use crate::egress::GatewayName;
 use crate::finding::{Finding, Findings, Severity};
 use crate::kinds;
 use crate::schema;
@@ -107,9 +107,8 @@ impl Object {
             .into_iter()
             .flatten()
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
-        let gateway =
-            GatewayName::of_labels(&metadata["labels"], &namespace).filter(|_| kind == Kind::ServiceEntry);
-        let annotations = annotations.chain(gateway.map(|name| (GATEWAY_MARK.to_owned(), name.to_string())));
+        let marks = GatewayName::marks(&metadata["labels"], &namespace).into_iter();
+        let annotations = annotations.chain(marks.filter(|_| kind == Kind::ServiceEntry));
         let mut spec = document.remove("spec").unwrap_or_else(|| json!({}));
         schema::rename_aliases(&mut spec, kind.fields());
         for name in document.keys() {

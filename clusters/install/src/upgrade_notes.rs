@@ -89,13 +89,6 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 3, 0),
         needs_mesh: true,
-        change: "restarted sidecars send the calls of a ServiceEntry with the label `istio.io/use-waypoint` to an egress gateway, and \
-                 these calls fail without one",
-        remedy: "to keep calling directly, remove the label `istio.io/use-waypoint` from the entry",
-    },
-    Note {
-        since: Release::new(0, 3, 0),
-        needs_mesh: true,
         change: "on a shared network, restarted sidecars connect directly to sidecars of other clusters, which then see the address of \
                  the calling pod",
         remedy: "to keep these calls allowed, add the pod ranges of the other clusters to NetworkPolicies and to `addresses` of rules",
@@ -122,7 +115,6 @@ mod tests {
         };
         assert!(mentions("0.2.0", true, "internalTrafficPolicy"));
         assert!(!mentions("0.2.0", false, "internalTrafficPolicy"));
-        assert!(mentions("0.2.0", true, "use-waypoint"));
         assert!(mentions("0.2.0", true, "pod ranges"));
         assert!(mentions("0.1.0", false, "local-first"));
         assert!(!mentions("0.3.0", true, "local-first"));

@@ -1,7 +1,9 @@
 //! The policies as sidecars get them: encoded, with the keys of their token issuers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
 use tombolo_traffic::token::fetched::KeySets;
 use tombolo_traffic::{Object, ObjectName};
@@ -62,8 +64,33 @@ impl Reconciler {
         self.mark_metadata_dirty();
     }
 
+    /// Encodes the entries again whose waypoints are among the Services `changed`.
+    pub(super) fn refresh_waypoints(&mut self, changed: &BTreeSet<ServiceKey>) {
+        let all = self
+            .manifests
+            .iter()
+            .flat_map(|manifests| manifests.policies.values());
+        let concerned = all.filter(|policy| {
+            policy
+                .object
+                .waypoint()
+                .is_some_and(|service| changed.contains(&service))
+        });
+        let concerned: Vec<Object> = concerned.map(|policy| policy.object.clone()).collect();
+        for object in concerned {
+            self.set_policy(&object.name, Some(&object));
+        }
+    }
+
     fn encode(&self, object: &Object) -> PolicyObject {
         let mut object = object.clone();
+        // Istio's label can be left from a waypoint of Istio, and must not make calls fail.
+        if object
+            .waypoint()
+            .is_some_and(|service| !self.services.contains(&service))
+        {
+            object.remove_gateway();
+        }
         object.add_keys(&self.key_sets);
         PolicyObject {
             created_ms: object.created_ms,

@@ -403,3 +403,27 @@ fn a_changed_policy_replaces_only_itself() {
     let after = apply(Change::Policy(name, None)).unwrap();
     assert_eq!(after.keys().collect::<Vec<_>>(), [&other.to_string()]);
 }
+
+#[test]
+fn the_label_of_istio_names_a_gateway_only_while_it_exists() {
+    const ENTRY: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: a, labels: {LABEL: exit}}, \
+                         spec: {hosts: [a.example], ports: [{number: 80}]}}";
+    let gateway = "{apiVersion: v1, kind: Service, metadata: {name: exit-tombolo-egress}, spec: {ports: [{port: 15008}]}}";
+    let (key, service) = manifests(gateway).services.pop_first().unwrap();
+    for (label, needs_gateway) in [
+        ("istio.io/use-waypoint", true),
+        ("tombolo.io/egress-gateway", false),
+    ] {
+        let mut reconciler = reconciler_with(cached_state(), 1);
+        set_manifests(&mut reconciler, &ENTRY.replace("LABEL", label));
+        for exists in [false, true, false] {
+            let change = Change::Service(key.clone(), exists.then(|| service.clone().into()));
+            reconciler.apply_changes(vec![change], 1, &mut StdRng::seed_from_u64(1));
+            let policies = reconciler.step(1).unwrap().snapshot.policies;
+            let is_named = policies["ServiceEntry/default/a"]
+                .document
+                .contains("default/exit");
+            assert_eq!(is_named, exists || !needs_gateway, "{label} {exists}");
+        }
+    }
+}

@@ -22,9 +22,10 @@ pub fn strays(documents: &[Document]) -> Vec<String> {
         (ISTIO, "VirtualService") if istio::names_only_others(one, &parents) => {
             Some("no Gateway has the namespace and the name in its gateways")
         }
-        (ISTIO, "ServiceEntry") if !has_gateway(one, &index) => {
-            Some("its label names no Gateway of the class tombolo-egress, so its calls fail")
-        }
+        (ISTIO, "ServiceEntry") if !has_gateway(one, &index) => Some(match one.object()?.waypoint() {
+            Some(_) => "its waypoint is no Gateway of the class tombolo-egress, so its calls are direct",
+            None => "its label names no Gateway of the class tombolo-egress, so its calls fail",
+        }),
         _ => None,
     };
     let found = documents

@@ -18,15 +18,29 @@ const WAYPOINT_LABEL: &str = "istio.io/use-waypoint";
 const WAYPOINT_NAMESPACE_LABEL: &str = "istio.io/use-waypoint-namespace";
 
 /// Carries the result of these labels to sidecars, which get no labels of policies.
-pub(crate) const GATEWAY_MARK: &str = "mesh.tombolo.io/egress-gateway";
+const GATEWAY_MARK: &str = "mesh.tombolo.io/egress-gateway";
+
+/// Says that only Istio's labels name the gateway.
+const WAYPOINT_MARK: &str = "mesh.tombolo.io/waypoint";
 
 /// `NAMESPACE/NAME` of a Gateway. It can be invalid. Calls then fail, because they must not avoid the gateway.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GatewayName(Arc<str>);
 
 impl GatewayName {
-    /// The gateway that the `labels` of an entry in the namespace `own` name.
-    pub(crate) fn of_labels(labels: &Value, own: &Namespace) -> Option<Self> {
+    /// The annotations that carry the `labels` of an entry in the namespace `own`.
+    pub(crate) fn marks(labels: &Value, own: &Namespace) -> Vec<(String, String)> {
+        let Some(name) = Self::of_labels(labels, own) else {
+            return Vec::new();
+        };
+        let mut marks = vec![(GATEWAY_MARK.to_owned(), name.to_string())];
+        if labels.get(GATEWAY_LABEL).is_none() {
+            marks.push((WAYPOINT_MARK.to_owned(), "true".to_owned()));
+        }
+        marks
+    }
+
+    fn of_labels(labels: &Value, own: &Namespace) -> Option<Self> {
         let text = |label: &str| {
             let value = labels.get(label)?;
             Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
@@ -80,6 +94,20 @@ impl GatewayName {
         let (namespace, name) = self.parts();
         let name = short_name(&format!("{name}-{EGRESS_CLASS}"))?;
         Some(ServiceKey::new(Namespace::parse(namespace).ok()?, name))
+    }
+}
+
+impl Object {
+    /// The Service of the gateway, if this is a ServiceEntry that names one only with Istio's labels.
+    #[must_use]
+    pub fn waypoint(&self) -> Option<ServiceKey> {
+        self.annotations.get(WAYPOINT_MARK)?;
+        GatewayName::of(self)?.service()
+    }
+
+    /// Makes the calls of a ServiceEntry direct.
+    pub fn remove_gateway(&mut self) {
+        self.annotations.remove(GATEWAY_MARK);
     }
 }
 
