@@ -69,8 +69,12 @@ fn calls_leave_through_the_gateway() {
     for port in [8081, 8082] {
         await_answer(cluster, &format!("http://{HOST}:{port}"), "HTTP/1.1 CN=first");
     }
-    let checked = installation.run(&["check", "--context=c1", "--istio-kinds"]);
-    checked.expect("the objects have no problem");
+    let mut check = installation.tombolo();
+    check
+        .args(["check", "--context=c1", "--istio-kinds"])
+        .env("KUBECONFIG", testbed.kubeconfig());
+    let checked = check.output().expect("the binary runs");
+    assert!(checked.status.success(), "{checked:?}");
 
     println!("a rule of the caller does not turn TLS off");
     let own_rule = json!({

@@ -10,6 +10,12 @@ use crate::callers::Callers;
 use crate::drains::{IN_ONE, IN_TWO, start_server};
 use crate::{TIMEOUT, apply, get, run, start_joined};
 
+const GATEWAY_PODS: [&str; 3] = [
+    "pods",
+    "--namespace=tombolo-system",
+    "--selector=app.kubernetes.io/component=cluster",
+];
+
 #[test]
 #[ignore = "`make shared-network` runs it"]
 fn pods_of_one_network_call_each_other_directly_and_fail_over() {
@@ -78,7 +84,7 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     for cluster in [three, one] {
         println!("rollout in {}", cluster.name());
         // Without HTTP, the sidecars keep one connection. The server closes it when it gets a line.
-        let script = "(until [ -e /tmp/over ]; do sleep 0.2; done; rm /tmp/over; printf 'GET / HTTP/1.0\\r\\n\\r\\n') \
+        let script = "(for _ in $(seq 180); do [ -e /tmp/over ] || sleep 1; done; rm /tmp/over; printf 'GET / HTTP/1.0\\r\\n\\r\\n') \
                       | nc -v peers-tcp.shop.svc.clusterset.local 80 2>/tmp/connected";
         let shell = |script: &str| three.exec("callers", "deployment/caller", &["sh", "-c", script]);
         within(TIMEOUT, "the service is imported", || {
@@ -90,6 +96,7 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
                 shell("grep succeeded /tmp/connected && rm /tmp/connected")
                     .map_err(|error| format!("{error:#}"))
             });
+            let old = run(cluster, &[&["get", "--output=name"], &GATEWAY_PODS[..]].concat());
             for step in ["restart", "status"] {
                 run(
                     cluster,
@@ -101,6 +108,13 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
                     ],
                 );
             }
+            let wait = [
+                "wait",
+                "--for=delete",
+                "--timeout=120s",
+                "--namespace=tombolo-system",
+            ];
+            run(cluster, &Vec::from_iter(wait.into_iter().chain(old.lines())));
             await_direct_calls(one, IN_ONE);
             shell("touch /tmp/over").expect("the file is created");
             let answer = connection.join().expect("the call does not panic");
@@ -137,14 +151,7 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
 
 /// The number of open flows in each gateway of `cluster`. A pod of `callers` asks for them.
 fn open_flows(cluster: &Cluster, callers: &Cluster) -> Vec<String> {
-    let pods = get(
-        cluster,
-        &[
-            "pods",
-            "--namespace=tombolo-system",
-            "--selector=app.kubernetes.io/component=cluster",
-        ],
-    );
+    let pods = get(cluster, &GATEWAY_PODS);
     let count = |pod: &Value| {
         let url = format!(
             "{}:7422/metrics",
