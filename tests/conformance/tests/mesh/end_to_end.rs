@@ -122,6 +122,18 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
         });
     }
 
+    // Only c1 has these services, so they would prevent its drain.
+    run(
+        one,
+        &[
+            "delete",
+            "serviceexports",
+            "peers",
+            "peers-tcp",
+            "--namespace=shop",
+        ],
+    );
+
     // In both cases the lease of c1 stays alive, so only the reports about links can move the calls.
     println!("drill");
     thread::scope(|scope| {
