@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 use crate::edge::{EGRESS_CLASS, short_name};
@@ -59,10 +59,13 @@ impl GatewayName {
 
     /// Warns of `labels` that name no gateway, but probably were meant to.
     pub(crate) fn check_labels(labels: &Value, findings: &mut Findings) {
-        for (label, value) in labels.as_object().into_iter().flatten() {
+        let is_set = |label| labels.get(label).is_some_and(|value| value != "");
+        if is_set(GATEWAY_LABEL) || is_set(WAYPOINT_LABEL) {
+            return;
+        }
+        for label in labels.as_object().into_iter().flat_map(Map::keys) {
             let letters = label.to_ascii_lowercase().replace(['-', '_'], "");
             let text = match label.as_str() {
-                GATEWAY_LABEL | WAYPOINT_LABEL if value != "" => continue,
                 GATEWAY_LABEL | WAYPOINT_LABEL => {
                     "is empty, so the calls are direct; name a Gateway".to_owned()
                 }

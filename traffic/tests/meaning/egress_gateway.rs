@@ -326,7 +326,7 @@ fn what_avoids_the_gateway_or_its_tls_is_reported() {
         ((Kind::DestinationRule, rule("infra/a", "")), None),
         (
             (Kind::DestinationRule, without_mode),
-            Some("credentialName needs a `mode`"),
+            Some("warning: spec.trafficPolicy.tls.credentialName has no effect without a `mode`"),
         ),
         (
             (
@@ -341,6 +341,10 @@ fn what_avoids_the_gateway_or_its_tls_is_reported() {
         ),
         (other("{}", "exportTo: ['.']"), None),
         (other(OURS, ""), None),
+        (
+            other("{tombolo.io/egress-gateway: exit, tombolo.io/team: pay}", ""),
+            None,
+        ),
         (
             other("{tombolo.io/egress-gateway: ''}", "exportTo: ['.']"),
             Some("is empty, so the calls are direct"),
@@ -379,4 +383,21 @@ fn an_expired_client_certificate_is_reported() {
         warnings("5000"),
         ["the Secret infra/client has a certificate that expired at 4096-01-01T00:00:00Z"]
     );
+}
+
+#[test]
+fn a_rule_for_an_entry_reaches_the_gateways_of_other_namespaces() {
+    for (group, kind, is_for_all) in [
+        ("networking.istio.io", "ServiceEntry", true),
+        ("core", "Service", false),
+    ] {
+        let spec = format!("spec: {{targetRefs: [{{group: {group}, kind: {kind}, name: a}}]}}");
+        let objects = [
+            Object::read(Kind::AuthorizationPolicy, value("shop/a", "{}", &spec))
+                .unwrap()
+                .0,
+        ];
+        let policies = Policies::for_any_caller(&objects);
+        assert_eq!(policies.audiences(&objects).is_empty(), is_for_all, "{kind}");
+    }
 }

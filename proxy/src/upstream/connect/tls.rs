@@ -128,7 +128,9 @@ pub(in crate::upstream) fn public_roots() -> io::Result<RootCertStore> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertifiedKey, generate_simple_self_signed};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, generate_simple_self_signed,
+    };
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
@@ -140,6 +142,16 @@ mod tests {
     /// Says hello over TLS to a server that has a certificate for `api.example` and speaks `protocol`. Returns what the server gets.
     async fn hello(name: &str, protocol: &str, http2: bool, trusted: bool) -> Result<String, String> {
         let made = generate_simple_self_signed(["api.example".to_owned()]).unwrap();
+        hello_to(made, name, protocol, http2, trusted).await
+    }
+
+    async fn hello_to(
+        made: CertifiedKey<KeyPair>,
+        name: &str,
+        protocol: &str,
+        http2: bool,
+        trusted: bool,
+    ) -> Result<String, String> {
         let CertifiedKey { cert, signing_key } = made;
         let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
         let mut server = ServerConfig::builder_with_provider(default_provider().into())
@@ -175,6 +187,19 @@ mod tests {
         stream.write_all(b"hello").await.unwrap();
         stream.shutdown().await.unwrap();
         Ok(served.await.unwrap().unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_server_with_the_certificate_of_an_authority_is_told_the_fix() {
+        let mut params = CertificateParams::new(["api.example".to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let signing_key = KeyPair::generate().unwrap();
+        let cert = params.self_signed(&signing_key).unwrap();
+        let said = hello_to(CertifiedKey { cert, signing_key }, "api.example", "", false, true).await;
+        assert!(
+            said.as_ref().is_err_and(|error| error.contains("CA:FALSE")),
+            "{said:?}"
+        );
     }
 
     #[tokio::test]

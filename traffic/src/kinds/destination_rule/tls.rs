@@ -78,13 +78,10 @@ impl Tls {
                 findings.warning(&format!("{path}.{field}"), "has no effect without `mode: MUTUAL`");
             }
         }
-        if self.mode.is_none() && !self.credential_name.is_empty() && matches!(scope, Scope::External(_)) {
-            let path = format!("{path}.credentialName");
-            findings.unmet(
-                &path,
-                "needs a `mode`, so the requests fail; add `mode: MUTUAL` or `mode: SIMPLE`",
-            );
-            return Err(path);
+        if self.mode.is_none() && !self.credential_name.is_empty() {
+            let text =
+                "has no effect without a `mode`, so no TLS begins; add `mode: MUTUAL` or `mode: SIMPLE`";
+            findings.warning(&format!("{path}.credentialName"), text);
         }
         if mode == "DISABLE" {
             if self.mode.is_some() && !matches!(scope, Scope::External(_)) {
