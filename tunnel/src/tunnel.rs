@@ -124,6 +124,8 @@ pub(crate) struct Inner {
     /// Commands for the control stream.
     control: mpsc::Sender<Command>,
     rtt_micros: AtomicU64,
+    /// When the peer last answered a ping or the hello.
+    answered_at: Mutex<Instant>,
     events: broadcast::Sender<TunnelEvent>,
     closed: watch::Sender<Option<Arc<str>>>,
     named: Mutex<NamedAddress>,
@@ -195,6 +197,7 @@ impl Tunnel {
             peer_idle: watch::Sender::new(false),
             control: control_sender,
             rtt_micros: AtomicU64::new(0),
+            answered_at: Mutex::new(context.seams.clock.now()),
             events: broadcast::Sender::new(EVENT_QUEUE),
             closed: watch::Sender::new(None),
             udp_places: ConnectionLimit::new(udp_share(&context), udp_share(&context)),

@@ -1,15 +1,18 @@
 //! Pings, cuts, evictions, renewals, go-away, drain, and the choice of the transport.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, interval, timeout};
 
 use super::on_both_transports;
-use super::site::{Pair, Site, World, choice, loopback};
+use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, run};
 use crate::limits::Limits;
+use crate::shell::flow_stream::FlowStream;
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
 on_both_transports!(
@@ -307,6 +310,44 @@ async fn quic_is_tried_again_after_one_failure() {
         (second.transport(), second.is_outdated()),
         (Transport::Quic, false)
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_flow_begins_on_a_direct_connection_of_a_silent_tunnel() {
+    run(TEST_TIMEOUT, async {
+        let world = World::new();
+        let west = Site::start(&world, "west", |_| ()).await;
+        let east = Site::start(&world, "east", |_| ()).await;
+        let address = tcp_only(east.addr()).await;
+        let udp = udp_too(address, east.addr()).await;
+        let dialled = west
+            .endpoint
+            .dial(address, &east.member.cluster, TransportChoice::Quic);
+        let (tunnel, header) = (dialled.await.unwrap(), west.header("echo", 1));
+        west.endpoint.keep_direct(&tunnel, vec![address]);
+        let mut ticks = interval(Duration::from_millis(10));
+        while !matches!(tunnel.open(&header).await.unwrap().stream, FlowStream::Direct(_)) {
+            ticks.tick().await;
+        }
+
+        udp.abort();
+        assert!(udp.await.unwrap_err().is_cancelled());
+        // An answer that was on its way may still arrive.
+        let mut events = tunnel.events();
+        while timeout(Duration::from_millis(300), events.recv()).await.is_ok() {}
+        while tunnel.inner().ready.is_short().now_or_never().is_some() {
+            ticks.tick().await;
+        }
+        assert!(tunnel.is_silent());
+        let mut opening = pin!(tunnel.open(&header));
+        assert!(timeout(Duration::from_millis(300), &mut opening).await.is_err());
+        tunnel.close("no answer to pings");
+        assert!(
+            opening.await.unwrap_err().has_gone(),
+            "the next tunnel gets the flow"
+        );
+    })
+    .await;
 }
 
 #[tokio::test]

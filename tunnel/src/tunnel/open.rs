@@ -22,6 +22,9 @@ use crate::udp::UdpFlow;
 /// longer than a gateway needs to connect a backend that answers.
 const DIRECT_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A tunnel is silent after so many ping intervals without an answer. Gateways close it after ten.
+const SILENT_AFTER_PINGS: u32 = 3;
+
 /// Longest reply, bytes: a refusal with its detail.
 const REPLY_MAX: usize = DETAIL_MAX + 64;
 
@@ -172,7 +175,10 @@ impl Tunnel {
             client: header.client.ip(),
         };
         let mut running = None;
+        // Direct connections still work if a firewall drops only UDP, but the end of the tunnel would reset their flows. A flow that waits
+        // in the silent tunnel has sent no payload, so it can move to the next one.
         if protocol == Protocol::Tcp
+            && !self.is_silent()
             && let Some(stream) = self.0.ready.take(Instant::now())
         {
             let counted = count();
@@ -232,6 +238,12 @@ impl Tunnel {
             }
             None => Err(self.protocol_error("the reply is empty".to_owned())),
         }
+    }
+
+    /// Whether the answers to pings are overdue.
+    pub(crate) fn is_silent(&self) -> bool {
+        let context = &self.0.context;
+        context.seams.clock.now() > *self.0.answered_at.lock() + SILENT_AFTER_PINGS * context.ping_every
     }
 
     fn check_usable(&self) -> Result<(), OpenError> {

@@ -196,6 +196,7 @@ impl Tunnel {
     fn answered(&self, rtt: Duration) {
         let micros = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1);
         self.0.rtt_micros.store(micros, Ordering::Relaxed);
+        *self.0.answered_at.lock() = self.0.context.seams.clock.now();
         self.0.send_event(TunnelEvent::Pong { rtt });
     }
 
