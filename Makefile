@@ -357,7 +357,7 @@ bench-smoke: bench-tools ## That everything `bench` measures can be measured, an
 	$(BENCH) run --smoke $(WORKS)
 
 .PHONY: profile
-profile: release ## The most expensive functions under LOAD=bulk|latency|http|mtls|large|clusters|grpc; needs perf and root
+profile: release ## The most expensive functions under LOAD=bulk|latency|http|mtls|large|clusters|grpc|edge|edge-http2; needs perf and root
 	$(BENCH) profile $(LOAD)
 
 .PHONY: bench-tools

@@ -85,8 +85,8 @@ impl Process {
         Ok(Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND))
     }
 
-    /// CPU time of each thread until now, by its folder. The precision is 1 ns, but threads that have ended are missing.
-    pub(crate) fn thread_times(&self) -> Result<BTreeMap<PathBuf, Duration>> {
+    /// CPU time of each thread until now. The precision is 1 ns, but threads that have ended are missing.
+    pub(crate) fn thread_times(&self) -> Result<ThreadTimes> {
         let mut times = BTreeMap::new();
         for thread in fs::read_dir(format!("/proc/{}/task", self.id()))? {
             let thread = thread?.path();
@@ -189,6 +189,18 @@ impl Process {
         });
         gone.map(drop).map_err(anyhow::Error::msg)
     }
+}
+
+/// The CPU time of threads, by their folders.
+pub(crate) type ThreadTimes = BTreeMap<PathBuf, Duration>;
+
+/// The time between two readings. A thread that has ended in between does not lower it.
+pub(crate) fn spent(before: &ThreadTimes, after: &ThreadTimes) -> Duration {
+    let earlier = |thread| before.get(thread).copied().unwrap_or_default();
+    after
+        .iter()
+        .map(|(thread, time)| time.saturating_sub(earlier(thread)))
+        .sum()
 }
 
 impl Drop for Process {

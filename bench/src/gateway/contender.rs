@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::process::Process;
+use crate::process::{Process, ThreadTimes};
 
 /// The processes of the path, and its address for clients.
 #[derive(Debug)]
@@ -21,6 +21,15 @@ impl Contender {
     /// CPU time of all processes until now.
     pub(super) fn cpu(&self) -> Result<Duration> {
         self.processes.iter().map(Process::cpu).sum()
+    }
+
+    /// The same for each thread, and more exactly.
+    pub(super) fn thread_times(&self) -> Result<ThreadTimes> {
+        let mut times = ThreadTimes::new();
+        for process in &self.processes {
+            times.extend(process.thread_times()?);
+        }
+        Ok(times)
     }
 
     /// Memory of all processes, MiB.

@@ -4,9 +4,8 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
@@ -17,70 +16,131 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use super::contender::Contender;
 use super::content::{Answer, RequestKind, path};
-use super::load::{self, Client, Seen, run_clients};
-use super::requests::cpu_row;
+use super::load::{Client, caller_over, prepared, run_turn};
 use super::tombolo::Clusterset;
 use super::{BACKEND, CLIENTS, Field, proxies, serving};
 use crate::bed::{Bed, Effort};
-use crate::row::Row;
+use crate::process::spent;
+use crate::row::{Goal, Row};
+use crate::samples::in_turns;
 
 /// The connections of the clients that speak HTTP/2.
 const CONNECTIONS: usize = 8;
 
+/// Each turn is split into so many. The speed of a shared machine changes within a second, so only short turns compare well.
+const PARTS: u32 = 10;
+
 /// Measures the edge.
 pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
-    let runtime = serving()?;
-    let made = rcgen::generate_simple_self_signed(["backend".to_owned()])?;
-    let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let (runtime, site) = (serving()?, Site::new()?);
     let both = bed.folder("edge-keys")?.join("both.pem");
-    fs::write(&both, format!("{chain}{key}"))?;
-    let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": { "namespace": "shop", "name": "backend" },
-        "stringData": { "tls.crt": chain, "tls.key": key },
-    });
-    let gateway = include_str!("edge.yaml").replace("PORT", &BACKEND.port().to_string());
+    fs::write(&both, format!("{}{}", site.chain, site.key))?;
     let clusterset = Clusterset::start(bed)?;
     let mut all = [
-        clusterset.edge(bed, &format!("{gateway}---\n{secret}\n"))?,
-        proxies::envoy_at_edge(bed, &both)?,
+        site.edge(bed, &clusterset)?,
         proxies::haproxy_at_edge(bed, &both)?,
+        proxies::envoy_at_edge(bed, &both)?,
     ];
-    let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone())?;
-    let config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let [http1, http2] = ["http/1.1", "h2"].map(|protocol| {
-        let mut config = config.clone();
-        config.alpn_protocols = vec![protocol.into()];
-        TlsConnector::from(Arc::new(config))
-    });
-    let field = &mut Field::new(&mut all, &runtime, effort);
+    let field = &Field::new(&mut all, &runtime, effort);
     Ok(vec![
-        cpu_row(
-            field,
-            ("HTTP/1.1 with TLS: CPU per request", 1.0),
-            CLIENTS,
-            |entry, clients, turn| {
-                let http1 = &http1;
-                load::calls_over(move || connect(http1, entry), clients, turn)
-            },
-        )?,
-        cpu_row(
-            field,
-            ("HTTP/2 with TLS: CPU per request", 1.0),
-            CLIENTS,
-            |entry, clients, turn| calls(&http2, entry, clients, turn),
-        )?,
+        cpu_row(field, "HTTP/1.1", |entry| site.http1_clients(entry))?,
+        cpu_row(field, "HTTP/2", |entry| site.http2_clients(entry))?,
     ])
 }
 
-async fn connect(tls: &TlsConnector, entry: SocketAddr) -> Result<TlsStream<TcpStream>> {
-    let stream = TcpStream::connect(entry).await?;
-    stream.set_nodelay(true)?;
-    Ok(tls.connect("backend".try_into()?, stream).await?)
+/// The clients keep their connections for all turns. Otherwise the figure would depend on the cost of handshakes.
+fn cpu_row<C: Client, F: Future<Output = Result<Vec<C>>>>(
+    field: &Field<'_>,
+    version: &str,
+    connect: impl Fn(SocketAddr) -> F,
+) -> Result<Row> {
+    let (runtime, effort) = (field.runtime, field.effort);
+    let mut loads = Vec::new();
+    for contender in field.contenders.iter() {
+        let clients = runtime.block_on(connect(contender.entry));
+        loads.push((contender, clients.context(contender.name)?));
+    }
+    let cpu = in_turns(
+        &mut loads,
+        effort.rounds * PARTS as usize,
+        |(contender, clients)| {
+            let before = contender.thread_times()?;
+            let seen = runtime.block_on(run_turn(clients, effort.turn / PARTS));
+            let requests = seen.context(contender.name)?.count();
+            Ok(spent(&before, &contender.thread_times()?).as_secs_f64() * 1e6 / requests as f64)
+        },
+    )?;
+    let figure = format!("{version} with TLS: CPU per request");
+    Ok(field.row(&figure, "µs", Goal::at_most(1.0, "HAProxy"), &cpu, |us| *us))
+}
+
+/// A host with its certificate, and the settings of clients that trust it.
+pub(super) struct Site {
+    chain: String,
+    key: String,
+    client: ClientConfig,
+}
+
+impl Site {
+    pub(super) fn new() -> Result<Self> {
+        let made = rcgen::generate_simple_self_signed(["backend".to_owned()])?;
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone())?;
+        Ok(Self {
+            chain: made.cert.pem(),
+            key: made.signing_key.serialize_pem(),
+            client: ClientConfig::builder_with_provider(default_provider().into())
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots)
+                .with_no_client_auth(),
+        })
+    }
+
+    /// Starts an edge that serves the host.
+    pub(super) fn edge(&self, bed: &Bed, clusterset: &Clusterset) -> Result<Contender> {
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": { "namespace": "shop", "name": "backend" },
+            "stringData": { "tls.crt": self.chain, "tls.key": self.key },
+        });
+        let gateway = include_str!("edge.yaml").replace("PORT", &BACKEND.port().to_string());
+        clusterset.edge(bed, &format!("{gateway}---\n{secret}\n"))
+    }
+
+    pub(super) async fn http1_clients(&self, entry: SocketAddr) -> Result<Vec<impl Client + use<>>> {
+        prepared(CLIENTS, |number| async move {
+            caller_over(self.connect(entry, "http/1.1").await?, number).await
+        })
+        .await
+    }
+
+    pub(super) async fn http2_clients(&self, entry: SocketAddr) -> Result<Vec<impl Client + use<>>> {
+        let mut senders = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let (sender, connection) = h2::client::handshake(self.connect(entry, "h2").await?).await?;
+            tokio::spawn(connection);
+            senders.push(sender);
+        }
+        prepared(CLIENTS, |number| {
+            let mut caller = Caller {
+                sender: senders[number as usize % CONNECTIONS].clone(),
+                answer: Answer::new(),
+                tag: number << 32,
+            };
+            async move { caller.ask().await.map(|()| caller) }
+        })
+        .await
+    }
+
+    async fn connect(&self, entry: SocketAddr, protocol: &str) -> Result<TlsStream<TcpStream>> {
+        let mut config = self.client.clone();
+        config.alpn_protocols = vec![protocol.into()];
+        let stream = TcpStream::connect(entry).await?;
+        stream.set_nodelay(true)?;
+        let tls = TlsConnector::from(Arc::new(config));
+        Ok(tls.connect("backend".try_into()?, stream).await?)
+    }
 }
 
 /// A client whose requests share a connection with those of others.
@@ -115,22 +175,4 @@ impl Client for Caller {
         );
         Ok(())
     }
-}
-
-async fn calls(tls: &TlsConnector, entry: SocketAddr, clients: usize, turn: Duration) -> Result<Seen> {
-    let mut senders = Vec::new();
-    for _ in 0..CONNECTIONS {
-        let (sender, connection) = h2::client::handshake(connect(tls, entry).await?).await?;
-        tokio::spawn(connection);
-        senders.push(sender);
-    }
-    run_clients(clients, turn, |number| {
-        let mut caller = Caller {
-            sender: senders[number as usize % CONNECTIONS].clone(),
-            answer: Answer::new(),
-            tag: number << 32,
-        };
-        async move { caller.ask().await.map(|()| caller) }
-    })
-    .await
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 pub(super) use datagrams::datagrams;
 pub(super) use streams::{
-    bulk, calls, calls_from_many_addresses, calls_over, connections, hold, large_calls,
+    bulk, caller_over, calls, calls_from_many_addresses, connections, hold, large_calls,
 };
 
 /// Timeout for an answer. After it, a datagram was lost or a flow hangs.
@@ -24,6 +24,8 @@ pub(super) struct Seen {
     /// Latency of each answer, nanoseconds.
     waits: Vec<u64>,
     took: Duration,
+    /// All answers. The late ones have cost CPU time too.
+    answers: usize,
 }
 
 impl Seen {
@@ -32,7 +34,7 @@ impl Seen {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waits.len()
+        self.answers
     }
 
     /// The latency at `quantile`, microseconds.
@@ -44,8 +46,7 @@ impl Seen {
     }
 }
 
-/// Runs `clients` concurrently for `turn`. They start together after all are prepared. Only answers within `turn`
-/// count. If there are none, the late ones count over their longer time.
+/// Runs new `clients` for one turn. They start together after all are prepared.
 pub(super) async fn run_clients<C, Prepared>(
     clients: usize,
     turn: Duration,
@@ -55,15 +56,28 @@ where
     C: Client,
     Prepared: Future<Output = Result<C>>,
 {
+    run_turn(&mut prepared(clients, prepare).await?, turn).await
+}
+
+/// Prepares `clients`, one after the other.
+pub(super) async fn prepared<C, F>(clients: usize, prepare: impl Fn(u64) -> F) -> Result<Vec<C>>
+where
+    F: Future<Output = Result<C>>,
+{
     let mut ready = Vec::with_capacity(clients);
     for number in 0..clients {
         let prepared = timeout(TIMEOUT, prepare(number as u64)).await;
         ready.push(prepared.context("a client received no first answer")??);
     }
+    Ok(ready)
+}
+
+/// Runs `clients` concurrently for `turn`. Only answers within `turn` count. If there are none, the late ones count over their longer time.
+pub(super) async fn run_turn(clients: &mut Vec<impl Client>, turn: Duration) -> Result<Seen> {
     let began = Instant::now();
     let ends = began + turn;
     let mut tasks = JoinSet::new();
-    for mut client in ready {
+    for mut client in clients.drain(..) {
         tasks.spawn(async move {
             let (mut waits, mut late) = (Vec::new(), Vec::new());
             let mut asked = Instant::now();
@@ -74,7 +88,7 @@ where
                 in_time.push((answered - asked).as_nanos() as u64);
                 asked = answered;
             }
-            anyhow::Ok((waits, late))
+            anyhow::Ok((client, waits, late))
         });
     }
     let (mut waits, mut late) = (Vec::new(), Vec::new());
@@ -82,17 +96,24 @@ where
         .await
         .context("an answer is missing")?
     {
-        let of_client = client??;
-        waits.extend(of_client.0);
-        late.extend(of_client.1);
+        let (client, in_time, too_late) = client??;
+        clients.push(client);
+        waits.extend(in_time);
+        late.extend(too_late);
     }
+    let answers = waits.len() + late.len();
     if !waits.is_empty() {
-        return Ok(Seen { waits, took: turn });
+        return Ok(Seen {
+            waits,
+            took: turn,
+            answers,
+        });
     }
     ensure!(!late.is_empty(), "no client sent a request within {turn:?}");
     Ok(Seen {
         waits: late,
         took: began.elapsed(),
+        answers,
     })
 }
 

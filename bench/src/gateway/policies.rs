@@ -3,8 +3,6 @@
 //! The differences are much smaller than the changes in the speed of a shared machine. Therefore all requests also pass a plain relay on
 //! the same core, and its time per request tells how fast the machine was during each turn.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -15,6 +13,7 @@ use super::contender::Contender;
 use super::tombolo::Clusterset;
 use super::{CLIENTS, GRPC, load, peers, serving};
 use crate::bed::{Bed, Effort};
+use crate::process::{ThreadTimes, spent};
 use crate::row::{Goal, Peer, Row};
 use crate::samples::{Samples, in_turns};
 
@@ -124,35 +123,16 @@ impl Turn {
     fn take(relay: &Contender, sidecars: &Contender, runtime: &Runtime, turn: Duration) -> Result<Self> {
         // The first requests compile the rules.
         runtime.block_on(load::calls(relay.entry, CLIENTS, turn / 10))?;
-        let before = (thread_times(relay)?, thread_times(sidecars)?);
+        let before = (relay.thread_times()?, sidecars.thread_times()?);
         let requests = runtime.block_on(load::calls(relay.entry, CLIENTS, turn))?.count();
-        let per_request = |contender, before: ThreadTimes| {
-            anyhow::Ok(spent(&before, &thread_times(contender)?).as_secs_f64() * 1e6 / requests as f64)
+        let per_request = |contender: &Contender, before: ThreadTimes| {
+            anyhow::Ok(spent(&before, &contender.thread_times()?).as_secs_f64() * 1e6 / requests as f64)
         };
         Ok(Self {
             relay_us: per_request(relay, before.0)?,
             sidecars_us: per_request(sidecars, before.1)?,
         })
     }
-}
-
-type ThreadTimes = BTreeMap<PathBuf, Duration>;
-
-/// The time between two readings. A thread that has ended in between does not lower it.
-fn spent(before: &ThreadTimes, after: &ThreadTimes) -> Duration {
-    let earlier = |thread| before.get(thread).copied().unwrap_or_default();
-    after
-        .iter()
-        .map(|(thread, time)| time.saturating_sub(earlier(thread)))
-        .sum()
-}
-
-fn thread_times(contender: &Contender) -> Result<ThreadTimes> {
-    let mut times = ThreadTimes::new();
-    for process in &contender.processes {
-        times.extend(process.thread_times()?);
-    }
-    Ok(times)
 }
 
 /// 100 rules for `service`. Only the last one allows the requests. Half of the others are for the same caller.

@@ -1,4 +1,4 @@
-//! Shows where gateways and sidecars spend their time, with `perf`.
+//! Shows where gateways, sidecars and the edge spend their time, with `perf`.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
+use super::edge::Site;
 use super::requests::DOWNLOADERS;
 use super::tombolo::Clusterset;
 use super::{CLIENTS, grpc, load, serving};
@@ -30,11 +31,15 @@ pub(crate) enum Load {
     Clusters,
     /// gRPC calls through one sidecar
     Grpc,
+    /// HTTP/1.1 requests with TLS through the edge
+    Edge,
+    /// The same with HTTP/2
+    EdgeHttp2,
 }
 
 /// Prints the share of the kernel and of the program, and the most expensive functions.
 pub(crate) fn profile(bed: &Bed, wanted: Load) -> Result<()> {
-    let runtime = serving()?;
+    let (runtime, site) = (serving()?, Site::new()?);
     let clusterset = Clusterset::start(bed)?;
     let ours = match wanted {
         Load::Bulk | Load::Latency => clusterset.gateways(bed, SERVER_CORE)?,
@@ -42,6 +47,7 @@ pub(crate) fn profile(bed: &Bed, wanted: Load) -> Result<()> {
         Load::Mtls | Load::Large => clusterset.sidecars(bed)?,
         Load::Clusters => clusterset.sidecars_in_two_clusters(bed)?,
         Load::Grpc => clusterset.sidecar(bed, "grpc")?,
+        Load::Edge | Load::EdgeHttp2 => site.edge(bed, &clusterset)?,
     };
     let ids: Vec<String> = ours
         .processes
@@ -65,6 +71,14 @@ pub(crate) fn profile(bed: &Bed, wanted: Load) -> Result<()> {
             runtime.block_on(load::calls(entry, CLIENTS, turn)).map(drop)
         }
         Load::Grpc => runtime.block_on(grpc::calls(entry, CLIENTS, turn)).map(drop),
+        Load::Edge => {
+            let calls = async { load::run_turn(&mut site.http1_clients(entry).await?, turn).await };
+            runtime.block_on(calls).map(drop)
+        }
+        Load::EdgeHttp2 => {
+            let calls = async { load::run_turn(&mut site.http2_clients(entry).await?, turn).await };
+            runtime.block_on(calls).map(drop)
+        }
     };
     ensure!(perf.wait()?.success(), "perf cannot record; it needs root");
     loaded?;

@@ -77,7 +77,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
 }
 
 /// The CPU per request under `load`. The goal is a part of HAProxy's.
-pub(super) fn cpu_row<F: Future<Output = Result<Seen>>>(
+fn cpu_row<F: Future<Output = Result<Seen>>>(
     field: &mut Field<'_>,
     (figure, goal): (&str, f64),
     clients: usize,

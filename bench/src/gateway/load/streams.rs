@@ -77,22 +77,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Client for Caller<S> {
     }
 }
 
-/// Measures calls by `clients` that keep the connections from `connect`.
-pub(in crate::gateway) async fn calls_over<S, F>(
-    connect: impl Fn() -> F,
-    clients: usize,
-    turn: Duration,
-) -> Result<Seen>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Future<Output = Result<S>>,
-{
-    let connect = &connect;
-    run_clients(clients, turn, |number| async move {
-        let mut caller = Caller::over(connect().await?, number);
-        caller.ask().await.map(|()| caller)
-    })
-    .await
+/// A client that keeps `stream`, after its first call.
+pub(in crate::gateway) async fn caller_over(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    number: u64,
+) -> Result<impl Client> {
+    let mut caller = Caller::over(stream, number);
+    caller.ask().await.map(|()| caller)
 }
 
 /// A client that keeps its connection and asks for large answers.
