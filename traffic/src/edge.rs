@@ -265,12 +265,24 @@ impl Gateway {
         let serves =
             |one: &&Listener| one.hostname == best.hostname || is_shared && one.hostname.matches(&host);
         let path = normalized(request.path());
-        let matches =
-            |table: &&Arc<RouteTable>| table.entries.iter().any(|entry| entry.when.holds(request, &path));
-        let found = Hostname::covering(&host).find_map(|name| {
+        let mut found = None;
+        for name in Hostname::covering(&host) {
             let listeners = self.at(Transport::Tcp, port).filter(serves);
-            listeners.filter_map(|one| one.requests.get(&*name)).find(matches)
-        });
+            let mut tables = listeners.filter_map(|one| one.requests.get(&*name)).peekable();
+            // In Istio, only the most exact host counts. Gateway API goes on to wildcards.
+            let is_last = self.is_of_istio && tables.peek().is_some();
+            let matching = tables.filter_map(|table| {
+                let entry = table
+                    .entries
+                    .iter()
+                    .find(|entry| entry.when.holds(request, &path))?;
+                Some((Reverse(entry.precedence), table))
+            });
+            found = matching.min_by_key(|(order, _)| *order).map(|(_, table)| table);
+            if found.is_some() || is_last {
+                break;
+            }
+        }
         // A balancer may have ended TLS already.
         let redirects = best.redirects && request.scheme() != "https";
         match found {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
+use std::sync::LazyLock;
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,8 +13,10 @@ use super::references::{Index, References};
 use super::review::Review;
 use super::route::{table, translate};
 use super::{Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
-use crate::kinds::Routes;
+use crate::kinds::{Entry, Routes};
+use crate::model::TextMatch;
 use crate::object::Kind;
+use crate::request::{PathMatch, RequestMatch};
 
 /// Istio's usual ingress gateway.
 const NAME: &str = "istio-system/istio-ingressgateway";
@@ -21,6 +24,9 @@ const LABELS: [(&str, &str); 2] = [("istio", "ingressgateway"), ("app", "istio-i
 
 /// The ports of Istio's Service, each with the port of its pods. A server can name either.
 const PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+
+/// The only pattern that Istio recognises as a catch-all.
+static ANY_TEXT: LazyLock<Result<TextMatch, String>> = LazyLock::new(|| TextMatch::pattern(".*"));
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -110,7 +116,16 @@ fn routes<'d>(
             .are_in(&ServiceKey::parse(NAME).ok()?.namespace)
             .then_some((service, routes))
     });
-    translated.collect()
+    let mut all: Vec<_> = translated.collect();
+    // Istio takes those with `exportTo` first, beginning with the ones in the namespace of its pods.
+    all.sort_by_key(|(service, routes)| {
+        let is_public = routes.callers.namespaces.is_none();
+        (
+            is_public,
+            is_public || service.namespace.as_str() != crate::policies::ROOT_NAMESPACE,
+        )
+    });
+    all
 }
 
 /// The `spec` of a VirtualService with only the rules for `gateway`, and without any `gateways`. None if it does not name it.
@@ -273,7 +288,11 @@ fn attach(listener: &mut Listener, hosts: &[Hostname], routes: &Routes) {
     for host in hosts {
         if matches!(protocol, Protocol::Http | Protocol::Https) {
             let entries = routes.entries.iter().filter(|entry| is_for_port(entry.port));
-            listener.add_requests(host.clone(), &table(entries.cloned().collect()));
+            let entries = ranked(entries);
+            if !entries.is_empty() {
+                listener.add_requests(host.clone(), &table(entries));
+                listener.sort(host);
+            }
             continue;
         }
         for entry in routes.connections.iter().filter(|entry| is_for_port(entry.port)) {
@@ -290,4 +309,36 @@ fn attach(listener: &mut Listener, hosts: &[Hostname], routes: &Routes) {
                 .for_each(|name| listener.add_flows(name, &entry.backends));
         }
     }
+}
+
+/// The entries of a VirtualService up to its first catch-all. That one gets a lower precedence, so that it does not hide the other
+/// VirtualServices of the host (`SortVHostRoutes` in Istio).
+fn ranked<'e>(entries: impl Iterator<Item = &'e Entry>) -> Vec<Entry> {
+    let mut ranked = Vec::new();
+    for entry in entries {
+        let is_last = is_catch_all(&entry.when);
+        ranked.push(Entry {
+            precedence: [usize::from(!is_last), 0, 0, 0, 0],
+            ..entry.clone()
+        });
+        if is_last {
+            break;
+        }
+    }
+    ranked
+}
+
+fn is_catch_all(when: &RequestMatch) -> bool {
+    let is_any_path = when.path.as_ref().is_none_or(|path| match path {
+        PathMatch::Text(TextMatch::Prefix(prefix) | TextMatch::PrefixIgnoringCase(prefix)) => {
+            &**prefix == "/"
+        }
+        PathMatch::Text(text @ TextMatch::Pattern(_)) => ANY_TEXT.as_ref() == Ok(text),
+        _ => false,
+    });
+    let only_path = RequestMatch {
+        path: when.path.clone(),
+        ..RequestMatch::default()
+    };
+    is_any_path && *when == only_path
 }
