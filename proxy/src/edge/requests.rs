@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tombolo_traffic::edge::Routing;
 use tombolo_traffic::model::{Redirect, RedirectPort};
-use tombolo_traffic::object::Kind;
 
 use super::admission::Admitter;
 use super::{Connection, Edge, forwarding};
@@ -14,7 +13,7 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer;
-use crate::http::{Downstream, Exchange, Handler, NextStep, Session, Target};
+use crate::http::{Downstream, Exchange, Handler, NextStep, Session};
 use crate::outbound::requests::Requests as Forwarder;
 use crate::outbound::routing::{self, Router};
 use crate::telemetry::Record;
@@ -92,7 +91,7 @@ impl Requests {
             Routing::ToHttps => return Err(answer::redirect(&to_https(), head, ports.1).into()),
         };
         let mut target = router.at_edge(head, routes, ports, record).await?;
-        target.version = version(&target, head, session.version);
+        target.version = routing::edge_version(&target, head, session.version);
         let tls = served
             .backends
             .of(&served.gateway, &session.upstream, &target.port.id);
@@ -129,21 +128,5 @@ fn to_https() -> Redirect {
         port: RedirectPort::OfScheme,
         path: None,
         status: 301,
-    }
-}
-
-/// The version that the backend gets. Browsers speak HTTP/2 to the edge, but most applications do not.
-fn version(target: &Target<'_>, head: &RequestHead, client: Version) -> Version {
-    let kind = head.headers.get("content-type").unwrap_or_default();
-    let is_grpc = client == Version::Http2 && head.is_grpc() && !kind.starts_with(b"application/grpc-web");
-    let is_grpc_route = target
-        .rule
-        .as_ref()
-        .is_some_and(|rule| rule.object.kind == Kind::GrpcRoute);
-    let wants_http2 =
-        is_grpc || is_grpc_route || target.port.is_http2 || target.policy().wants_http2 == Some(true);
-    match wants_http2 && head.upgrade.is_none() {
-        true => Version::Http2,
-        false => Version::Http1,
     }
 }

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use tombolo_observability::call::Labels;
 use tombolo_traffic::model::Mirror;
+use tombolo_traffic::object::Kind;
 
 use super::Outbound;
-use super::routing::Router;
+use super::routing::{Router, edge_port, edge_version};
 use crate::callee::{Callee, PortId};
 use crate::codec::body::Body;
 use crate::codec::message::{Length, RequestHead};
@@ -32,7 +33,9 @@ pub(super) fn send(
     head: &RequestHead,
     body: &[Bytes],
 ) {
-    for mirror in target.rule.iter().flat_map(|rule| &rule.mirrors) {
+    let Some(rule) = &target.rule else { return };
+    let edge_route = session.downstream.public.as_ref().map(|_| rule.object.kind);
+    for mirror in &rule.mirrors {
         if mirror.share.draw(&mut session.upstream.process.rng()) {
             let limit = target.timeouts().request.filter(|limit| !limit.is_zero());
             let session = Session {
@@ -40,24 +43,37 @@ pub(super) fn send(
                 ..session.clone()
             };
             let body = body.iter().cloned().collect();
-            let copy = copy((session, callee.clone()), mirror.clone(), head.clone(), body);
+            let copy = copy(
+                (session, callee.clone()),
+                (mirror.clone(), edge_route),
+                head.clone(),
+                body,
+            );
             tokio::spawn(timeout(limit.unwrap_or(COPY_TIMEOUT), copy));
         }
     }
 }
 
+/// `edge_route` is the kind of the route if this process is the edge. Port and version are then chosen as for its other backends.
 async fn copy(
     (session, callee): (Session, Callee),
-    mirror: Mirror,
+    (mirror, edge_route): (Mirror, Option<Kind>),
     mut head: RequestHead,
     body: VecDeque<Bytes>,
 ) {
     let called = (callee.service().cloned()).unwrap_or_else(|| PortId::unknown(callee.port()));
     let found = Router::new(&session, &callee).and_then(|router| {
-        Ok((
-            router.port(&router.port_of(&mirror.backend, &called), None)?,
-            router,
-        ))
+        let backend = &mirror.backend;
+        let id = match edge_route {
+            Some(kind) => edge_port(
+                &router.snapshot,
+                backend,
+                kind == Kind::VirtualService,
+                called.port,
+            ),
+            None => router.port_of(backend, &called),
+        };
+        Ok((router.port(&id, None)?, router))
     });
     let Ok((port, router)) = found else {
         return tracing::debug!(service = %mirror.backend.service, "a copy of a request has no backend");
@@ -76,9 +92,12 @@ async fn copy(
     }
     (head.expects_continue, head.upgrade) = (false, None);
     let target = Target::new(&session, &head, None, port, Some(mirror.backend));
-    let Ok(target) = router.checked(target, &head).await else {
+    let Ok(mut target) = router.checked(target, &head).await else {
         return;
     };
+    if edge_route.is_some() {
+        target.version = edge_version(&target, &head, session.version);
+    }
     let mut record = Record::begin(
         &session.upstream.telemetry,
         Labels::default(),

@@ -10,12 +10,14 @@ use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Action, Backend, BackendKind, HeaderChanges, Rewrite, Rule};
+use tombolo_traffic::object::Kind;
 use tombolo_traffic::path::normalized;
 use tombolo_traffic::policies::RouteTable;
 use tombolo_traffic::{Request, Verdict, decide};
 
 use super::egress::{EgressCheck, count_routed};
 use crate::callee::{Callee, PortId};
+use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
 use crate::http::{Session, Target};
@@ -33,7 +35,7 @@ pub(crate) type Routing = Result<Target<'static>, Box<LocalResponse>>;
 pub(crate) struct Router<'r> {
     session: &'r Session,
     callee: &'r Callee,
-    snapshot: Arc<Snapshot>,
+    pub(super) snapshot: Arc<Snapshot>,
     pub(crate) policies: Arc<PolicySet>,
 }
 
@@ -285,6 +287,22 @@ pub(crate) fn edge_port(snapshot: &Snapshot, backend: &Backend, is_of_istio: boo
         backend.service.clone(),
         backend.port.or(only).unwrap_or(called),
     )
+}
+
+/// The version that a backend of the edge gets. Browsers speak HTTP/2 to the edge, but most applications do not.
+pub(crate) fn edge_version(target: &Target<'_>, head: &RequestHead, client: Version) -> Version {
+    let kind = head.headers.get("content-type").unwrap_or_default();
+    let is_grpc = client == Version::Http2 && head.is_grpc() && !kind.starts_with(b"application/grpc-web");
+    let is_grpc_route = target
+        .rule
+        .as_ref()
+        .is_some_and(|rule| rule.object.kind == Kind::GrpcRoute);
+    let wants_http2 =
+        is_grpc || is_grpc_route || target.port.is_http2 || target.policy().wants_http2 == Some(true);
+    match wants_http2 && head.upgrade.is_none() {
+        true => Version::Http2,
+        false => Version::Http1,
+    }
 }
 
 fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {

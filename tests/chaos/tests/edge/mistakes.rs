@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tombolo_test_support::{eventually, faketime};
+use tombolo_test_support::{eventually, faketime, within};
 
 use super::site::{MANIFESTS, Site, read_until};
 use super::{address, https, secret, while_repeating};
@@ -41,6 +41,7 @@ fn streams_and_websockets_outlast_pauses_and_changes() {
     an_expired_certificate_is_served(&site);
     grpc_and_http_share_a_port(&site);
     a_route_is_never_active_before_its_backend(&site);
+    the_mirror_of_an_http2_request_gets_http1(&site);
     #[expect(clippy::disallowed_methods, reason = "the pause is what is tested")]
     thread::sleep(LONG_PAUSE.saturating_sub(paused.elapsed()));
     for (client, mut backend) in open {
@@ -106,6 +107,29 @@ fn a_route_is_never_active_before_its_backend(site: &Site) {
     route_to(0);
     let call = || assert_eq!(curl(site.edge, "/moving", &[]).status, 200);
     while_repeating(call, || (1..6).for_each(route_to));
+}
+
+fn the_mirror_of_an_http2_request_gets_http1(site: &Site) {
+    let mirror = TcpListener::bind("127.11.1.41:0").expect("a port is free");
+    let port = mirror.local_addr().expect("an address").port();
+    let manifests = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: copies, namespace: shop}}, spec: {{ports: [{{port: {port}}}]}}}}\n---\n\
+         {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, ports: [{{port: {port}}}], \
+         metadata: {{name: copies, namespace: shop, labels: {{kubernetes.io/service-name: copies}}}}, \
+         endpoints: [{{addresses: [127.11.1.41]}}]}}\n---\n\
+         {{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {{name: copied, namespace: shop}}, \
+         spec: {{parentRefs: [{{name: site}}], rules: [{{matches: [{{path: {{value: /copied}}}}], \
+         filters: [{{type: RequestMirror, requestMirror: {{backendRef: {{name: copies, port: {port}}}}}}}], \
+         backendRefs: [{{name: site, port: 8096}}]}}]}}}}"
+    );
+    apply(&site.clusterset, AKS, "copied", &manifests);
+    mirror.set_nonblocking(true).expect("the option is set");
+    let ((copy, _), _) = within(LIMIT, "a copy arrives", || {
+        curl(site.edge, "/copied", &["--http2-prior-knowledge"]);
+        mirror.accept()
+    });
+    let head = read_until(&copy, "\r\n\r\n");
+    assert!(head.starts_with("GET /copied HTTP/1.1\r\n"), "{head}");
 }
 
 fn grpc_and_http_share_a_port(site: &Site) {
