@@ -117,6 +117,9 @@ class Comparison:
         def holds(less: Case) -> bool:
             nonlocal result
             objects = less["objects"]
+            # Without its Gateway, an edge has no listener.
+            if any(one["kind"] == "Gateway" and one not in objects for one in case["objects"]):
+                return False
             if any(self.istio.refusals(objects)) or any(found.problems for found in self.tombolo.check(objects)):
                 return False
             try:

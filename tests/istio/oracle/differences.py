@@ -116,6 +116,12 @@ def one_port(answer: Answer, request: Request, outcome: Outcome) -> Outcome:
     return outcome | {"response location": str(outcome["response location"]).replace(f"{host}:{written}:", f"{host}:")}
 
 
+def https_port(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
+    if answer.rule or outcome.get("status") != 301:
+        return outcome
+    return outcome | {"response location": re.sub(r"^(https://[^/:]+):\d+", r"\1", str(outcome["response location"]))}
+
+
 def own_responses(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
     if "directResponse" in answer.rule:
         return {name: value for name, value in outcome.items() if name != "response location"}
@@ -134,6 +140,7 @@ ANSWERS: dict[str, Callable[[Answer, Request, Outcome], Outcome]] = {
     "the path that the application gets": path_as_written,
     "`rewrite.uri: /` for the prefix `/a`": single_slash,
     "a redirect with `port`, and another port in `authority`": one_port,
+    "`httpsRedirect` for a `Host` with a port": https_port,
     "responses of the sidecar": own_responses,
 }
 
