@@ -116,7 +116,7 @@ fn kill_component_during_change(
     check_traffic(&format!("{component:?}"), traffic, &counts);
 }
 
-pub(crate) fn delete_derived_service(cluster: &Cluster) {
+pub(crate) fn delete_derived_service(cluster: &Cluster, client: &Client<'_>) {
     let derived = || {
         get_by_label(cluster, "shop", "services", "tombolo.io/import=echo")
             .into_iter()
@@ -144,6 +144,7 @@ pub(crate) fn delete_derived_service(cluster: &Cluster) {
         "a deleted derived Service was created again with its IP after {} ms",
         took.as_millis()
     );
+    client.await_new_answers();
 }
 
 /// A pod dies while no agent is running. The Kubernetes controller of the cluster updates the slices that kube-proxy uses,

@@ -43,22 +43,27 @@ impl<'a> Client<'a> {
 
     /// Waits until the last ten requests have succeeded.
     pub(crate) fn await_answers(&self) {
-        self.await_last(10, is_answered);
+        self.await_last(0, 10, is_answered);
+    }
+
+    /// Waits for answers to requests that begin from now on. They span two seconds, because kube-proxy delays a change by up to one.
+    pub(crate) fn await_new_answers(&self) {
+        self.await_last(self.request_count() + 1, 40, is_answered);
     }
 
     /// Waits for answers of other pods than `removed`. Nodes may send requests to it shortly after it was removed from all
     /// slices.
     pub(crate) fn await_answers_without(&self, removed: &str) {
         // Enough requests to reach both of two equal pods.
-        self.await_last(20, |line| is_answered(line) && !line.starts_with(removed));
+        self.await_last(0, 20, |line| is_answered(line) && !line.starts_with(removed));
     }
 
-    fn await_last(&self, count: usize, is_good: impl Fn(&str) -> bool) {
+    fn await_last(&self, skipped: usize, count: usize, is_good: impl Fn(&str) -> bool) {
         let what = format!("{} gets answers in {}", self.name, self.cluster.name());
         within(TIMEOUT, &what, || {
             let lines = self.lines().map_err(|error| format!("{error:#}"))?;
             let last = &lines[lines.len().saturating_sub(count)..];
-            match last.len() == count && last.iter().all(|line| is_good(line)) {
+            match lines.len() >= skipped + count && last.iter().all(|line| is_good(line)) {
                 true => Ok(()),
                 false => Err(format!("{last:?}")),
             }
