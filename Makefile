@@ -30,11 +30,11 @@ ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
 ORACLE = ISTIO_GENERATOR=$(CACHE)/istio-generator ENVOY=$(ORACLE_ENV)/bin/envoy PYTHONPATH=tests/istio $(ORACLE_PYTHON) -B -m oracle
 ISTIO_SEEDS ?= $(addprefix $(shell date +%F)-,0 1 2 3 4 5 6 7 8 9)
 # The release that new clusters must work with.
-EARLIER := 38f2513
+EARLIER := $(CACHE)/earlier-38f2513/tombolo
 # The first commit with sidecars in pods.
-EARLIER_SIDECARS := 564efce
+EARLIER_SIDECARS := $(CACHE)/earlier-564efce/tombolo
 # The first release with the mesh.
-EARLIER_MESH := 51573a5
+EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
 
 # Runs the targets $(1) one after the other, and prints how long each took. After a failure it does $(2): `exit 1` or `failed=1`.
 define timed
@@ -91,6 +91,7 @@ tools: ## Install what the tests need, from Debian
 	command -v unshare >/dev/null || missing+=(util-linux); \
 	python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv); \
 	command -v openssl >/dev/null || missing+=(openssl); \
+	command -v tinyproxy >/dev/null || missing+=(tinyproxy-bin); \
 	test -x /usr/sbin/haproxy || missing+=(haproxy); \
 	compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime); \
 	if (( $${#missing[@]} )); then \
@@ -276,9 +277,8 @@ edge-scale: programs release ## The edge with 5,000 routes: the time until a new
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge_scale::
 
 .PHONY: sidecars
-sidecars: programs release ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
-	$(call earlier-binary,$(EARLIER_SIDECARS))
-	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_SIDECARS)/release/tombolo) \
+sidecars: programs release $(EARLIER_SIDECARS) ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
+	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) \
 	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
 
 .PHONY: applications
@@ -298,9 +298,8 @@ drains: programs release ## A drain, the end of a spot node, and the failover of
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::
 
 .PHONY: production
-production: programs release ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root
-	$(call earlier-binary,$(EARLIER_MESH))
-	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_MESH)/release/tombolo) \
+production: programs release $(EARLIER_MESH) ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root
+	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production::
 
 .PHONY: access
@@ -334,15 +333,23 @@ istio-tools: $(ORACLE_PYTHON)
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
 .PHONY: earlier
-earlier: build release ## Clusters of this version and of the earlier release fail over to each other, and their sidecars call each other
-	$(call earlier-binary,$(EARLIER))
+earlier: build release $(EARLIER) $(EARLIER_MESH) ## Clusters of this version and of the earlier release fail over to each other, and their sidecars call each other
 	for cluster in aks-westeurope gke-us-central1; do \
-	    TOMBOLO_EARLIER_BIN=$(TARGET)/earlier-$(EARLIER)/release/tombolo TOMBOLO_EARLIER_CLUSTER=$$cluster \
-	        $(RELEASED) $(CHAOS) --out target/chaos-earlier cluster-vanishes gateway-killed; \
+	    TOMBOLO_EARLIER_BIN=$(EARLIER) TOMBOLO_EARLIER_CLUSTER=$$cluster \
+	        $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
 	done
-	$(call earlier-binary,$(EARLIER_MESH))
-	TOMBOLO_EARLIER_BIN=$(abspath $(TARGET)/earlier-$(EARLIER_MESH)/release/tombolo) \
+	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored earlier::
+
+# The program of an earlier commit. It is not optimised, because the tests need its protocols and not its speed. All commits share the
+# builds of their dependencies, and `--touch` makes cargo build the rest again.
+$(CACHE)/earlier-%/tombolo:
+	rm -rf $(TARGET)/earlier/source
+	mkdir -p $(TARGET)/earlier/source
+	git archive $* | tar --extract --touch --directory $(TARGET)/earlier/source
+	cd $(TARGET)/earlier/source && CARGO_INCREMENTAL=0 cargo build --locked -p tombolo --target-dir .. \
+	    --config profile.dev.debug=false --config profile.dev.package.aws-lc-sys.opt-level=3
+	install -D $(TARGET)/earlier/debug/tombolo $@
 
 .PHONY: scale
 scale: programs ## The agent at real API servers: an export's way in three clusters, thousands of services, lost gateways
