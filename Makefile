@@ -47,15 +47,6 @@ define timed
 	exit $$failed
 endef
 
-# Builds the binary of the commit $(1): $(TARGET)/earlier-$(1)/release/tombolo
-define earlier-binary
-	rm -rf $(TARGET)/earlier-source
-	git worktree prune
-	git worktree add --detach $(TARGET)/earlier-source $(1)
-	cd $(TARGET)/earlier-source && CARGO_TARGET_DIR=$(abspath $(TARGET)/earlier-$(1)) cargo build --release --locked -p tombolo
-	git worktree remove --force $(TARGET)/earlier-source
-endef
-
 .PHONY: help
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

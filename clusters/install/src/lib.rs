@@ -10,6 +10,7 @@
 //! ```
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod api_proxy;
 pub mod brokers;
 pub mod capture_probe;
 pub mod certificate;

@@ -1,13 +1,14 @@
 //! A connection to a Kubernetes cluster.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
+use std::{env, fmt};
 
 use kube::Client;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 
 use super::error::Error;
+use crate::api_proxy::ProxySettings;
 
 /// Timeout for reading an answer of the API server. Watches use a separate client, because an idle watch may
 /// receive nothing for longer.
@@ -44,16 +45,22 @@ impl Cluster {
         };
         let read = match kubeconfig {
             Some(file) => Kubeconfig::read_from(file),
-            None => Kubeconfig::read(),
+            None => default_kubeconfig(),
         };
         let options = KubeConfigOptions {
             context: Some(context.to_owned()),
             ..KubeConfigOptions::default()
         };
         let file = read.map_err(|error| refused(&error))?;
+        let proxy = proxy_settings(&file, context);
         let mut config = kube::Config::from_custom_kubeconfig(file, &options)
             .await
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| match error {
+                KubeconfigError::ParseNoProxy(cause) => Error::NoProxy(cause.to_string()),
+                KubeconfigError::ParseProxyUrl(cause) => Error::ProxyUrl(cause),
+                error => refused(&error),
+            })?;
+        config.proxy_url = proxy.choose(&config.cluster_url).map_err(Error::ProxyUrl)?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         let watching = Client::try_from(config.clone()).map_err(|error| refused(&error))?;
         config.read_timeout = Some(READ_TIMEOUT);
@@ -78,6 +85,34 @@ impl Cluster {
     /// The client for watches, without a read timeout.
     pub(crate) fn watching(&self) -> Client {
         self.watching.clone()
+    }
+}
+
+/// The files of `KUBECONFIG`, or else `~/.kube/config`. As with kubectl, some of these files may be missing.
+fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    let list = env::var_os("KUBECONFIG").unwrap_or_default();
+    let files = env::split_paths(&list).filter(|file| !matches!(file.try_exists(), Ok(false)));
+    let merged = files
+        .map(Kubeconfig::read_from)
+        .reduce(|merged, next| merged?.merge(next?));
+    merged.unwrap_or_else(Kubeconfig::read)
+}
+
+fn proxy_settings(file: &Kubeconfig, context: &str) -> ProxySettings {
+    let proxy_url = || {
+        let context = file.contexts.iter().find(|named| named.name == context)?;
+        let name = &context.context.as_ref()?.cluster;
+        let cluster = file.clusters.iter().find(|named| named.name == *name)?;
+        cluster.cluster.as_ref()?.proxy_url.clone()
+    };
+    let variable = |names: [&str; 2]| {
+        let mut values = names.into_iter().flat_map(env::var);
+        values.find(|value| !value.is_empty()).unwrap_or_default()
+    };
+    ProxySettings {
+        proxy_url: proxy_url().unwrap_or_default(),
+        https_proxy: variable(["HTTPS_PROXY", "https_proxy"]),
+        no_proxy: variable(["NO_PROXY", "no_proxy"]),
     }
 }
 

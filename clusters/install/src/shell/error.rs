@@ -11,6 +11,14 @@ use crate::preflight::Finding;
 pub enum Error {
     #[error("cannot use context {context}: {reason}; list all contexts with `kubectl config get-contexts`")]
     Context { context: String, reason: String },
+    #[error(
+        "cannot read NO_PROXY: {0}; list hosts and ranges with one comma between them, and none at either end"
+    )]
+    NoProxy(String),
+    #[error(
+        "HTTPS_PROXY or the kubeconfig's proxy-url is not valid: {0}; write it like http://proxy.example:3128"
+    )]
+    ProxyUrl(http::uri::InvalidUri),
     #[error("cannot {doing}: {reason}")]
     Api { doing: String, reason: String },
     /// The API server returned 403. Its message names the verb, the resource and the user.

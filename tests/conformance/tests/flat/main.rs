@@ -6,6 +6,7 @@ mod membership;
 mod outages;
 mod replicas;
 mod traffic;
+mod workstation;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,6 +33,7 @@ fn clusters_join_and_conform() {
     let testbed = Testbed::start(&specs).expect("the testbed starts");
     let membership = Membership::of_all(&testbed);
     membership.await_links();
+    workstation::status_reaches_what_kubectl_reaches(&testbed, &membership.installation);
     pass_conformance_suite(&testbed, &suite);
 }
 
@@ -63,7 +65,7 @@ fn clusters_survive_outages_and_upgrades_and_leave() {
     outages::kill_api_server_during_change(&testbed, &[&local, &remote]);
     outages::stop_api_server(&testbed);
     outages::kill_etcd_during_change(&testbed, &[&local, &remote]);
-    outages::delete_derived_service(one);
+    outages::delete_derived_service(one, &local);
 
     membership.upgrade("c1", &[&local, &remote]);
     membership.leave_and_rejoin(&local);

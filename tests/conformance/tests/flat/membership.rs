@@ -16,7 +16,7 @@ use crate::{binary, get, get_by_label, until};
 #[derive(Debug)]
 pub(crate) struct Membership<'a> {
     testbed: &'a Testbed,
-    installation: Installation,
+    pub(crate) installation: Installation,
     /// One kubeconfig per cluster, with one context each.
     kubeconfigs: BTreeMap<String, PathBuf>,
 }
