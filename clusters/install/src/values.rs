@@ -215,12 +215,18 @@ fn parse(origin: &str, text: &str) -> Result<Value, ValuesError> {
         origin: origin.to_owned(),
         reason,
     };
-    let value: Value = serde_saphyr::from_str(text).map_err(|error| syntax(error.to_string()))?;
-    match value {
-        Value::Object(_) => Ok(value),
-        // The file contains only comments.
-        Value::Null => Ok(Value::Object(Map::new())),
-        _ => Err(syntax("expected a mapping of keys to values".into())),
+    let mut documents: Vec<Value> =
+        serde_saphyr::from_multiple(text).map_err(|error| syntax(error.to_string()))?;
+    // Such a document contains only comments.
+    documents.retain(|document| !document.is_null());
+    match documents.as_slice() {
+        [] => Ok(Value::Object(Map::new())),
+        [value @ Value::Object(_)] => Ok(value.clone()),
+        [_] => Err(syntax("expected a mapping of keys to values".into())),
+        _ => Err(syntax(
+            "it has several YAML documents; remove the `---` between them, or pass each as a file of its own"
+                .into(),
+        )),
     }
 }
 
@@ -243,6 +249,14 @@ fn merge(base: &mut Value, over: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_has_one_document_with_content() {
+        let one = parse("", "\u{feff}---\r\nzone: a\r\n---\r\n# the end\r\n").unwrap();
+        assert_eq!(one["zone"], "a");
+        let error = parse("", "zone: a\n---\nregion: b\n").unwrap_err();
+        assert!(error.to_string().contains("remove the `---`"), "{error}");
+    }
 
     #[test]
     fn built_in_values_are_valid() {
