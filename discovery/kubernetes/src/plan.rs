@@ -232,6 +232,10 @@ pub fn plan(input: &PlanInput<'_>, replica_role: &mut ReplicaRole<'_>) -> Plan {
         if let ReplicaRole::Leader { allocator } = replica_role {
             let assignment = gateway_ports::update(input, &BTreeSet::new(), allocator, unix_ms(input.now));
             plan.awaits_release_record = assignment.awaits_release_record;
+            // `tombolo leave` waits for this condition, and a namespace can take long to end.
+            if input.leaving {
+                plan.actions.extend(conditions::of_export(input));
+            }
         }
         return plan;
     }

@@ -71,3 +71,21 @@ fn a_cluster_that_leaves_offers_nothing() {
     }
     replica.stop_agent();
 }
+
+#[test]
+fn an_export_in_a_terminating_namespace_reports_its_withdrawal() {
+    let mut stage = Stage::set(Options::default());
+    let east = &mut stage.east;
+    east.export("shop/web", &["10.1.0.1"]);
+    east.until("ready", &Some("True Exported".to_owned()), |east| {
+        east.condition("shop/web", "Ready")
+    });
+    // No controller manager runs, so the namespace keeps its objects.
+    let delete = ["delete", "namespace", "shop", "--wait=false"];
+    east.plane.run_kubectl(&delete).unwrap();
+    say(east, true);
+    east.until("not ready", &Some("False Pending".to_owned()), |east| {
+        east.condition("shop/web", "Ready")
+    });
+    stage.replica.stop_agent();
+}
