@@ -68,8 +68,8 @@ pub enum Error {
     #[error(transparent)]
     Boot(#[from] BootError),
     /// An address is not available.
-    #[error("cannot listen: {0}; is another broker running there?")]
-    Listen(#[source] io::Error),
+    #[error(transparent)]
+    Listen(io::Error),
     /// The storage failed.
     #[error("the broker's storage failed: {0}")]
     Storage(#[from] Box<StorageError>),

@@ -55,7 +55,7 @@ pub(super) async fn run(
 ) -> Result<Observations> {
     let started = Instant::now();
     eprint_line(&format!(
-        "drill {}: {}{} of {}, traffic to {} from {} at {} requests/s; it ends on its own after {:.0} s",
+        "drill {}: {}{} of {}, traffic to {} from {} at up to {} requests/s; it ends on its own after {:.0} s",
         drill.id.0,
         if drill.real { "real " } else { "" },
         drill.kind.as_str(),
