@@ -144,7 +144,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Cluster(Cluster),
     /// Show the health of the clusterset
-    Status,
+    Status(Clusters),
     /// List clusters, exports, imports, endpoints or links, or the pods of the service mesh
     Get(Get),
     /// Show services, calls, links and failovers in a browser

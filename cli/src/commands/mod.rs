@@ -107,7 +107,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Drain(args) => return drain::drain(&target, args).await,
         Command::Undrain(args) => return drain::undrain(&target, args).await,
         Command::Cluster(Cluster::Set(args)) => cluster::set(&target, args).await?,
-        Command::Status => return status::run(&target).await,
+        Command::Status(clusters) => return status::run(&target, &clusters).await,
         Command::Get(args) => get(&target, args).await?,
         Command::Dashboard(args) => dashboard::run(&target, args).await?,
         Command::Tap(args) => tap::run(&target, args).await?,

@@ -19,7 +19,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
-use crate::args::Target;
+use crate::args::{self, Target};
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
@@ -80,6 +80,8 @@ struct ClusterStatus {
     #[serde(flatten)]
     cluster: ClusterItem,
     links: Vec<LinkItem>,
+    /// Whether its agent has answered. Brokers know nothing about links.
+    links_checked: bool,
 }
 
 /// A drill. Also printed by `drill show`.
@@ -119,9 +121,9 @@ const QUORUM_AGE_MAX_MS: u64 = 5_000;
 /// A broker that does not answer in this time counts as unreachable.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(target: &Target) -> Result<ExitCode> {
+pub(crate) async fn run(target: &Target, clusters: &args::Clusters) -> Result<ExitCode> {
     let (view, groups, rotation, processes, external) = tokio::join!(
-        View::gather(target),
+        View::gather_with(target, clusters),
         groups(target),
         rotation(target),
         processes(target),
@@ -230,7 +232,11 @@ impl Status {
                     .filter(|link| link.from == cluster.id)
                     .cloned()
                     .collect();
-                ClusterStatus { cluster, links: own }
+                ClusterStatus {
+                    links_checked: view.observed.iter().any(|one| one.cluster.as_str() == cluster.id),
+                    cluster,
+                    links: own,
+                }
             })
             .collect();
         let (group, brokers) = group(groups);
@@ -389,6 +395,8 @@ mod tests {
              east  us      east     lost   -\n\
              west  eu      west     alive  east up 1.5ms\n\
              \n\
+             links were not checked in east; name each Kubernetes cluster with --context\n\
+             \n\
              problem: east: its lease has expired; check that its agent runs and can reach a broker\n\
              problem: export shop/ghost in west: no Service of this name; see `tombolo get exports` and `tombolo get imports`\n\
              warning: import shop/checkout in west: the range is exhausted; see `tombolo get exports` and `tombolo get imports`"
@@ -435,6 +443,19 @@ mod tests {
             "{}",
             text(&status)
         );
+    }
+
+    #[test]
+    fn links_that_were_not_checked_are_named() {
+        let mut view = view();
+        let printed = |view: &View| text(&Status::of(view, &[reply(1, 1)], None, None));
+        assert!(
+            printed(&view).contains("links were not checked in east;"),
+            "{}",
+            printed(&view)
+        );
+        view.observed.clear();
+        assert!(printed(&view).contains("links were not checked in east, west;"));
     }
 
     #[test]

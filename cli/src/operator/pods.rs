@@ -1,7 +1,7 @@
 //! Queries the agent of a Kubernetes cluster through its API server. This also works while all brokers are down.
 
 use anyhow::{Context, Result, bail};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use prost::Message;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_install::shell::admin::{AGENT_PORT, system_pods};
@@ -16,11 +16,25 @@ use crate::output::warn;
 
 /// Queries the clusters of `--context`, in their order.
 pub(crate) async fn query_contexts(args: &Clusters) -> Result<Vec<ObservedCluster>> {
-    let queries = args.contexts.iter().map(async |context| {
-        let cluster = Cluster::connect(context, args.kubeconfig.as_deref()).await?;
-        query_cluster(&cluster, &args.tombolo_namespace).await
-    });
-    try_join_all(queries).await
+    try_join_all(args.contexts.iter().map(|context| query_context(args, context))).await
+}
+
+/// The clusters of `--context` that answer, and the other contexts with the reason.
+pub(crate) async fn query_each_context(args: &Clusters) -> (Vec<ObservedCluster>, Vec<(String, String)>) {
+    let answers = join_all(args.contexts.iter().map(|context| query_context(args, context))).await;
+    let (mut observed, mut unreachable) = (Vec::new(), Vec::new());
+    for (context, answer) in args.contexts.iter().zip(answers) {
+        match answer {
+            Ok(cluster) => observed.push(cluster),
+            Err(error) => unreachable.push((context.clone(), format!("{error:#}"))),
+        }
+    }
+    (observed, unreachable)
+}
+
+async fn query_context(args: &Clusters, context: &str) -> Result<ObservedCluster> {
+    let cluster = Cluster::connect(context, args.kubeconfig.as_deref()).await?;
+    query_cluster(&cluster, &args.tombolo_namespace).await
 }
 
 /// The view of the first pod whose agent answers.

@@ -14,7 +14,7 @@ use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_wire::v1;
 
 use super::local::{ObservedCluster, query_all};
-use super::pods::query_contexts;
+use super::pods::{query_contexts, query_each_context};
 use super::{BrokerConnector, BrokerRecords, CALL_TIMEOUT, status_error};
 use crate::args::{Clusters, Target};
 use crate::output::{eprint_line, format_duration};
@@ -53,7 +53,7 @@ pub(crate) struct View {
     pub(crate) records: BrokerRecords,
     /// The clusters of `--context`, or else those whose processes run on this machine. May be empty.
     pub(crate) observed: Vec<ObservedCluster>,
-    /// Local clusters whose agent does not answer, with the reason.
+    /// Clusters whose agent does not answer, with the reason.
     pub(crate) unreachable: Vec<(String, String)>,
     /// Addresses of the local clusters' processes, as recorded by `up`.
     pub(crate) addresses: BTreeMap<ClusterId, ClusterAddresses>,
@@ -63,9 +63,23 @@ impl View {
     /// Queries the brokers and the local agents. If no broker answers, prints a line with the reason and the
     /// age of the view to standard error.
     pub(crate) async fn gather(target: &Target) -> Result<Self> {
+        Self::gather_beside(target, query_local(target)).await
+    }
+
+    /// As [`gather`](Self::gather), but with the agents of the Kubernetes clusters that `clusters` names, if it names any.
+    pub(crate) async fn gather_with(target: &Target, clusters: &Clusters) -> Result<Self> {
+        match clusters.contexts.is_empty() {
+            true => Self::gather(target).await,
+            false => Self::gather_beside(target, query_each_context(clusters)).await,
+        }
+    }
+
+    async fn gather_beside(
+        target: &Target,
+        agents: impl Future<Output = (Vec<ObservedCluster>, Vec<(String, String)>)>,
+    ) -> Result<Self> {
         let records = async { from_brokers(&BrokerConnector::from_target(target)?).await };
-        let (records, local) = tokio::join!(records, query_local(target));
-        let (observed, unreachable) = local;
+        let (records, (observed, unreachable)) = tokio::join!(records, agents);
         let addresses = addresses(target);
         let (source, broker_failure, records) = match records {
             Ok((broker, records)) => {

@@ -1,5 +1,6 @@
 //! The status as text.
 
+use tombolo_clusterset::shortened_list;
 use tombolo_clusterset::steering::ALL_PERCENT;
 
 use super::findings::Finding;
@@ -7,6 +8,9 @@ use super::{ClusterStatus, Status};
 use crate::commands::get::{ClusterItem, lease_cell, state_cell, text_or_dash};
 use crate::operator::view::{From, Source};
 use crate::output::{Tone, format_duration, paint, table};
+
+/// Most clusters that the line about unchecked links names.
+const UNCHECKED_SHOWN: usize = 5;
 
 pub(super) fn text(status: &Status) -> String {
     let mut blocks = Vec::new();
@@ -71,6 +75,7 @@ pub(super) fn text(status: &Status) -> String {
         paint(Tone::Bold, "CLUSTERS"),
         clusters_table(&status.clusters)
     ));
+    blocks.extend(unchecked_links(&status.clusters));
     let drains: Vec<String> = status
         .clusters
         .iter()
@@ -112,6 +117,15 @@ fn drain_line(cluster: &ClusterItem) -> Option<String> {
         "{}: {state}; `tombolo undrain {id}` brings the calls back",
         paint(Tone::Warn, "DRAIN")
     ))
+}
+
+fn unchecked_links(clusters: &[ClusterStatus]) -> Option<String> {
+    let unchecked = clusters.iter().filter(|status| !status.links_checked);
+    let ids: Vec<&str> = unchecked.map(|status| status.cluster.id.as_str()).collect();
+    (clusters.len() > 1 && !ids.is_empty()).then(|| {
+        let ids = shortened_list(&ids, UNCHECKED_SHOWN);
+        format!("links were not checked in {ids}; name each Kubernetes cluster with --context")
+    })
 }
 
 fn clusters_table(clusters: &[ClusterStatus]) -> String {
