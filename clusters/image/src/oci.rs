@@ -116,7 +116,7 @@ pub fn write<'a>(archive: &Path, images: impl IntoIterator<Item = &'a Image<'a>>
     let folder = beside(archive)?;
     let blobs = folder.path().join("blobs/sha256");
     fs::create_dir_all(&blobs)?;
-    let mut manifests = Vec::new();
+    let (mut manifests, mut for_docker) = (Vec::new(), Vec::new());
     for image in images {
         let config = add(&blobs, &image.config())?;
         let mut layers = Vec::new();
@@ -135,10 +135,15 @@ pub fn write<'a>(archive: &Path, images: impl IntoIterator<Item = &'a Image<'a>>
         });
         let (digest, size) = add(&blobs, &manifest)?;
         let mut entry = descriptor("manifest.v1+json", &digest, size);
-        // containerd uses this annotation as the name of the image.
-        entry["annotations"] = json!({"io.containerd.image.name": image.name});
+        // containerd uses the first annotation as the name of the image. skopeo selects an image by the second.
+        entry["annotations"] = json!({
+            "io.containerd.image.name": image.name,
+            "org.opencontainers.image.ref.name": image.name.rsplit(':').next(),
+        });
         manifests.push(entry);
+        for_docker.push(docker_entry(image, &config.0));
     }
+    fs::write(folder.path().join("manifest.json"), json!(for_docker).to_string())?;
     let index = json!({"schemaVersion": 2, "manifests": manifests});
     fs::write(folder.path().join("index.json"), index.to_string())?;
     fs::write(
@@ -151,7 +156,14 @@ pub fn write<'a>(archive: &Path, images: impl IntoIterator<Item = &'a Image<'a>>
         .arg(folder.path())
         .arg("-cf")
         .arg(archive);
-    output(tar.args(["oci-layout", "index.json", "blobs"])).map(drop)
+    output(tar.args(["oci-layout", "index.json", "manifest.json", "blobs"])).map(drop)
+}
+
+/// An entry of `manifest.json`. Without containerd's image store, `docker load` reads only that file.
+fn docker_entry(image: &Image<'_>, config_digest: &str) -> Value {
+    let path = |digest: &str| format!("blobs/sha256/{digest}");
+    let layers: Vec<String> = image.layers.iter().map(|layer| path(&layer.digest)).collect();
+    json!({"Config": path(config_digest), "RepoTags": [image.name], "Layers": layers})
 }
 
 fn descriptor(kind: &str, digest: &str, size: u64) -> Value {

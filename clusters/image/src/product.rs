@@ -16,6 +16,16 @@ const USER: &str = "65532:65532";
 /// The libraries that the program links, besides the loader.
 const LIBRARIES: [&str; 3] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1"];
 
+/// The licences of the libraries and the authorities. The image has them at the same paths as Debian.
+const LICENCES: [&str; 6] = [
+    "doc/libc6/copyright",
+    "doc/libgcc-s1/copyright",
+    "doc/ca-certificates/copyright",
+    "common-licenses/LGPL-2.1",
+    "common-licenses/GPL-3",
+    "common-licenses/MPL-2.0",
+];
+
 /// Mozilla's authorities, as Debian installs them. The bundle of this machine may also have private ones.
 const AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
 
@@ -65,6 +75,16 @@ pub fn runtime_layer(architecture: Architecture, work: &Path) -> Result<Layer> {
         add(&root, &format!("lib/{triple}/{name}"), &library(name)?, 0o755)?;
     }
     add(&root, "etc/ssl/certs/ca-certificates.crt", &authorities()?, 0o644)?;
+    for name in LICENCES {
+        let path = format!("usr/share/{name}");
+        add(&root, &path, &read(&Path::new("/").join(&path))?, 0o644)?;
+    }
+    add(
+        &root,
+        "usr/share/doc/tombolo/LICENSE",
+        include_bytes!("../../../LICENSE"),
+        0o644,
+    )?;
     add(&root, "etc/nsswitch.conf", b"hosts: files dns\n", 0o644)?;
     layer(&root)
 }

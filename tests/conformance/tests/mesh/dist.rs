@@ -41,6 +41,9 @@ fn the_released_files_work_in_a_cluster() {
     let image = format!("oci-archive:{}", file(format!("{name}.oci.tar")));
     let config: Value =
         serde_json::from_str(&output(&dist, "skopeo", &["inspect", "--config", &image])).expect("JSON");
+    let for_docker = image.replacen("oci", "docker", 1);
+    let for_docker = output(&dist, "skopeo", &["inspect", "--config", &for_docker]);
+    assert_eq!(serde_json::from_str::<Value>(&for_docker).expect("JSON"), config);
     assert_eq!(config["config"]["User"], "65532:65532");
     assert_eq!(config["config"]["Entrypoint"], json!(["/usr/local/bin/tombolo"]));
 
@@ -61,7 +64,7 @@ fn the_released_files_work_in_a_cluster() {
     output(
         folder.path(),
         "skopeo",
-        &["--insecure-policy", "copy", &image, &copy],
+        &["--insecure-policy", "copy", &format!("{image}:{version}"), &copy],
     );
     let testbed = Testbed::start(&[ClusterSpec::numbered(1).quick_dns()]).expect("the testbed starts");
     let cluster = testbed.cluster("c1");
