@@ -53,7 +53,7 @@ pub(crate) struct View {
     pub(crate) records: BrokerRecords,
     /// The clusters of `--context`, or else those whose processes run on this machine. May be empty.
     pub(crate) observed: Vec<ObservedCluster>,
-    /// Clusters whose agent does not answer, with the reason.
+    /// Local clusters or contexts whose agent does not answer, with the reason.
     pub(crate) unreachable: Vec<(String, String)>,
     /// Addresses of the local clusters' processes, as recorded by `up`.
     pub(crate) addresses: BTreeMap<ClusterId, ClusterAddresses>,
@@ -68,10 +68,17 @@ impl View {
 
     /// As [`gather`](Self::gather), but with the agents of the Kubernetes clusters that `clusters` names, if it names any.
     pub(crate) async fn gather_with(target: &Target, clusters: &Clusters) -> Result<Self> {
-        match clusters.contexts.is_empty() {
-            true => Self::gather(target).await,
-            false => Self::gather_beside(target, query_each_context(clusters)).await,
+        if !clusters.contexts.is_empty() {
+            return Self::gather_beside(target, query_each_context(clusters)).await;
         }
+        let mut view = Self::gather(target).await?;
+        if view.source.from == From::Broker {
+            // A cluster that was evicted or has left may still have a data directory here.
+            let members = &view.records.members;
+            view.unreachable
+                .retain(|(name, _)| members.contains_key(name.as_str()));
+        }
+        Ok(view)
     }
 
     async fn gather_beside(

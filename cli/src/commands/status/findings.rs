@@ -218,13 +218,11 @@ fn member_findings(view: &View) -> Vec<Finding> {
             "make at least one gateway reachable: in Kubernetes check the Service tombolo-gateway, elsewhere set `gateway.advertise`",
         ));
     }
-    // A cluster that was evicted or has left may still have a data directory here.
-    let has_left = |name: &str| view.source.from == From::Broker && !view.records.members.contains_key(name);
-    for (name, reason) in view.unreachable.iter().filter(|(name, _)| !has_left(name)) {
+    for (name, reason) in &view.unreachable {
         findings.push(Finding::problem(
             name.as_str(),
             reason.as_str(),
-            "start its agent, or check its log",
+            "check that its agent runs and can be reached",
         ));
     }
     findings

@@ -74,4 +74,16 @@ pub(crate) fn status_reaches_what_kubectl_reaches(testbed: &Testbed, installatio
         assert_eq!(seen, [is_reached; 3], "{proxy} {no_proxy}: {status}");
         assert_eq!(two["links_checked"], false);
     }
+
+    // The name of a context need not be the id of a cluster.
+    let mut command = installation.tombolo();
+    command
+        .args(["status", "--context=c1", "--context=misspelt"])
+        .env("KUBECONFIG", &kubeconfig);
+    let output = command.output().expect("the command starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        !output.status.success() && text.contains("problem: misspelt:"),
+        "{output:?}"
+    );
 }
