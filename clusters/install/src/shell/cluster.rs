@@ -51,7 +51,13 @@ impl Cluster {
             context: Some(context.to_owned()),
             ..KubeConfigOptions::default()
         };
-        let file = read.map_err(|error| refused(&error))?;
+        let file = read.map_err(|error| match error {
+            KubeconfigError::ReadConfig(cause, file) => Error::Context {
+                context: context.to_owned(),
+                reason: format!("cannot read {}: {cause}", file.display()),
+            },
+            error => refused(&error),
+        })?;
         let proxy = proxy_settings(&file, context);
         let mut config = kube::Config::from_custom_kubeconfig(file, &options)
             .await
