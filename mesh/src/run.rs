@@ -211,7 +211,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     );
     supervisor.essential("accept", infallible(accept));
     let prepare = prepare_views(snapshots.receiver(), views);
-    supervisor.essential("views", infallible(prepare));
+    supervisor.companion("views", infallible(prepare));
     let gateway = LinksFeed::until_drain(&gateway_socket, seams.clone());
     let (reported, links) = watch::channel(Arc::default());
     let report = links::report(gateway.receiver(), reported, Arc::clone(&clock));
@@ -268,12 +268,14 @@ async fn serve_sidecars(
         }
         let (ending, mut is_ending) = watch::channel(false);
         server.is_ending = is_ending.clone();
+        // The server must not own this future: it stops polling its signal when `connections` ends, which the drain causes too.
         let end = async {
             tokio::select! {
                 () = shutdown.drain() => {}
                 () = agent.wait_until_away() => tracing::warn!("the agent is away; closing the connections of sidecars"),
             }
             ending.send_replace(true);
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
         };
         let serving = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(PING_EVERY))
@@ -283,14 +285,12 @@ async fn serve_sidecars(
             .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(AgentServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(DrainReportsServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
-            .serve_with_incoming_shutdown(&mut connections, end);
-        let late = async {
-            drop(is_ending.wait_for(|is_ending| *is_ending).await);
-            tokio::time::sleep(CLOSE_TIMEOUT).await;
-        };
+            .serve_with_incoming_shutdown(&mut connections, async {
+                drop(is_ending.wait_for(|is_ending| *is_ending).await);
+            });
         tokio::select! {
             served = serving => served?,
-            () = late => {}
+            () = end => {}
         }
     }
 }

@@ -35,6 +35,7 @@ struct Cluster {
     agent: TestAgent,
     /// The process `mesh`, then the agent.
     tasks: [JoinHandle<()>; 2],
+    shutdown: Shutdown,
     address: SocketAddr,
     seams: Seams,
     folder: tempfile::TempDir,
@@ -73,12 +74,14 @@ impl Cluster {
                 admin: SocketAddr::new(address.ip(), 7452),
             },
         };
-        let running = tombolo_mesh::run(config, seams.clone(), Shutdown::new(Duration::ZERO));
+        let shutdown = Shutdown::new(HOUR);
+        let running = tombolo_mesh::run(config, seams.clone(), shutdown.clone());
         let mesh = tokio::spawn(async move { running.await.unwrap() });
         Self {
             root,
             agent,
             tasks: [mesh, listening],
+            shutdown,
             address,
             seams,
             folder,
@@ -180,6 +183,22 @@ async fn a_pod_restarts_its_sidecar_six_hours_after_all_agents_have_gone() {
     assert_eq!(pods[0].state().await["snapshot"], before["snapshot"]);
     pods[0].connect(&pods[1]).await;
     pods[1].connect(&pods[0]).await;
+}
+
+/// Its agent stops at the same time, so a sidecar that stays hears of no new gateway.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_stops_sends_its_sidecars_away() {
+    // Its tasks notice the drain in a random order.
+    for number in 10..22 {
+        let mut cluster = Cluster::start(number).await;
+        let mut pods = cluster.pods(1).await;
+        cluster.shutdown.begin(cluster.seams.clock.now());
+        let stopped = timeout(Duration::from_secs(20), &mut cluster.tasks[0]).await;
+        stopped
+            .expect("it does not wait for the end of its grace period")
+            .unwrap();
+        pods[0].stop().await;
+    }
 }
 
 #[tokio::test]
