@@ -184,7 +184,7 @@ sweep: ## 5,000 seeds of the simulation
 
 .PHONY: transparency
 transparency: build release ## 2,000 generated scripts of clients and a server, with and without sidecars
-	TOMBOLO_SEEDS=0..2000 $(RELEASED) cargo test --workspace --locked --test chaos transparency::client_and_server
+	TOMBOLO_SEEDS=0..2000 $(RELEASED) cargo test --workspace --locked --test chaos -- --test-threads=1 transparency::client_and_server
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak
@@ -330,7 +330,7 @@ earlier: build release $(EARLIER) $(EARLIER_MESH) ## Clusters of this version an
 	        $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
 	done
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
-	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored earlier::
+	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 earlier::
 
 # The program of an earlier commit. It is not optimised, because the tests need its protocols and not its speed. All commits share the
 # builds of their dependencies, and `--touch` makes cargo build the rest again.
