@@ -18,8 +18,11 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Only agents in Kubernetes have it. The test of sidecars in real clusters reads it.
-const ONLY_IN_KUBERNETES: &str = "tombolo_agent_kubernetes_names_resolve";
+/// Only agents in Kubernetes have them. The tests of sidecars in real clusters read them.
+const ONLY_IN_KUBERNETES: [&str; 2] = [
+    "tombolo_agent_kubernetes_names_resolve",
+    "tombolo_agent_kubernetes_sidecar_lags",
+];
 
 /// Repeats requests that get 500.
 const RETRIES: &str = "{targetRefs: [{kind: Service, name: bare}], retries: {attempts: 1, codes: [500]}}";
@@ -187,7 +190,7 @@ fn each_metric_of_the_alerts_exists() {
         .filter(|word| word.starts_with("tombolo_") || word.starts_with("istio_"))
         .collect();
     assert!(
-        metrics.remove(ONLY_IN_KUBERNETES) && metrics.len() > 10,
+        ONLY_IN_KUBERNETES.iter().all(|metric| metrics.remove(metric)) && metrics.len() > 10,
         "{metrics:?}"
     );
     for metric in metrics {

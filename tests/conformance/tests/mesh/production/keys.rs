@@ -1,5 +1,7 @@
 //! What the containers beside the agent can find and ask for.
 
+use std::collections::BTreeSet;
+
 use tombolo_bed::Cluster;
 
 use super::{name_of, shell, tombolo_pods};
@@ -13,7 +15,10 @@ const MOUNTS: &str =
     "/etc/tombolo /run /var/run /tmp /var/lib/tombolo* /dev/shm /proc/[0-9]*/root/var/lib/tombolo";
 
 /// Lists the sockets in all volumes.
-const SOCKETS: &str = r#"while read -r _ volume _; do for file in "$volume"/*; do test -S "$file" && echo "$file"; done; done </proc/mounts | sort"#;
+const SOCKETS: &str = r#"while read -r _ volume _; do for file in "$volume"/*; do test -S "$file" && echo "$file"; done; done </proc/mounts; true"#;
+
+/// The gateway reports its links here. It issues nothing.
+const LINKS: &str = "/run/tombolo/links/gateway.sock";
 
 pub(super) fn only_the_agent_has_the_signing_key(cluster: &Cluster) {
     println!("only the agent has the signing key");
@@ -34,22 +39,14 @@ pub(super) fn only_the_agent_has_the_signing_key(cluster: &Cluster) {
         found.contains("identity/key.pem") && found.contains("serviceaccount/token"),
         "{found}"
     );
-    for (container, own, others) in [
-        (
-            "gateway",
-            "/run/tombolo/gateway/agent.sock",
-            "/run/tombolo/links/gateway.sock\n",
-        ),
-        (
-            "dns",
-            "/run/tombolo/dns/agent.sock",
-            "/run/tombolo/links/gateway.sock\n",
-        ),
-        ("mesh", "/var/lib/tombolo-mesh/mesh.sock", ""),
+    for (container, own) in [
+        ("gateway", "/run/tombolo/gateway/agent.sock"),
+        ("dns", "/run/tombolo/dns/agent.sock"),
+        ("mesh", "/var/lib/tombolo-mesh/mesh.sock"),
     ] {
         assert_eq!(shell(cluster, &pod, container, &search), "", "{container}");
         let sockets = shell(cluster, &pod, container, SOCKETS);
-        assert_eq!(sockets, format!("{own}\n{others}"));
+        assert_eq!(sockets.lines().collect::<BTreeSet<_>>(), [own, LINKS].into());
         let ask = |subject: &str| issue_leaf(cluster, &pod, container, own, subject);
         // The agent permits the request, and then finds that it has no signing request.
         assert_eq!(ask(&format!("role/{container}")), FAILED_PRECONDITION);
