@@ -23,7 +23,7 @@ const NAME: &str = "checkout.shop.svc.clusterset.local";
 #[test]
 #[ignore = "`make production` runs it"]
 fn tombolo_survives_outages_and_shows_what_it_does() {
-    let (testbed, installation) = start_joined(&specs(), "--mesh");
+    let (testbed, installation) = start_joined(&specs(), "--edge");
     let mut stage = Stage {
         testbed,
         installation,

@@ -42,6 +42,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("tombolo get exports", "", "shop/checkout"),
     ("tombolo get access", "--context c1", "orders/plain"),
     ("tombolo get costs", "--context c1", "shop/checkout"),
+    ("tombolo get egress", "--context c1", "OUTCOME"),
+    ("tombolo get gateways", "--context c1", "CLUSTER"),
     ("tombolo resolve", "", NAME),
     ("tombolo explain shop/checkout", "", "c1"),
     ("tombolo explain request GET", "", "7000 ms"),
@@ -85,19 +87,9 @@ pub(super) fn all_commands_of_the_guide_work(stage: &Stage) {
             .expect("the requests start");
     }
     let (folder, pod) = (tempfile::tempdir().expect("a folder"), checkout_pod(one));
-    let page = fs::read_to_string(repository().join("docs/guide/troubleshooting.md")).expect("the page");
-    let (mut running, mut unused) = (Vec::new(), COMMANDS.to_vec());
-    for written in commands(
-        &page
-            .replace("checkout-7d9f", "POD")
-            .replace(" east", " c1")
-            .replace(" west", " c2"),
-    ) {
-        let known = COMMANDS.iter().find(|(start, ..)| written.starts_with(start));
-        let known @ (_, further, expected) =
-            known.unwrap_or_else(|| panic!("the test does not know `{written}`"));
-        unused.retain(|other| other != known);
-        let line = format!("{written} {further}").replace("POD", &pod);
+    let mut running = Vec::new();
+    for (line, expected) in commands_of_the_guide() {
+        let line = line.replace("POD", &pod);
         let mut command = command(stage, &line, folder.path());
         if line.contains(" dashboard ") || line.contains(" port-forward ") {
             running.push(start(command, expected));
@@ -121,7 +113,6 @@ pub(super) fn all_commands_of_the_guide_work(stage: &Stage) {
             await_end_of_old_pods(one);
         }
     }
-    assert_eq!(unused, [], "the page no longer has these commands");
     the_report_has_no_secrets(stage, folder.path());
 
     fs::write(folder.path().join("test.yaml"), TEST).expect("the file is written");
@@ -154,6 +145,33 @@ pub(super) fn all_commands_of_the_guide_work(stage: &Stage) {
             "TOMBOLO_LOG-",
         ],
     );
+}
+
+/// This needs no cluster, so CI notices a change of the page.
+#[test]
+fn the_test_knows_exactly_the_commands_of_the_guide() {
+    let lines = commands_of_the_guide();
+    for (start, _, expected) in COMMANDS {
+        let is_used = lines
+            .iter()
+            .any(|(line, printed)| line.starts_with(start) && printed == expected);
+        assert!(is_used, "the page no longer has `{start}`");
+    }
+}
+
+/// Each command of the page as the test runs it, and a part of what it must print.
+fn commands_of_the_guide() -> Vec<(String, &'static str)> {
+    let page = fs::read_to_string(repository().join("docs/guide/troubleshooting.md")).expect("the page");
+    let page = page
+        .replace("checkout-7d9f", "POD")
+        .replace(" east", " c1")
+        .replace(" west", " c2");
+    let complete = |written: String| {
+        let known = COMMANDS.iter().find(|(start, ..)| written.starts_with(start));
+        let (_, further, expected) = known.unwrap_or_else(|| panic!("the test does not know `{written}`"));
+        (format!("{written} {further}"), *expected)
+    };
+    commands(&page).into_iter().map(complete).collect()
 }
 
 /// The commands in blocks without their comments, and those of `tombolo` in the text.
