@@ -184,10 +184,17 @@ async fn a_port_that_is_no_longer_exported_is_refused_with_a_reason() {
     let mut sites = world.start_all(Transport::Auto).await;
     let vip = world.vip("aks", 0);
     assert_eq!(ask(vip, "q").await.unwrap(), "kind:q");
-    sites[1].change(|snapshot| {
+    let changed = sites[1].change(|snapshot| {
         only(&mut snapshot.exports).spec.ports[0].port += 1;
     });
-    let error = eventually("the port is refused", async || ask(vip, "q").await.err()).await;
+    // A flow that arrives during the change is admitted, and then refused because it finds no endpoint.
+    let version = format!(r#""local":{},"#, changed.version.local);
+    eventually("the gateway has the new snapshot", async || {
+        let state = sites[1].http("/state").await.unwrap();
+        state.contains(&version).then_some(())
+    })
+    .await;
+    let error = ask(vip, "q").await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     counts_refusal(&sites[1], "not_exported").await;
     // The drill report has the same reason as the log.
