@@ -35,7 +35,8 @@ pub(crate) const SHOP: &str = "shop";
 /// The cluster.
 pub(crate) struct Member {
     pub(crate) plane: ControlPlane,
-    /// Of an administrator.
+    /// An administrator's client. It retries after status 429, as kubectl does. Even an idle API server gives that status
+    /// while it fills the cache of a new kind.
     pub(crate) client: Client,
     pub(crate) runtime: Runtime,
     pub(crate) name: String,
@@ -62,7 +63,9 @@ impl Member {
         plane.apply(&yaml::documents(&others).unwrap()).unwrap();
         let account = plane.service_account_kubeconfig(SYSTEM, ACCOUNT).unwrap();
         let runtime = Runtime::new().unwrap();
-        let client = runtime.block_on(client(plane.kubeconfig().to_owned())).unwrap();
+        let client = runtime.block_on(async {
+            Client::try_from(config(plane.kubeconfig().to_owned()).await.unwrap()).unwrap()
+        });
         let member = Self {
             plane,
             client,
@@ -108,10 +111,14 @@ fn installation(clusterset: &Clusterset, name: &str) -> Vec<Object> {
     objects(&options).unwrap()
 }
 
+/// The client that the agent uses. It does not retry.
 pub(crate) async fn client(kubeconfig: PathBuf) -> Result<Client, String> {
+    tombolo_kubernetes::client_of(config(kubeconfig).await?).map_err(|error| error.to_string())
+}
+
+async fn config(kubeconfig: PathBuf) -> Result<kube::Config, String> {
     let kubeconfig = Kubeconfig::read_from(kubeconfig).map_err(|error| error.to_string())?;
-    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+    kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
         .await
-        .map_err(|error| error.to_string())?;
-    tombolo_kubernetes::client_of(config).map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())
 }

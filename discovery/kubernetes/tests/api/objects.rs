@@ -2,7 +2,6 @@
 
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -16,7 +15,6 @@ use tombolo_kubernetes::api::well_known::{
     MCS_SERVICE_NAME, MCS_SOURCE_CLUSTER, SERVICE_NAME, derived_service,
 };
 use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
-use tombolo_test_support::within;
 
 use super::member::Member;
 
@@ -25,9 +23,6 @@ pub(crate) const MCS: &str = "multicluster.x-k8s.io/v1beta1";
 
 /// Whoever writes in a test, as the API server knows them.
 const USER: &str = "a-user";
-
-/// Users who write while an API server has too much to do try again.
-const PERSISTENCE: Duration = Duration::from_secs(60);
 
 impl Member {
     fn dynamic(&self, api_version: &str, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -41,19 +36,7 @@ impl Member {
 
     /// Applies an object, as a user.
     pub(crate) fn apply(&self, object: &Value) {
-        self.insist(|| self.applying(object.clone()));
-    }
-
-    /// Carries out a request, again while it is refused as one too many.
-    fn insist<T, F>(&self, request: impl Fn() -> F) -> T
-    where
-        F: Future<Output = Result<T, kube::Error>>,
-    {
-        let answer = || match self.runtime.block_on(request()) {
-            Err(kube::Error::Api(status)) if status.code == 429 => Err(status),
-            answer => Ok(answer),
-        };
-        within(PERSISTENCE, "a user's request", answer).0.unwrap()
+        self.runtime.block_on(self.applying(object.clone())).unwrap();
     }
 
     /// Applies an object when it is awaited.
@@ -72,7 +55,7 @@ impl Member {
     pub(crate) fn edit(&self, api_version: &str, kind: &str, namespace: &str, name: &str, patch: &Value) {
         let api = self.dynamic(api_version, kind, Some(namespace));
         let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-        self.insist(|| api.patch(name, &params, &patch));
+        self.runtime.block_on(api.patch(name, &params, &patch)).unwrap();
     }
 
     /// Merges `status` into the status of an object.
@@ -86,14 +69,16 @@ impl Member {
     ) {
         let api = self.dynamic(api_version, kind, namespace);
         let (params, patch) = (PatchParams::default(), Patch::Merge(json!({"status": status})));
-        self.insist(|| api.patch_status(name, &params, &patch));
+        self.runtime
+            .block_on(api.patch_status(name, &params, &patch))
+            .unwrap();
     }
 
     /// Deletes an object that is there.
     pub(crate) fn delete(&self, api_version: &str, kind: &str, namespace: Option<&str>, name: &str) {
         let api = self.dynamic(api_version, kind, namespace);
         let params = DeleteParams::default();
-        self.insist(|| api.delete(name, &params));
+        self.runtime.block_on(api.delete(name, &params)).unwrap();
     }
 
     pub(crate) fn namespace(&self, name: &str) {
