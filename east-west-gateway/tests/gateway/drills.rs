@@ -13,6 +13,9 @@ use crate::world::{Service, Site, TIMEOUT, World};
 
 const THREE: [(&str, bool); 3] = [("aks", false), ("gke", false), ("kind", false)];
 
+/// The cluster that serves `aks` while all is well. Its cost decides that, because round trips on loopback are noise.
+const PREFERRED: &str = "kind";
+
 pub(crate) fn drill(kind: DrillKind, target: &str, milliseconds: [u64; 3]) -> v1::DrillsUpdate {
     let [baseline_ms, duration_ms, recovery_ms] = milliseconds;
     let drill = v1::Drill {
@@ -39,34 +42,28 @@ pub(crate) fn drill(kind: DrillKind, target: &str, milliseconds: [u64; 3]) -> v1
 async fn world_of_two_servers() -> (World, Vec<Site>) {
     let world = World::new(&THREE);
     let (gke, kind) = (world.backend("gke", 0), world.backend("kind", 0));
-    let world = world.with(Service::tcp("web", 0).at("gke", [gke]).at("kind", [kind]));
+    let world = world.with(Service {
+        cheapest: Some(PREFERRED),
+        ..Service::tcp("web", 0).at("gke", [gke]).at("kind", [kind])
+    });
     backend::tcp(gke, "gke").await;
     backend::tcp(kind, "kind").await;
     let sites = world.start_all(Transport::Auto).await;
     (world, sites)
 }
 
-/// The cluster that serves `aks` now.
-async fn nearest(world: &World) -> String {
-    ask(world.vip("aks", 0), "")
-        .await
-        .unwrap()
-        .trim_end_matches(':')
-        .to_owned()
-}
-
 async fn run_drill(kind: DrillKind) {
     let (world, mut sites) = world_of_two_servers().await;
-    let target = nearest(&world).await;
+    // The traffic is light. Unoptimised gateways that fall behind miss their pings, and then close healthy tunnels.
+    let mut update = drill(kind, PREFERRED, [1_000, 2_500, 1_500]);
+    update.drill.as_mut().unwrap().rate_per_second = 40;
     for site in &sites {
-        site.agent
-            .drills
-            .send_replace(drill(kind, &target, [1_000, 2_500, 1_500]));
+        site.agent.drills.send_replace(update.clone());
     }
     // Clients of the VIP are served during the whole drill.
     let mut answers = Vec::new();
-    for _ in 0..400 {
-        let (vip, pause) = (world.vip("aks", 0), tokio::time::sleep(Duration::from_millis(10)));
+    for _ in 0..160 {
+        let (vip, pause) = (world.vip("aks", 0), tokio::time::sleep(Duration::from_millis(25)));
         answers.push(tokio::spawn(async move {
             tokio::time::timeout(TIMEOUT, ask(vip, "")).await
         }));
@@ -81,7 +78,7 @@ async fn run_drill(kind: DrillKind) {
         }
     }
     assert!(
-        names.len() >= 380,
+        names.len() >= 152,
         "{:?}",
         count(names.iter().map(String::as_str))
     );
@@ -91,7 +88,7 @@ async fn run_drill(kind: DrillKind) {
         .unwrap()
         .unwrap();
     assert_eq!((report.drill, report.error.as_str()), (7, ""));
-    assert_eq!(report.samples.len(), 500);
+    assert_eq!(report.samples.len(), 200);
     let failures: Vec<_> = report
         .samples
         .iter()
@@ -105,15 +102,14 @@ async fn run_drill(kind: DrillKind) {
             .filter(|sample| (from_ms * 1_000..to_ms * 1_000).contains(&sample.started_us));
         count(within.map(|sample| sample.served_by.as_str()))
     };
-    assert!(by_phase(0, 1_000)[&target] >= 50, "{:?}", by_phase(0, 1_000));
+    assert!(by_phase(0, 1_000)[PREFERRED] >= 20, "{:?}", by_phase(0, 1_000));
     assert_eq!(
-        by_phase(1_250, 3_400).get(&target),
+        by_phase(1_250, 3_400).get(PREFERRED),
         None,
         "{:?}",
         by_phase(1_250, 3_400)
     );
-    let target: &'static str = if target == "gke" { "gke" } else { "kind" };
-    sites[0].wait_state(target, LinkState::Up).await;
+    sites[0].wait_state(PREFERRED, LinkState::Up).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use tombolo_clusterset::snapshot::{GatewayPort, LocalExport, SharedMap};
+use tombolo_clusterset::steering::{Cost, Steering};
 use tombolo_clusterset::{
     ClusterId, ClusterView, Import, ImportedCluster, Label, Lease, Locality, LossPolicy, ServiceKey,
     Snapshot, Version,
@@ -231,7 +232,10 @@ impl World {
                 } else {
                     BTreeMap::new()
                 },
-                steering: Default::default(),
+                steering: Steering {
+                    cost: (service.cheapest == Some(name)).then_some(Cost(1)),
+                    ..Steering::default()
+                },
             });
             (id(name), imported)
         });

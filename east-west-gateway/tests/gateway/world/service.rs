@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use tombolo_clusterset::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
+use tombolo_clusterset::policy::{CHEAPEST, LOCALITY_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
 use tombolo_clusterset::{
     Endpoint, EndpointSlice, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort,
 };
@@ -27,6 +27,8 @@ pub(crate) struct Service {
     pub(crate) vip: u8,
     /// Whether its endpoints require mTLS.
     pub(crate) requires_mtls: bool,
+    /// The cluster that callers prefer, whatever the round trips are.
+    pub(crate) cheapest: Option<&'static str>,
 }
 
 impl Service {
@@ -40,6 +42,7 @@ impl Service {
             granted: None,
             vip,
             requires_mtls: false,
+            cheapest: None,
         }
     }
 
@@ -57,6 +60,13 @@ impl Service {
     }
 
     pub(super) fn spec(&self) -> ServiceSpec {
+        let mut annotations = BTreeMap::new();
+        if self.requires_mtls {
+            annotations.insert(MTLS_ANNOTATION.to_owned(), MTLS_REQUIRED.to_owned());
+        }
+        if self.cheapest.is_some() {
+            annotations.insert(LOCALITY_ANNOTATION.to_owned(), CHEAPEST.to_owned());
+        }
         ServiceSpec {
             service_type: if self.headless {
                 ServiceType::Headless
@@ -75,10 +85,7 @@ impl Service {
             internal_traffic_policy: String::new(),
             traffic_distribution: String::new(),
             labels: BTreeMap::new(),
-            annotations: match self.requires_mtls {
-                true => BTreeMap::from([(MTLS_ANNOTATION.to_owned(), MTLS_REQUIRED.to_owned())]),
-                false => BTreeMap::new(),
-            },
+            annotations,
         }
     }
 
