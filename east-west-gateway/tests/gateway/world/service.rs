@@ -27,7 +27,7 @@ pub(crate) struct Service {
     pub(crate) vip: u8,
     /// Whether its endpoints require mTLS.
     pub(crate) requires_mtls: bool,
-    /// The cluster that callers prefer, whatever the round trips are.
+    /// The cluster with the lowest cost. Callers try it first.
     pub(crate) cheapest: Option<&'static str>,
 }
 
