@@ -2,25 +2,29 @@
 
 pub mod fetched;
 mod keys;
+mod location;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use data_encoding::BASE64URL_NOPAD;
 use serde_json::{Map, Value};
 
 pub use self::keys::Keys;
+pub(crate) use self::location::TokenLocation;
 use crate::access::Holds;
 use crate::model::HeaderChanges;
 use crate::mtls::Covers;
 use crate::object::ObjectName;
-use crate::request::{Request, parameter};
+use crate::request::Request;
 
 /// Difference between the clocks of issuer and sidecar that is tolerated, seconds. Envoy tolerates the same.
 const SKEW_SECONDS: f64 = 60.0;
 
 /// Claims of several words, as OAuth 2.0 writes them (RFC 8693 §4.2).
 const CLAIMS_OF_WORDS: [&str; 2] = ["scope", "permission"];
+
+/// Most different tokens at one location. Each costs the check of a signature.
+const TOKENS_OF_LOCATION_MAX: usize = 4;
 
 /// The claims of a token.
 pub type Claims = Map<String, Value>;
@@ -56,20 +60,11 @@ pub(crate) struct Issuer {
     pub(crate) claims_of_words: Vec<Box<str>>,
 }
 
-/// A place for a token in a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum TokenLocation {
-    /// A header, with its name in lower case, and the text before the token.
-    Header(Box<str>, Box<str>),
-    Query(Box<str>),
-    Cookie(Box<str>),
-}
-
 /// The tokens that a workload accepts.
 #[derive(Debug, Clone, Default)]
 pub struct Tokens(Vec<(Holds, Arc<TokenPolicy>)>);
 
-/// A request whose token is valid, or that has none.
+/// A request whose tokens are all valid, or that has none.
 #[derive(Debug, Default)]
 pub struct TokenCheck {
     /// The claims of its token.
@@ -98,6 +93,19 @@ pub enum Invalid {
     /// It has expired, or is not valid yet.
     #[error("it has expired or is not valid yet")]
     Time,
+    /// The request repeats a parameter or a cookie too often.
+    #[error("the request has too many tokens")]
+    TooMany,
+}
+
+/// What one issuer says about one token of a request.
+#[derive(Debug)]
+struct Judgement<'t> {
+    location: &'t TokenLocation,
+    token: String,
+    object: &'t ObjectName,
+    /// None: the issuer accepts the token.
+    invalid: Option<Invalid>,
 }
 
 impl Tokens {
@@ -118,76 +126,115 @@ impl Tokens {
         self.0.is_empty()
     }
 
-    /// Checks the token of a request. `now` is in seconds since the Unix epoch.
+    /// Checks all tokens of a request, because the application may read any of them. The first valid one gives the claims, unless
+    /// another one is required. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
-    /// The request has a token, and none of its tokens is valid; or it lacks a valid one that is required. The object is one that
+    /// The request has a token that no issuer accepts at its location, or lacks a valid one that is required. The object is one that
     /// accepts tokens.
     pub fn check(&self, request: &dyn Request, now: u64) -> Result<TokenCheck, (Invalid, &ObjectName)> {
         let mut checked = TokenCheck::default();
-        let mut failed = None;
+        let mut judgements: Vec<Judgement<'_>> = Vec::new();
+
         for (covers, policy) in &self.0 {
+            let object = &policy.object;
             for issuer in &policy.issuers {
-                // Only this process may write these headers.
-                let own = issuer.claim_headers.iter().map(|(header, _)| header);
-                let own = own.chain(&issuer.payload_header);
-                checked.changes.remove.extend(own.map(|name| Arc::from(&**name)));
-                if checked.claims.is_some() && !issuer.is_required {
-                    continue;
-                }
+                checked.changes.remove.extend(issuer.own_headers());
+
                 // If it is not known whether the object is for this workload, it makes no token valid.
                 let keys = issuer.keys.as_ref().filter(|_| *covers == Holds::Yes);
-                match issuer.check_request(keys, request, now, &mut checked) {
-                    Err(invalid) if issuer.is_required => return Err((invalid, &policy.object)),
-                    Ok(()) | Err(Invalid::Missing) => {}
-                    Err(invalid) => {
-                        let before = failed.get_or_insert((invalid, &policy.object));
-                        before.0 = before.0.max(invalid);
+                let mut is_accepted = false;
+                let mut worst = Invalid::Missing;
+                for (location, token) in issuer.tokens(request).map_err(|invalid| (invalid, object))? {
+                    if !issuer.is_required && is_valid(&judgements, location, &token) {
+                        continue;
                     }
+
+                    let claims = issuer.check(keys, &token, now);
+                    let invalid = claims.as_ref().err().copied();
+                    let gives_claims = checked.claims.is_none() || issuer.is_required && !is_accepted;
+                    match claims {
+                        Ok(claims) if gives_claims => issuer.accept(location, &token, claims, &mut checked),
+                        Ok(_) => {}
+                        Err(invalid) => worst = worst.max(invalid),
+                    }
+
+                    is_accepted |= invalid.is_none();
+                    judgements.push(Judgement {
+                        location,
+                        token,
+                        object,
+                        invalid,
+                    });
+                }
+
+                if issuer.is_required && !is_accepted {
+                    return Err((worst, object));
                 }
             }
         }
-        match failed {
-            Some(failed) if checked.claims.is_none() => Err(failed),
-            _ => Ok(checked),
-        }
+
+        refusal(&judgements).map_or(Ok(checked), Err)
     }
 }
 
-impl Issuer {
-    fn places(&self) -> Cow<'_, [TokenLocation]> {
-        match self.places.is_empty() {
-            false => Cow::Borrowed(&self.places),
-            // RFC 6750 §2.
-            true => Cow::Owned(vec![
-                TokenLocation::Header("authorization".into(), "Bearer ".into()),
-                TokenLocation::Query("access_token".into()),
-            ]),
+/// Whether an issuer has accepted the token that was found at `location`.
+fn is_valid(judgements: &[Judgement<'_>], location: &TokenLocation, token: &str) -> bool {
+    // Issuers with different prefixes read the same line of a header differently.
+    let differs_by_prefix = |long: &str, short: &str| {
+        long.strip_suffix(short)
+            .is_some_and(|prefix| !prefix.contains(','))
+    };
+    let is_same = |other: &Judgement<'_>| match (location, other.location) {
+        (TokenLocation::Header(name, _), TokenLocation::Header(other_name, _)) if name == other_name => {
+            differs_by_prefix(token, &other.token) || differs_by_prefix(&other.token, token)
         }
+        _ => location == other.location && token == other.token,
+    };
+
+    judgements
+        .iter()
+        .any(|other| other.invalid.is_none() && is_same(other))
+}
+
+/// The most telling reason among the tokens that no issuer accepts, and the first object that has refused one.
+fn refusal<'t>(judgements: &[Judgement<'t>]) -> Option<(Invalid, &'t ObjectName)> {
+    let mut refused = judgements
+        .iter()
+        .filter(|one| !is_valid(judgements, one.location, &one.token));
+    let first = refused.next()?;
+    let worst = refused.map(|one| one.invalid).fold(first.invalid, Ord::max)?;
+
+    Some((worst, first.object))
+}
+
+impl Issuer {
+    /// The headers that only this process may write.
+    fn own_headers(&self) -> impl Iterator<Item = Arc<str>> {
+        let of_claims = self.claim_headers.iter().map(|(header, _)| header);
+        of_claims
+            .chain(&self.payload_header)
+            .map(|name| Arc::from(&**name))
     }
 
-    /// Accepts the first valid token of this issuer in `request`.
-    fn check_request(
-        &self,
-        keys: Option<&Keys>,
-        request: &dyn Request,
-        now: u64,
-        checked: &mut TokenCheck,
-    ) -> Result<(), Invalid> {
-        let mut worst = Invalid::Missing;
-        for place in self.places().iter() {
-            let Some(token) = place.token(request) else {
-                continue;
-            };
-            match self.check(keys, &token, now) {
-                Ok(claims) => {
-                    self.accept(place, &token, claims, checked);
-                    return Ok(());
-                }
-                Err(invalid) => worst = worst.max(invalid),
+    /// The tokens of `request` at the locations of this issuer.
+    fn tokens(&self, request: &dyn Request) -> Result<Vec<(&TokenLocation, String)>, Invalid> {
+        let locations = match self.places.is_empty() {
+            true => TokenLocation::usual(),
+            false => &self.places,
+        };
+
+        let mut all = Vec::new();
+        for location in locations {
+            let mut tokens = location.tokens(request);
+            tokens.dedup();
+            if tokens.len() > TOKENS_OF_LOCATION_MAX {
+                return Err(Invalid::TooMany);
             }
+            all.extend(tokens.into_iter().map(|token| (location, token)));
         }
-        Err(worst)
+
+        Ok(all)
     }
 
     fn check(&self, keys: Option<&Keys>, token: &str, now: u64) -> Result<Claims, Invalid> {
@@ -265,30 +312,6 @@ pub(crate) fn claim<'c>(claims: &'c Claims, names: &[Box<str>]) -> Option<&'c Va
     let (first, rest) = names.split_first()?;
     let mut rest = rest.iter();
     rest.try_fold(claims.get(&**first)?, |claim, name| claim.get(&**name))
-}
-
-impl TokenLocation {
-    fn token<'r>(&self, request: &'r dyn Request) -> Option<Cow<'r, str>> {
-        let text = |value: Cow<'r, [u8]>| match value {
-            Cow::Borrowed(value) => std::str::from_utf8(value).ok().map(Cow::Borrowed),
-            Cow::Owned(value) => String::from_utf8(value).ok().map(Cow::Owned),
-        };
-        match self {
-            Self::Header(name, prefix) => {
-                let value = text(request.merged_header(name)?)?;
-                let before = value.get(..prefix.len())?;
-                let is_token = before.eq_ignore_ascii_case(prefix);
-                is_token.then(|| value[prefix.len()..].trim().to_owned().into())
-            }
-            Self::Query(name) => parameter(request.query()?, name),
-            Self::Cookie(name) => {
-                let cookies = text(request.merged_header("cookie")?)?;
-                let mut pairs = cookies.split([';', ',']);
-                let value = pairs.find_map(|pair| pair.trim().strip_prefix(&**name)?.strip_prefix('='));
-                value.map(|value| value.to_owned().into())
-            }
-        }
-    }
 }
 
 #[cfg(test)]

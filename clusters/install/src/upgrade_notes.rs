@@ -93,6 +93,12 @@ const NOTES: &[Note] = &[
                  the calling pod",
         remedy: "to keep these calls allowed, add the pod ranges of the other clusters to NetworkPolicies and to `addresses` of rules",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted sidecars and edges answer 401 if a request has an invalid token beside a valid one",
+        remedy: "to keep accepting such requests, name only the location of the valid token in `fromHeaders`, `fromParams` or `fromCookies`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -306,3 +306,123 @@ fn a_required_token_is_needed_beside_any_other() {
         );
     }
 }
+
+#[test]
+fn a_valid_token_carries_no_invalid_one_to_the_application() {
+    let first = json!({ "issuer": "https://id.example", "jwks": jwks() });
+    let second = json!({
+        "issuer": "second", "jwks": jwks(),
+        "fromHeaders": [{ "name": "x-second" }, { "name": "authorization" }], "fromCookies": ["session"],
+    });
+    let table = [
+        ("access_token=FIRST", vec![], None),
+        (
+            "access_token=FIRST",
+            vec![("authorization", "Bearer FIRST")],
+            None,
+        ),
+        ("access_token=FIRST&access_token=FIRST", vec![], None),
+        (
+            "",
+            vec![("authorization", "Bearer FIRST"), ("x-second", "SECOND")],
+            None,
+        ),
+        ("", vec![("authorization", "SECOND")], None),
+        (
+            "access_token=FIRST",
+            vec![("authorization", "Bearer FORGED")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "access_token=FIRST",
+            vec![("authorization", "bearer\tFORGED")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "access_token=FORGED",
+            vec![("authorization", "Bearer FIRST")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "access_token=FIRST&access%5Ftoken=FORGED",
+            vec![],
+            Some(Invalid::Signature),
+        ),
+        (
+            "",
+            vec![("authorization", "Bearer FIRST,Bearer FORGED")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "",
+            vec![("authorization", "Bearer FIRST"), ("x-second", "FORGED")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "",
+            vec![("authorization", "Bearer FIRST"), ("x-second", "FIRST")],
+            Some(Invalid::Issuer),
+        ),
+        (
+            "",
+            vec![("cookie", "session=SECOND; session =FORGED")],
+            Some(Invalid::Signature),
+        ),
+        (
+            "",
+            vec![("cookie", "session=1; session=2; session=3; session=4; session=5")],
+            Some(Invalid::TooMany),
+        ),
+    ];
+
+    for rules in [json!([first, second]), json!([second, first])] {
+        let tokens = tokens(Kind::RequestAuthentication, &json!({ "jwtRules": rules }));
+        for (query, headers, expected) in &table {
+            assert_eq!(
+                refusal_of(&tokens, query, headers),
+                *expected,
+                "{query} {headers:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn another_line_of_a_header_hides_no_token() {
+    let tokens = rule(&json!({}));
+    let table = [
+        ("Basic YTpi", None),
+        ("Basic YTpi,Bearer FORGED", Some(Invalid::Signature)),
+        ("Bearer\tFORGED", Some(Invalid::Signature)),
+    ];
+
+    for (lines, expected) in table {
+        let found = refusal_of(&tokens, "access_token=FIRST", &[("authorization", lines)]);
+        assert_eq!(found, expected, "{lines}");
+    }
+}
+
+/// `FIRST` and `SECOND` stand for valid tokens of two issuers, and `FORGED` for one with a wrong signature.
+fn refusal_of(tokens: &Tokens, query: &str, headers: &[(&'static str, &str)]) -> Option<Invalid> {
+    let wrong_key = EncodingKey::from_secret(&[8; 32]).unwrap();
+    let forged = encode(
+        &Header::new(Algorithm::HS256),
+        &claims(json!({ "sub": "admin" })),
+        &wrong_key,
+    )
+    .unwrap();
+    let filled = |text: &str| {
+        text.replace("FIRST", &token(&claims(json!({}))))
+            .replace("SECOND", &token(&claims(json!({ "iss": "second" }))))
+            .replace("FORGED", &forged)
+    };
+    let request = Get {
+        query: filled(query),
+        headers: headers
+            .iter()
+            .map(|(name, value)| (*name, filled(value)))
+            .collect(),
+    };
+
+    tokens.check(&request, NOW).err().map(|(invalid, _)| invalid)
+}
