@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 
 /// A certificate with its issuers and its key. An expired one is served, because its clients can tell the cause better than a closed port does.
@@ -18,17 +21,43 @@ pub struct KeyPair {
     pub(crate) expires: Option<Timestamp>,
 }
 
-/// The certificates of authorities, each in DER. There is at least one.
+/// The certificates of authorities, and the lists of the certificates that they have revoked.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Authorities(pub(crate) Arc<[Vec<u8>]>);
+pub struct Authorities {
+    /// Each in DER. There is at least one.
+    pub(crate) certificates: Arc<[Vec<u8>]>,
+    /// Each in DER, the newest first: the TLS library reads only the first list of an issuer.
+    pub(crate) revocation_lists: Arc<[Vec<u8>]>,
+}
 
 impl Authorities {
     /// The certificates as roots of trust.
     #[must_use]
     pub fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.0.iter().map(|der| CertificateDer::from(der.as_slice())));
+        roots.add_parsable_certificates(
+            self.certificates
+                .iter()
+                .map(|der| CertificateDer::from(der.as_slice())),
+        );
         roots
+    }
+
+    /// The certificate revocation lists (CRL).
+    #[must_use]
+    pub fn revocation_lists(&self) -> Vec<CertificateRevocationListDer<'static>> {
+        self.revocation_lists.iter().cloned().map(Into::into).collect()
+    }
+
+    /// The check of clients. An authority without a list has revoked nothing, and a list still applies after its `nextUpdate`.
+    ///
+    /// # Errors
+    /// The TLS library cannot read a list.
+    pub fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+        WebPkiClientVerifier::builder_with_provider(self.roots().into(), default_provider().into())
+            .with_crls(self.revocation_lists())
+            .allow_unknown_revocation_status()
+            .build()
     }
 }
 

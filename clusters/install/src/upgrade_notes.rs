@@ -99,6 +99,12 @@ const NOTES: &[Note] = &[
         change: "restarted sidecars and edges answer 401 if a request has an invalid token beside a valid one",
         remedy: "to keep accepting such requests, name only the location of the valid token in `fromHeaders`, `fromParams` or `fromCookies`",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted edges and egress gateways apply the revocation lists in `ca.crl` and `ca.crt`, and refuse all peers if they cannot read one",
+        remedy: "to keep accepting revoked certificates, remove the list",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -74,13 +74,8 @@ fn config(listener: &Listener) -> Result<Arc<ServerConfig>, Error> {
     let provider = Arc::new(default_provider());
     let clients = match &listener.tls.clients {
         Some(check) => {
-            let builder = WebPkiClientVerifier::builder_with_provider(
-                check.authorities.roots().into(),
-                Arc::clone(&provider),
-            );
-            let strict = builder
-                .build()
-                .map_err(|error| Error::General(error.to_string()))?;
+            let strict = check.authorities.client_verifier();
+            let strict = strict.map_err(|error| Error::General(error.to_string()))?;
             if check.accepts_any {
                 Arc::new(AnyClient(strict))
             } else {

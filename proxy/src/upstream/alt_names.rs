@@ -1,36 +1,43 @@
 //! Checks the certificate of a server against the names that a policy lists.
 
+use std::io;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use tombolo_traffic::edge::AltName;
+use tombolo_traffic::edge::{AltName, Authorities};
 use webpki::EndEntityCert;
 
 /// Checks a chain as usual, but accepts other names than the one in the handshake.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    roots: RootCertStore,
-    /// The certificate needs one of them.
+    usual: Arc<WebPkiServerVerifier>,
+    /// The certificate needs one of them. Empty: the name in the handshake.
     names: Vec<AltName>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    pub(super) fn new(roots: RootCertStore, names: Vec<AltName>) -> Arc<Self> {
-        let algorithms = default_provider().signature_verification_algorithms;
-        Arc::new(Self {
-            roots,
-            names,
-            algorithms,
-        })
+    pub(super) fn new(roots: RootCertStore, names: Vec<AltName>) -> io::Result<Arc<Self>> {
+        Self::build(roots, None, names)
+    }
+
+    /// Also applies the revocation lists of `authorities`.
+    pub(super) fn of_authorities(authorities: &Authorities, names: Vec<AltName>) -> io::Result<Arc<Self>> {
+        Self::build(authorities.roots(), Some(authorities), names)
+    }
+
+    fn build(roots: RootCertStore, own: Option<&Authorities>, names: Vec<AltName>) -> io::Result<Arc<Self>> {
+        let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into())
+            .with_crls(own.into_iter().flat_map(Authorities::revocation_lists))
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(io::Error::other)?;
+
+        Ok(Arc::new(Self { usual, names }))
     }
 }
 
@@ -56,18 +63,27 @@ impl ServerCertVerifier for Verifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
+        server_name: &ServerName<'_>,
+        ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // The library checks the name last, so an error about the name means that the chain is valid.
+        match self
+            .usual
+            .verify_server_cert(end_entity, intermediates, server_name, ocsp, now)
+        {
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => {}
+            Err(error) => return Err(error),
+        }
+
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        )?;
+        if self.names.is_empty() {
+            return verify_server_name(&parsed, server_name).map(|()| ServerCertVerified::assertion());
+        }
+
         let certificate = EndEntityCert::try_from(end_entity).map_err(|_| CertificateError::BadEncoding)?;
         if self.names.iter().any(|name| has_name(&certificate, name)) {
             return Ok(ServerCertVerified::assertion());
@@ -88,7 +104,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        self.usual.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -97,10 +113,13 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        self.usual.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        self.usual.supported_verify_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -29,10 +29,6 @@ pub(crate) struct BackendClient {
 impl BackendClient {
     /// It may read the authorities of the image, so it blocks.
     pub(crate) fn new(policy: &BackendTls) -> io::Result<Self> {
-        let roots = policy
-            .authorities
-            .as_ref()
-            .map_or_else(public_roots, |own| Ok(own.roots()))?;
         let name = policy.hostname.as_ref().to_owned();
         let names = match policy.names.is_empty() {
             true => vec![AltName::Hostname {
@@ -40,11 +36,16 @@ impl BackendClient {
             }],
             false => policy.names.clone(),
         };
+        let verifier = match &policy.authorities {
+            Some(own) => Verifier::of_authorities(own, names)?,
+            None => Verifier::new(public_roots()?, names)?,
+        };
+
         let builder = ClientConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Verifier::new(roots, names));
+            .with_custom_certificate_verifier(verifier);
         let config = match &policy.client {
             Some(pair) => builder
                 .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified)))),

@@ -50,7 +50,7 @@ const KINDS: [(&str, &str); 17] = [
 ];
 
 /// The entries of a Secret that the edge needs. It never gets the others.
-const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
+const SECRET_KEYS: [&str; 4] = ["tls.crt", "tls.key", "ca.crt", "ca.crl"];
 
 /// Distinguishes an object from all others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

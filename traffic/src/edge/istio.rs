@@ -269,8 +269,10 @@ impl Server {
         let name = name.ok_or("it has no certificate; name a Secret in tls.credentialName")?;
         let find = |name: &str| references.want("Secret", crate::policies::ROOT_NAMESPACE, name);
         let secret = find(name)?;
-        let clients =
-            is_mutual.then(|| Authorities::read(&[find(&format!("{name}-cacert")).unwrap_or(secret)]));
+        let clients = is_mutual.then(|| match find(&format!("{name}-cacert")) {
+            Ok(separate) => Authorities::read(&[separate])?.with_lists_of(secret),
+            Err(_) => Authorities::read(&[secret]),
+        });
         Ok(ListenerTls {
             keys: vec![KeyPair::read(secret)?],
             clients: clients.transpose()?.map(|authorities| ClientCheck {

@@ -1,5 +1,6 @@
 //! Certificates and keys in Secrets and ConfigMaps.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
@@ -7,10 +8,10 @@ use jiff::Timestamp;
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use super::document::Document;
 use super::references::{Reference, References};
@@ -65,7 +66,7 @@ impl KeyPair {
 }
 
 impl Authorities {
-    /// Reads `ca.crt` of each of `documents`.
+    /// Reads `ca.crt` and `ca.crl` of each of `documents`.
     pub(super) fn read(documents: &[&Document]) -> Result<Self, String> {
         let mut all = Vec::new();
         for document in documents {
@@ -75,10 +76,44 @@ impl Authorities {
                 added.map_err(|error| format!("ca.crt of {document} cannot be used: {error}"))?;
             }
         }
-        match all.is_empty() {
-            true => Err("caCertificateRefs names no ConfigMap".to_owned()),
-            false => Ok(Self(all.into())),
+        if all.is_empty() {
+            return Err("caCertificateRefs names no ConfigMap".to_owned());
         }
+
+        let authorities = Self {
+            certificates: all.into(),
+            revocation_lists: Arc::default(),
+        };
+        documents.iter().try_fold(authorities, |authorities, document| {
+            authorities.with_lists_of(document)
+        })
+    }
+
+    /// Adds the revocation lists of `document`. One that cannot be applied is an error, because revoked peers would get in.
+    pub(super) fn with_lists_of(mut self, document: &Document) -> Result<Self, String> {
+        let mut lists = revocation_lists(document)?;
+        if lists.is_empty() {
+            return Ok(self);
+        }
+
+        lists.extend_from_slice(&self.revocation_lists);
+        lists.sort_by_cached_key(|der| {
+            let (_, list) = parse_x509_crl(der).ok()?;
+            Some(Reverse((
+                list.last_update().timestamp(),
+                list.crl_number().cloned(),
+            )))
+        });
+        lists.dedup();
+        self.revocation_lists = lists.into();
+
+        self.client_verifier().map_err(|error| {
+            format!(
+                "a revocation list of {} cannot be used ({error}); it must be a full list of version 2, with a CRL number",
+                described(document)
+            )
+        })?;
+        Ok(self)
     }
 
     /// The authorities that `owner` names. `other_kind` is the reason if one is not in a ConfigMap.
@@ -101,12 +136,9 @@ impl Authorities {
 }
 
 impl HostKeys {
-    /// Reads the Secret of a DestinationRule. Only one for mutual TLS may lack `ca.crt`.
+    /// Reads the Secret of a DestinationRule. Only one for mutual TLS without `ca.crl` may lack `ca.crt`.
     pub(super) fn read(secret: &Document, is_mutual: bool) -> Result<Self, String> {
-        let value = secret.parse();
-        let has_authorities = ["data", "stringData"]
-            .iter()
-            .any(|field| value[field].get("ca.crt").is_some());
+        let has_authorities = has_entry(secret, "ca.crt") || !revocation_lists(secret)?.is_empty();
         Ok(Self {
             client: is_mutual.then(|| KeyPair::read(secret)).transpose()?,
             authorities: (has_authorities || !is_mutual)
@@ -120,6 +152,39 @@ fn certificates(document: &Document, key: &str) -> Result<Vec<CertificateDer<'st
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&entry(document, key)?).collect();
     let all = all.ok().filter(|all| !all.is_empty());
     all.ok_or_else(|| format!("{key} of {} is not a certificate in PEM", described(document)))
+}
+
+/// The lists in `ca.crl`, and those between the certificates of `ca.crt`, each in DER.
+fn revocation_lists(document: &Document) -> Result<Vec<Vec<u8>>, String> {
+    let mut all = Vec::new();
+    for key in ["ca.crl", "ca.crt"]
+        .into_iter()
+        .filter(|key| has_entry(document, key))
+    {
+        let text = entry(document, key)?;
+        let must_have_list = key == "ca.crl" && !text.trim_ascii().is_empty();
+
+        match CertificateRevocationListDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
+            Ok(lists) if !lists.is_empty() || !must_have_list => {
+                all.extend(lists.iter().map(|list| list.to_vec()))
+            }
+            _ => {
+                return Err(format!(
+                    "{key} of {} is not a revocation list in PEM",
+                    described(document)
+                ));
+            }
+        }
+    }
+
+    Ok(all)
+}
+
+fn has_entry(document: &Document, key: &str) -> bool {
+    let value = document.parse();
+    ["data", "stringData"]
+        .iter()
+        .any(|field| value[field].get(key).is_some())
 }
 
 fn entry(document: &Document, key: &str) -> Result<Vec<u8>, String> {

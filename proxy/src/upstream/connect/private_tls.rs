@@ -54,28 +54,18 @@ impl PrivateConfigs {
 }
 
 fn load(trust: &HostTrust) -> io::Result<Configs> {
-    let roots = match (&trust.keys.authorities, &trust.authorities) {
-        (Some(own), _) => own.roots(),
-        (None, Some(path)) => authorities(path)?,
-        (None, None) => public_roots()?,
+    let names = names(trust)?;
+    let verifier = match (&trust.keys.authorities, &trust.authorities) {
+        (Some(own), _) => Verifier::of_authorities(own, names)?,
+        (None, Some(path)) => Verifier::new(authorities(path)?, names)?,
+        (None, None) => Verifier::new(public_roots()?, names)?,
     };
+
     let builder = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?;
-    let builder = match trust.names.is_empty() {
-        true => builder.with_root_certificates(roots),
-        false => {
-            // URIs and wildcards do not count.
-            let hosts = trust
-                .names
-                .iter()
-                .filter(|name| ServerName::try_from(name.as_str()).is_ok());
-            let names = hosts.cloned().map(|hostname| AltName::Hostname { hostname });
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Verifier::new(roots, names.collect()))
-        }
-    };
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let config = match (&trust.keys.client, &trust.client) {
         (Some(pair), _) => {
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))))
@@ -91,6 +81,25 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
         (None, None) => builder.with_no_client_auth(),
     };
     Ok(Configs::of(&config))
+}
+
+/// The names of which the certificate of the server needs one. URIs and wildcards do not count.
+fn names(trust: &HostTrust) -> io::Result<Vec<AltName>> {
+    let hosts = trust
+        .names
+        .iter()
+        .filter(|name| ServerName::try_from(name.as_str()).is_ok());
+    let names: Vec<AltName> = hosts
+        .cloned()
+        .map(|hostname| AltName::Hostname { hostname })
+        .collect();
+
+    if names.is_empty() && !trust.names.is_empty() {
+        return Err(io::Error::other(
+            "subjectAltNames has no name of a host and no IP address",
+        ));
+    }
+    Ok(names)
 }
 
 fn authorities(path: &str) -> io::Result<RootCertStore> {

@@ -1,0 +1,144 @@
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
+    DnType, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
+use serde_json::{Value, json};
+use tombolo_traffic::edge::{Document, gateways};
+
+use super::*;
+
+const HOST: &str = "app.example";
+
+/// A day in 2030.
+const NOW: Duration = Duration::from_secs(1_900_000_000);
+
+type Authority = CertifiedIssuer<'static, KeyPair>;
+
+fn authority(name: &str) -> Authority {
+    let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.serial_number = Some(100.into());
+
+    Authority::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn issued(by: &Authority, serial: u64) -> Certificate {
+    let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+    params.serial_number = Some(serial.into());
+
+    params.signed_by(&KeyPair::generate().unwrap(), by).unwrap()
+}
+
+/// A list of `year` in PEM. Its next update is overdue.
+fn list(by: &Authority, year: i32, serials: &[u64]) -> String {
+    let revoked = serials.iter().map(|serial| RevokedCertParams {
+        serial_number: (*serial).into(),
+        revocation_time: date_time_ymd(year, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    });
+    let params = CertificateRevocationListParams {
+        this_update: date_time_ymd(year, 1, 1),
+        next_update: date_time_ymd(year, 2, 1),
+        crl_number: u64::from(year.unsigned_abs()).into(),
+        issuing_distribution_point: None,
+        revoked_certs: revoked.collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+
+    params.signed_by(by).unwrap().pem().unwrap()
+}
+
+/// What a listener trusts whose Secret has these `entries`, or the problem of that listener.
+fn read(mut entries: Value) -> Result<Authorities, String> {
+    let own = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+    entries["tls.crt"] = own.cert.pem().into();
+    entries["tls.key"] = own.signing_key.serialize_pem().into();
+
+    let metadata = json!({ "namespace": "istio-system", "name": "site" });
+    let server = json!({
+        "port": { "number": 443, "protocol": "HTTPS" }, "hosts": [HOST], "tls": { "mode": "MUTUAL", "credentialName": "site" },
+    });
+    let gateway = json!({ "metadata": metadata, "spec": { "servers": [server] } });
+    let secret = json!({ "metadata": metadata, "stringData": entries });
+    let documents = [
+        Document::read("networking.istio.io/v1", "Gateway", || Some(gateway)).unwrap(),
+        Document::read("v1", "Secret", || Some(secret)).unwrap(),
+    ];
+
+    let listener = gateways(&documents).remove(0).listeners.remove(0);
+    listener
+        .problem
+        .map_or_else(|| Ok(listener.tls.clients.unwrap().authorities), Err)
+}
+
+/// Whether `certificate` is accepted of a client, of a server with the called name, and of a server with a listed name.
+fn accepted(authorities: &Authorities, certificate: &CertificateDer<'_>) -> [bool; 3] {
+    let now = UnixTime::since_unix_epoch(NOW);
+    let of_server = |called: &str, names| {
+        let verifier = Verifier::of_authorities(authorities, names).unwrap();
+        let called = ServerName::try_from(called).unwrap();
+        verifier
+            .verify_server_cert(certificate, &[], &called, &[], now)
+            .is_ok()
+    };
+    let listed = AltName::Hostname {
+        hostname: HOST.to_owned(),
+    };
+    let of_client = authorities
+        .client_verifier()
+        .unwrap()
+        .verify_client_cert(certificate, &[], now);
+
+    [
+        of_client.is_ok(),
+        of_server(HOST, Vec::new()),
+        of_server("other.example", vec![listed]),
+    ]
+}
+
+#[test]
+fn a_revoked_certificate_is_refused() {
+    let listing = authority("listing");
+    let silent = authority("silent");
+    let bundle = listing.pem() + &silent.pem();
+    let old = list(&listing, 2020, &[]);
+    let new = list(&listing, 2021, &[2]);
+
+    for entries in [
+        json!({ "ca.crt": bundle, "ca.crl": new }),
+        json!({ "ca.crt": format!("{bundle}{new}"), "ca.crl": "" }),
+        json!({ "ca.crt": bundle, "ca.crl": format!("{old}{new}") }),
+    ] {
+        let authorities = read(entries).unwrap();
+        assert_eq!(accepted(&authorities, issued(&listing, 1).der()), [true; 3]);
+        assert_eq!(accepted(&authorities, issued(&listing, 2).der()), [false; 3]);
+        assert_eq!(accepted(&authorities, issued(&silent, 2).der()), [true; 3]);
+        assert_eq!(
+            accepted(&authorities, issued(&authority("stranger"), 1).der()),
+            [false; 3]
+        );
+    }
+}
+
+#[test]
+fn a_list_that_cannot_be_applied_stops_its_listener() {
+    let table = [
+        (
+            "not PEM",
+            "ca.crl of the Secret istio-system/site is not a revocation list in PEM",
+        ),
+        (
+            "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n",
+            "must be a full list of version 2",
+        ),
+    ];
+
+    for (text, expected) in table {
+        let problem = read(json!({ "ca.crt": authority("a").pem(), "ca.crl": text })).unwrap_err();
+        assert!(problem.contains(expected), "{problem}");
+    }
+}
