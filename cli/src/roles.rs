@@ -200,6 +200,7 @@ pub(crate) async fn edge(config: &Path) -> Result<()> {
     } = Site::load(config)?;
     let cluster = site.cluster.to_string();
     let manifests = manifest_directory(&agent, &file)?.manifests.clone();
+    let policies = site.data_dir.join(directory::POLICIES_FILE);
     let config = tombolo_sidecar::edge::Config {
         site,
         section: edge.with_context(|| format!("{} has no [edge] section", file.display()))?,
@@ -208,12 +209,21 @@ pub(crate) async fn edge(config: &Path) -> Result<()> {
     run("edge", &cluster, |seams, shutdown| async move {
         let (events, received) = mpsc::channel(1);
         // The agent reports a directory that cannot be read. The edge keeps its Gateways meanwhile.
-        let documents = ReceiverStream::new(received).filter_map(|event| match event {
-            PlatformEvent::Manifests(manifests) => Some(manifests.edge.into_values().collect()),
+        let objects = ReceiverStream::new(received).filter_map(|event| match event {
+            PlatformEvent::Manifests(manifests) => Some(tombolo_sidecar::edge::Objects {
+                documents: manifests.edge.into_values().collect(),
+                policies: Some(
+                    manifests
+                        .policies
+                        .into_values()
+                        .map(|policy| policy.object)
+                        .collect(),
+                ),
+            }),
             _ => None,
         });
-        let following = tokio::spawn(directory::follow(manifests, events, seams.clone()));
-        let result = tombolo_sidecar::run_edge(config, Box::pin(documents), seams, shutdown).await;
+        let following = tokio::spawn(directory::follow(manifests, policies, events, seams.clone()));
+        let result = tombolo_sidecar::run_edge(config, Box::pin(objects), seams, shutdown).await;
         following.abort();
         result
     })

@@ -10,6 +10,7 @@ mod any_client;
 mod backends;
 mod egress;
 mod forwarding;
+mod own_policies;
 mod policy;
 pub mod proxy_header;
 mod requests;
@@ -29,12 +30,14 @@ use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
+use tombolo_traffic::Object;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::edge::{Gateway, Listener, Protocol, Settings, is_trusted, requested_host};
 use tombolo_traffic::model::{Backend, BackendKind};
 
 use self::admission::Admitter;
 use self::backends::BackendClients;
+use self::own_policies::OwnPolicies;
 use self::policy::{Limiters, Policies};
 use self::requests::Requests;
 use self::tls::Certificates;
@@ -78,6 +81,8 @@ struct GatewayState {
     gateway: Gateway,
     certificates: Certificates,
     backends: BackendClients,
+    /// None: the policies of the snapshot count.
+    own_policies: Option<Arc<OwnPolicies>>,
     policies: Policies,
 }
 
@@ -112,7 +117,12 @@ impl Edge {
     }
 
     /// Replaces all Gateways. Connections stay open, and their next request follows the new routes. It may read files.
-    pub fn set(&self, gateways: &[Gateway]) {
+    ///
+    /// `policies` decide about access from the same request on. Without them, those of the snapshot do.
+    pub fn set(&self, gateways: &[Gateway], policies: Option<Vec<Object>>) {
+        let process = &self.outbound.upstream.process;
+        let own_policies = policies.map(|objects| Arc::new(OwnPolicies::new(objects, process.policies())));
+
         let old = self.gateways.load();
         let served = gateways.iter().map(|gateway| {
             let before = old.get(&gateway.name);
@@ -120,6 +130,7 @@ impl Edge {
                 certificates: Certificates::load(&gateway.listeners, before.map(|old| &old.certificates)),
                 backends: BackendClients::load(gateway, before.map(|old| &old.backends)),
                 gateway: gateway.clone(),
+                own_policies: own_policies.clone(),
                 policies: Policies::default(),
             };
             (gateway.name.clone(), Arc::new(served))

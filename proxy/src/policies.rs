@@ -140,6 +140,24 @@ fn read(name: &str, stored: &PolicyObject, key_sets: &mut BTreeMap<String, KeySe
 }
 
 impl PolicySet {
+    /// Policies that come from no snapshot. `key_sets` has the keys of their token issuers.
+    pub(crate) fn of_objects(objects: &[Object], key_sets: &KeySets) -> Self {
+        let mut objects = objects.to_vec();
+        objects.iter_mut().for_each(|object| object.add_keys(key_sets));
+
+        Self {
+            objects: SharedMap::default(),
+            key_sets: BTreeMap::new(),
+            policies: Policies::for_any_caller(&objects),
+            telemetry: Telemetry::default(),
+        }
+    }
+
+    /// The keys that the agent has fetched for any of the objects.
+    pub(crate) fn fetched_keys(&self) -> KeySets {
+        self.key_sets.values().flat_map(KeySets::clone).collect()
+    }
+
     /// Whether a policy disables mTLS for the pod at `address`, which has a sidecar. Caller and pod come to the same result.
     pub(crate) fn disables_mtls(
         &self,

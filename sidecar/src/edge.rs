@@ -10,8 +10,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::places::{ListenAddress, Target};
 use tombolo_clusterset::{LinkProfile, ServiceKey};
+use tombolo_traffic::Object;
 use tombolo_traffic::edge::report::GatewayReport;
-use tombolo_traffic::edge::{Gateway, Listener};
+use tombolo_traffic::edge::{Document, Gateway, Listener};
 use tombolo_wire::local::ClusterSite;
 
 /// Only root can listen below this port.
@@ -29,6 +30,15 @@ pub struct Config {
     pub section: Section,
     /// Link timing for gateways.
     pub profile: LinkProfile,
+}
+
+/// All that an edge serves, as of one moment.
+#[derive(Debug)]
+pub struct Objects {
+    /// The Gateways, their routes and their Secrets.
+    pub documents: Vec<Document>,
+    /// The policies of the same moment. None: those of the snapshot count.
+    pub policies: Option<Vec<Object>>,
 }
 
 /// `[edge]` in `cluster.toml`.

@@ -81,21 +81,28 @@ impl Platform for Directory {
             let stored = PolicyFile::open(self.policies, seams.clone()).await;
             tokio::select! {
                 () = shutdown.drain() => {}
-                () = follow_and_store(self.manifests, Some(stored), Some(pods), events, seams) => {}
+                () = follow_and_store(self.manifests, stored, Some(pods), events, seams) => {}
             }
             Ok(())
         })
     }
 }
 
-/// Reads `directory` and sends its manifests after each change, until the receiver is closed.
-pub async fn follow(directory: PathBuf, events: mpsc::Sender<PlatformEvent>, seams: Seams) {
-    follow_and_store(directory, None, None, events, seams).await;
+/// Reads `directory` and sends its manifests after each change, until the receiver is closed. The policies are those that the agent
+/// uses: for a manifest with errors, they come from its file `policies`, which is only read.
+pub async fn follow(
+    directory: PathBuf,
+    policies: PathBuf,
+    events: mpsc::Sender<PlatformEvent>,
+    seams: Seams,
+) {
+    let stored = PolicyFile::open(policies, seams.clone()).await.read_only();
+    follow_and_store(directory, stored, None, events, seams).await;
 }
 
 async fn follow_and_store(
     directory: PathBuf,
-    mut stored: Option<PolicyFile>,
+    mut stored: PolicyFile,
     pods: Option<watch::Sender<Option<PodTable>>>,
     events: mpsc::Sender<PlatformEvent>,
     seams: Seams,
@@ -105,7 +112,7 @@ async fn follow_and_store(
     let mut backoff = Backoff::full(RETRY_BASE, RETRY_MAX);
     let mut scanner = Scanner::default();
     loop {
-        if let (None, Some(stored)) = (&scanner.known, &stored) {
+        if scanner.known.is_none() {
             scanner.remembered = stored.policies();
         }
         let (scanned, next) = scan(directory.clone(), scanner, Arc::clone(&changed)).await;
@@ -115,9 +122,7 @@ async fn follow_and_store(
             Ok(Some(mut manifests)) => {
                 backoff.reset();
                 // A policy is stored before it applies.
-                if let Some(stored) = &mut stored {
-                    stored.store(&mut manifests).await;
-                }
+                stored.store(&mut manifests).await;
                 if let Some(pods) = &pods {
                     pods.send_replace(Some(manifests.pod_table()));
                 }

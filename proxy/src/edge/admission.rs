@@ -171,6 +171,11 @@ impl<'a> Admitter<'a> {
     fn policy(&self) -> Result<Arc<Policy>, Rejection> {
         let compiled = self.edge.outbound.upstream.process.policies();
         let compiled = compiled.ok_or_else(Rejection::rules_unknown)?;
+        let compiled = match &self.served.own_policies {
+            Some(own) => own.with_keys_of(compiled),
+            None => compiled,
+        };
+
         let port = (&self.served.gateway, self.connection.gateway.port);
         Ok(self.served.policies.of_port(port, &compiled, &self.edge.limiters))
     }

@@ -1,6 +1,7 @@
 //! Clients outside the clusterset call Gateways: curl as the client, and nginx as the backend.
 
 mod browser;
+mod changes;
 mod clients;
 mod mistakes;
 mod responses;

@@ -17,6 +17,8 @@ pub(super) struct PolicyFile {
     seams: Seams,
     /// None if that is not known.
     content: Option<RememberedPolicies>,
+    /// Whether another process writes it.
+    is_read_only: bool,
 }
 
 impl PolicyFile {
@@ -33,6 +35,15 @@ impl PolicyFile {
             content: content.ok(),
             path,
             seams,
+            is_read_only: false,
+        }
+    }
+
+    /// The same file for a process that keeps its changes in memory.
+    pub(super) fn read_only(self) -> Self {
+        Self {
+            is_read_only: true,
+            ..self
         }
     }
 
@@ -43,9 +54,11 @@ impl PolicyFile {
     /// Stores the policies of `manifests` if they have changed. A failure becomes one of their errors.
     pub(super) async fn store(&mut self, manifests: &mut Manifests) {
         let policies = RememberedPolicies::of(manifests);
-        if self.content.as_ref() == Some(&policies) {
+        if self.is_read_only || self.content.as_ref() == Some(&policies) {
+            self.content = Some(policies);
             return;
         }
+
         let written = async { self.seams.disk.write_atomic(&self.path, policies.encode()?).await };
         match written.await {
             Ok(()) => self.content = Some(policies),

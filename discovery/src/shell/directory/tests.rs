@@ -55,7 +55,12 @@ async fn wait_for(
 
 fn start(directory: &Path) -> mpsc::Receiver<PlatformEvent> {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(follow(directory.to_owned(), sender, Seams::host()));
+    tokio::spawn(follow(
+        directory.to_owned(),
+        directory.join("absent/policies.json"),
+        sender,
+        Seams::host(),
+    ));
     receiver
 }
 
@@ -268,7 +273,7 @@ async fn policies_of_an_invalid_file_survive_restarts_until_it_is_valid_or_delet
         let (sender, mut events) = mpsc::channel(1);
         let process = tokio::spawn(follow_and_store(
             directory.path().to_owned(),
-            Some(stored),
+            stored,
             None,
             sender,
             Seams::host(),

@@ -17,10 +17,10 @@ use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::edge::Edge;
 use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
 use tombolo_traffic::edge::report::{GatewayReport, REPORT_AGE_MAX};
-use tombolo_traffic::edge::{Builder, Document, Gateway};
+use tombolo_traffic::edge::{Builder, Gateway};
 use tombolo_wire::local::SnapshotFeed;
 
-use crate::edge::Placement;
+use crate::edge::{Objects, Placement};
 
 /// How long new routes wait for their new backends. Both come at about the same time, but on different ways.
 const BACKEND_WAIT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const BACKEND_WAIT: Duration = Duration::from_secs(1);
 const REPORT_EVERY: Duration = Duration::from_millis(200);
 
 /// All objects for the edge, again after each change.
-pub(crate) type Documents = BoxStream<'static, Vec<Document>>;
+pub(crate) type Documents = BoxStream<'static, Objects>;
 
 pub(super) struct GatewayTask {
     edge: Arc<Edge>,
@@ -77,21 +77,21 @@ impl GatewayTask {
     }
 
     async fn follow(&mut self, mut documents: Documents, is_serving: &Blocker, seams: &Seams) -> TaskResult {
-        // The backends and the access rules come with the first snapshot.
+        // The backends come with the first snapshot, and in a pod also the access rules.
         self.snapshots.first().await.ok_or("the snapshots have ended")?;
         let (mut served, mut rebind_at, mut report_at) = (Vec::new(), None, None);
         let (mut snapshots, mut builder) = (self.snapshots.receiver(), Builder::default());
         loop {
             tokio::select! {
                 next = documents.next() => {
-                    let next = next.ok_or("the documents are no longer read")?;
+                    let Objects { documents: next, policies } = next.ok_or("the documents are no longer read")?;
                     let build = move || (builder.build(next).into_iter().map(|(one, _)| one).collect(), builder);
                     let all: Vec<Gateway>;
                     (all, builder) = spawn_blocking(build).await?;
                     self.await_backends(&all).await;
                     let edge = Arc::clone(&self.edge);
                     let apply = move || {
-                        edge.set(&all);
+                        edge.set(&all, policies);
                         drop(served);
                         all
                     };

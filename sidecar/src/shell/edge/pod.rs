@@ -15,7 +15,7 @@ use tombolo_traffic::edge::feed::{Launch, TOKEN_FILE};
 
 use super::controller::{self, Controller};
 use super::gateways::GatewayTask;
-use crate::edge::Placement;
+use crate::edge::{Objects, Placement};
 use crate::pod::{PodConfig, STATE, TOKEN};
 use crate::shell::pod::member::{Kind, Member};
 use crate::shell::run::Error;
@@ -61,7 +61,13 @@ async fn serve(launch: Launch, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let documents = unfold(feeds, |mut feeds| async move {
         feeds.changed().await.ok()?;
         let documents = feeds.borrow_and_update().as_ref()?.documents.clone();
-        Some((documents, feeds))
+        Some((
+            Objects {
+                documents,
+                policies: None,
+            },
+            feeds,
+        ))
     });
     let edge = Edge::new(Arc::clone(&member.core.proxy), launch.settings);
     let task = GatewayTask::new(

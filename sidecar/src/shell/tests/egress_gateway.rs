@@ -77,7 +77,7 @@ async fn gateway(snapshot: Snapshot, namespace: &str, from: &str) -> impl Sized 
     let mut served = gateways(&entries.chain(own).collect::<Vec<_>>());
     let Process { core, feeds, .. } = Process::start(snapshot, (namespace, "exit-tombolo-egress")).await;
     let edge = Edge::new(Arc::clone(&core.proxy), Settings::default());
-    edge.set(&served);
+    edge.set(&served, None);
     let mut listeners = edge.listeners();
     assert!(
         listeners
