@@ -157,6 +157,13 @@ impl Manifests {
             let now = self.policies.get(&name);
             let is_usable = now.is_some_and(|now| now.problem.is_none() || policy.problem.is_some());
             if !is_usable {
+                // An egress gateway uses the same version as the sidecars.
+                if let Some(stand_in) = now.and_then(|now| EdgeDocument::of_egress(&now.object)) {
+                    self.edge.remove(&stand_in.key());
+                }
+                self.edge
+                    .extend(EdgeDocument::of_egress(&policy.object).map(|read| (read.key(), read)));
+
                 kept.push(name.to_string());
                 self.policies.insert(name, policy);
             }

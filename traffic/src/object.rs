@@ -26,6 +26,9 @@ const NAME_MAX: usize = 253;
 /// Ends the `apiVersion` of an encoded object that sidecars of a release before 0.3 would misread. They skip unknown versions.
 const RELEASE_3: &str = "+0.3";
 
+/// The same for a release before 0.4.
+const RELEASE_4: &str = "+0.4";
+
 /// Marks an encoded AccessPolicy whose `mtls: Strict` means `EndToEnd`. Sidecars before release 0.3 then still refuse plain connections.
 const END_TO_END_MARK: &str = "mesh.tombolo.io/end-to-end";
 
@@ -36,7 +39,7 @@ const EGRESS_MARK: &str = "mesh.tombolo.io/egress";
 /// not know such targets. After [`RELEASE_3`], they would deny all calls in the namespace of an access policy.
 const FOR_EDGE: &str = "edge";
 
-/// The fields of an access policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
+/// The fields of a policy that have problems, one per line. The agent sets it, because the API server can have dropped them.
 pub(crate) const PROBLEMS_ANNOTATION: &str = "mesh.tombolo.io/problems";
 
 /// Names an object: kind, namespace and name.
@@ -162,10 +165,15 @@ impl Object {
         }
     }
 
-    /// An access policy with a note of its problems. Sidecars allow nothing because of the parts that have them. None for other kinds.
+    /// What sidecars get of an object with problems: an access policy with a note of them, or a [stand-in](Self::is_stand_in). They allow
+    /// nothing because of the parts that have problems. None if the object restricts nothing.
     #[must_use]
     pub fn with_problems(&self, findings: &[Finding]) -> Option<Self> {
-        let mut object = self.name.kind.counts_with_problems().then(|| self.clone())?;
+        let mut object = match self.name.kind.counts_with_problems() {
+            true => self.clone(),
+            false => self.stand_in(findings)?,
+        };
+
         let problems = findings
             .iter()
             .filter(|finding| finding.severity == Severity::Problem);
@@ -175,6 +183,42 @@ impl Object {
             .annotations
             .insert(PROBLEMS_ANNOTATION.to_owned(), problems);
         Some(object)
+    }
+
+    fn stand_in(&self, findings: &[Finding]) -> Option<Self> {
+        let mut spec = kinds::stand_in::spec(self, findings)?;
+        remove_empty(&mut spec);
+
+        let mut annotations = self.annotations.clone();
+        annotations.retain(|name, _| GatewayName::is_mark(name));
+
+        Some(Self {
+            name: self.name.clone(),
+            created_ms: self.created_ms,
+            annotations,
+            spec,
+        })
+    }
+
+    /// Whether the object takes the place of a DestinationRule, a ServiceEntry or a PeerAuthentication with a problem. It then refuses the
+    /// calls that could lose their TLS or avoid their gateway.
+    #[must_use]
+    pub fn is_stand_in(&self) -> bool {
+        self.name.kind.has_stand_in() && self.annotations.contains_key(PROBLEMS_ANNOTATION)
+    }
+
+    /// What the result of [`Self::with_problems`] does, as a part of a sentence.
+    #[must_use]
+    pub fn consequence_of_problems(&self) -> &'static str {
+        match self.name.kind {
+            Kind::DestinationRule => "the requests to its host are refused",
+            Kind::ServiceEntry if GatewayName::of(self).is_some() => "the calls to its hosts are refused",
+            Kind::ServiceEntry => {
+                "it does not apply, and requests to its hosts are refused if a DestinationRule asks for TLS"
+            }
+            Kind::PeerAuthentication => "the pods that it may mean refuse calls without mTLS",
+            _ => "the calls that it concerns are denied",
+        }
     }
 
     /// The access policy `name` (`KIND/NAMESPACE/NAME`) whose document this version cannot read. It denies all calls. None for other
@@ -219,7 +263,9 @@ impl Object {
             namespace,
             name,
         } = &self.name;
-        let release = if schema::needs_release_3(&self.spec, kind.fields()) {
+        let release = if self.is_stand_in() {
+            RELEASE_4
+        } else if schema::needs_release_3(&self.spec, kind.fields()) {
             RELEASE_3
         } else {
             ""
@@ -287,7 +333,10 @@ impl Object {
             proofs::restore(&mut document)?;
         }
         let text = |name: &str| document.get(name).and_then(Value::as_str);
-        let kind = Kind::of(text("apiVersion")?.trim_end_matches(RELEASE_3), text("kind")?).ok()??;
+        let version = text("apiVersion")?
+            .trim_end_matches(RELEASE_3)
+            .trim_end_matches(RELEASE_4);
+        let kind = Kind::of(version, text("kind")?).ok()??;
         let (object, _) = Self::read(kind, document).ok()?;
         Some(Self { created_ms, ..object })
     }

@@ -7,6 +7,7 @@ mod audience;
 mod connections;
 mod edge;
 mod egress;
+mod entries;
 mod index;
 mod modes;
 mod routes;
@@ -47,6 +48,8 @@ pub struct Policies {
     labels: BTreeMap<String, String>,
     /// The ServiceEntries that are exported to the callers, in the order of their precedence.
     entries: Arc<[service_entry::Entry]>,
+    /// Whether DestinationRules decide which of them count.
+    entries_depend_on_rules: bool,
     externals: Arc<Externals>,
     egress_rules: List<kinds::egress::EgressRule>,
     egress: Option<Arc<Egress>>,
@@ -82,14 +85,15 @@ pub struct Conflict {
 }
 
 impl Policies {
-    /// The policies for workloads of the namespace `caller`. Objects with problems are left out, except for their access rules.
+    /// The policies for workloads of the namespace `caller`. Objects with problems count as [`Object::with_problems`] gives them.
     #[must_use]
     pub fn new<'a>(objects: impl IntoIterator<Item = &'a Object>, caller: Namespace) -> Self {
         let mut objects: Vec<&Object> = objects.into_iter().collect();
-        let entries = entries(&objects, &caller);
+        let entries = entries::of(&objects, &caller);
         let mut policies = Self {
             externals: Arc::new(Externals::new(entries.iter().cloned())),
             entries,
+            entries_depend_on_rules: objects.iter().copied().any(entries::depends_on_rules),
             egress_rules: List::default(),
             egress: None,
             listings: Listings::default(),
@@ -121,6 +125,8 @@ impl Policies {
     pub fn replaced(mut self, old: Option<&Object>, new: Option<&Object>) -> Option<Self> {
         let is_linked = |object: &Object| {
             matches!(object.name.kind, Kind::ServiceEntry | Kind::Sidecar)
+                || object.name.kind == Kind::DestinationRule && self.entries_depend_on_rules
+                || kinds::egress::rule(object, &mut Findings::default()).is_some()
                 || ["authorizer", "provider", "egress"]
                     .iter()
                     .any(|field| object.spec.get(field).is_some())
@@ -368,25 +374,6 @@ fn remove<T: Clone>(list: &mut List<T>, origin: &Origin) {
     if list.binary_search_by(|(other, _)| other.cmp(origin)).is_ok() {
         Arc::make_mut(list).retain(|(other, _)| other != origin);
     }
-}
-
-/// The hosts outside the clusterset. Entries of the caller's namespace come first, then the oldest.
-fn entries(objects: &[&Object], caller: &Namespace) -> Arc<[service_entry::Entry]> {
-    let objects = objects
-        .iter()
-        .filter(|object| object.name.kind == Kind::ServiceEntry);
-    let entries = objects.filter_map(|object| {
-        let mut findings = Findings::default();
-        let entry = service_entry::entry(object, &mut findings).filter(|_| !findings.has_problems())?;
-        let namespace = &object.name.namespace;
-        entry
-            .callers
-            .are_in(caller)
-            .then(|| ((namespace != caller, Origin::of(object)), entry))
-    });
-    let mut entries: Vec<_> = entries.collect();
-    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-    entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
 fn conflicts(service: &ServiceKey, winner: &Origin, losers: &[&Origin]) -> Vec<Conflict> {

@@ -169,6 +169,19 @@ rules:
   verbs:
   - patch
 - apiGroups:
+  - networking.istio.io
+  resources:
+  - destinationrules/status
+  - serviceentries/status
+  verbs:
+  - patch
+- apiGroups:
+  - security.istio.io
+  resources:
+  - peerauthentications/status
+  verbs:
+  - patch
+- apiGroups:
   - events.k8s.io
   resources:
   - events

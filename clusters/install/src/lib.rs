@@ -28,6 +28,7 @@ pub mod preflight;
 pub mod probe_pod;
 pub mod shell;
 pub mod upgrade_notes;
+mod upgrade_policies;
 pub mod values;
 pub mod versions;
 pub mod yaml;

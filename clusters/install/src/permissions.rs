@@ -192,6 +192,22 @@ pub const AGENT: &[Permission] = &[
     },
     Permission {
         scope: Scope::Cluster,
+        group: "networking.istio.io",
+        resources: &["destinationrules/status", "serviceentries/status"],
+        names: &[],
+        verbs: &["patch"],
+        why: "names the problem of such an object, if `istio_kinds` is set",
+    },
+    Permission {
+        scope: Scope::Cluster,
+        group: "security.istio.io",
+        resources: &["peerauthentications/status"],
+        names: &[],
+        verbs: &["patch"],
+        why: "names the problem of such an object, if `istio_kinds` is set",
+    },
+    Permission {
+        scope: Scope::Cluster,
         group: "events.k8s.io",
         resources: &["events"],
         names: &[],

@@ -26,5 +26,6 @@ pub mod pods;
 pub mod progress;
 pub mod survey;
 pub mod upgrade;
+pub mod upgrade_policies;
 pub mod usage;
 pub mod workloads;

@@ -105,6 +105,13 @@ const NOTES: &[Note] = &[
         change: "restarted edges and egress gateways apply the revocation lists in `ca.crl` and `ca.crt`, and refuse all peers if they cannot read one",
         remedy: "to keep accepting revoked certificates, remove the list",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted sidecars refuse the calls that a DestinationRule, ServiceEntry or PeerAuthentication with a problem would leave without \
+                 their TLS or their egress gateway",
+        remedy: "the plan names each such object; correct it, or delete it to keep the old behaviour",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

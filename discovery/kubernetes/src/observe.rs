@@ -191,7 +191,7 @@ pub fn policy(kind: Kind, policy: &DynamicObject) -> Result<PolicyManifest, Inva
     PolicyManifest::new(Object { created_ms, ..object }, &findings, "", NO_LINE).map_err(invalid)
 }
 
-/// The problem of an access policy that sidecars get nevertheless.
+/// The problem of a policy that sidecars get nevertheless.
 #[must_use]
 pub fn problem_of(policy: &PolicyManifest) -> Option<InvalidObject> {
     let name = &policy.object.name;

@@ -7,9 +7,6 @@ use tombolo_traffic::{Finding, Kind, Object, Severity};
 use super::documents::Document;
 use super::scalar::with_first_line;
 
-/// What follows from the problems of an access policy.
-const UNTIL_CORRECTED: &str = "until this is corrected, the calls that it concerns are denied";
-
 /// A traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PolicyManifest {
@@ -23,7 +20,7 @@ pub struct PolicyManifest {
     pub warnings: Vec<String>,
     /// Restrictions that Tombolo cannot apply, each as a sentence. The rest of the object applies.
     pub unmet: Vec<String>,
-    /// The problems of an access policy. Sidecars get it nevertheless, and allow nothing because of the parts with problems.
+    /// The problems of a policy that restricts calls. Sidecars get it nevertheless, and allow nothing because of the parts with problems.
     pub problem: Option<String>,
 }
 
@@ -31,7 +28,7 @@ impl PolicyManifest {
     /// A policy of `file` with its warnings. `findings` are those about the object.
     ///
     /// # Errors
-    /// The problems of an object that is no access policy. They make it invalid as a whole, because ignoring a part could change its
+    /// The problems of an object that restricts nothing. They make it invalid as a whole, because ignoring a part could change its
     /// meaning.
     pub fn new(object: Object, findings: &[Finding], file: &str, line: u32) -> Result<Self, String> {
         let of = |severity| {
@@ -60,14 +57,18 @@ impl PolicyManifest {
             return Ok(manifest);
         }
         problems.append(&mut manifest.unmet);
-        let readable = match is_too_large {
-            true => Object::unreadable(&manifest.object.name.to_string()),
-            false => manifest.object.with_problems(findings),
-        };
+        let readable = (manifest.object.with_problems(findings))
+            .filter(|object| {
+                !is_too_large || object.is_stand_in() && object.encode().len() <= OBJECT_BYTES_MAX
+            })
+            .or_else(|| Object::unreadable(&manifest.object.name.to_string()));
         let Some(object) = readable else {
             return Err(problems.join("; "));
         };
-        problems.push(UNTIL_CORRECTED.to_owned());
+        problems.push(format!(
+            "until this is corrected, {}",
+            object.consequence_of_problems()
+        ));
         manifest.object = object;
         manifest.problem = Some(problems.join("; "));
         Ok(manifest)

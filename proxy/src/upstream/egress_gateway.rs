@@ -77,7 +77,7 @@ impl Upstream {
         }
         Some(self.gateway_pods(gateway))
             .filter(|pods| !pods.is_empty())
-            .ok_or_else(|| NoRoute::NoEgressGateway(gateway.to_string()))
+            .ok_or_else(|| unreachable_gateway(gateway))
     }
 
     /// The pods of `gateway` that this process knows.
@@ -89,6 +89,13 @@ impl Upstream {
     }
 }
 
+fn unreachable_gateway(gateway: &GatewayName) -> NoRoute {
+    match gateway.invalid_entry() {
+        Some(entry) => NoRoute::InvalidEntry(entry.to_string()),
+        None => NoRoute::NoEgressGateway(gateway.to_string()),
+    }
+}
+
 /// `server` is that of [`EgressTarget`]. `is_tls`: the application speaks TLS.
 pub(super) fn peer(
     gateway: &GatewayName,
@@ -97,9 +104,7 @@ pub(super) fn peer(
     is_tls: bool,
 ) -> Result<Peer, NoRoute> {
     let service = gateway.service();
-    let namespace = service
-        .ok_or_else(|| NoRoute::NoEgressGateway(gateway.to_string()))?
-        .namespace;
+    let namespace = service.ok_or_else(|| unreachable_gateway(gateway))?.namespace;
     Ok(Peer::Gateway(Arc::new(EgressTarget {
         namespace,
         authority,

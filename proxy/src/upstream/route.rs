@@ -170,6 +170,8 @@ pub(crate) enum NoRoute {
         "the egress gateway {0} has no ready pod; it must be a Gateway of the class tombolo-egress, see `tombolo get gateways`"
     )]
     NoEgressGateway(String),
+    #[error("{0} has a problem, so the call could avoid its TLS or its egress gateway; see `tombolo check`")]
+    InvalidEntry(String),
     #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
     NoEndpoint(String),
     #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]

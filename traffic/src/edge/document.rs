@@ -112,7 +112,10 @@ impl Document {
         let of_egress = [Kind::ServiceEntry, Kind::DestinationRule];
         if let Some(kind) = of_egress.into_iter().find(|one| one.as_str() == kind) {
             let (object, findings) = Object::read(kind, value).ok()?;
-            return Self::of_egress(&object).filter(|_| !findings.has_problems());
+            return match findings.has_problems() {
+                true => Self::of_egress(&object.with_problems(findings.all())?),
+                false => Self::of_egress(&object),
+            };
         }
         let text = |name: &str| value["metadata"][name].as_str();
         let created = text("creationTimestamp").and_then(|time| time.parse::<jiff::Timestamp>().ok());
@@ -147,7 +150,8 @@ impl Document {
             Kind::ServiceEntry => GatewayName::of(object).is_some(),
             Kind::DestinationRule => {
                 let names_secret = |rule: Settings| rule.credentials().next().is_some();
-                object.spec["host"].as_str().is_some_and(is_host)
+                object.is_stand_in()
+                    || object.spec["host"].as_str().is_some_and(is_host)
                     || destination_rule::settings(object, &mut Findings::default()).is_some_and(names_secret)
             }
             _ => false,

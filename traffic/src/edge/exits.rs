@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tombolo_clusterset::egress::EgressProtocol;
 use tombolo_clusterset::{Namespace, ServiceKey};
 
-use crate::egress::{ListedPort, Listings, host_name};
+use crate::egress::{GatewayName, ListedPort, Listings, host_name};
 use crate::external::Address;
 use crate::finding::Findings;
 use crate::hosts::external_name;
@@ -131,6 +131,10 @@ impl Exits {
             let host = host.escape_debug();
             format!("no ServiceEntry of this gateway has {host} with port {port} for the namespace {caller}; see `tombolo get gateways`")
         })?;
+        if let Some(entry) = listed.gateway.as_ref().and_then(GatewayName::invalid_entry) {
+            return Err(format!("{entry} has a problem; see `tombolo check`"));
+        }
+
         let name = match &called {
             Address::Name(name) => name,
             Address::Ip(_) => pattern.as_str(),
@@ -175,7 +179,7 @@ impl Exits {
             .filter(|(rule, _)| rule.name.namespace == *namespace);
         if !rules
             .clone()
-            .any(|(_, settings)| settings.has_credential(&service, port))
+            .any(|(_, settings)| settings.may_need_gateway(&service, port))
         {
             return plain();
         }

@@ -8,7 +8,7 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 
 use crate::edge::{EGRESS_CLASS, short_name};
 use crate::finding::Findings;
-use crate::object::Object;
+use crate::object::{Object, ObjectName};
 
 /// The label of a ServiceEntry that names its gateway: `NAME` or `NAME.NAMESPACE`.
 pub const GATEWAY_LABEL: &str = "tombolo.io/egress-gateway";
@@ -25,9 +25,39 @@ const WAYPOINT_MARK: &str = "mesh.tombolo.io/waypoint";
 
 /// `NAMESPACE/NAME` of a Gateway. It can be invalid. Calls then fail, because they must not avoid the gateway.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GatewayName(Arc<str>);
+pub struct GatewayName {
+    text: Arc<str>,
+    /// Set instead of a Gateway if the ServiceEntry has a problem.
+    invalid_entry: Option<ObjectName>,
+}
 
 impl GatewayName {
+    fn new(text: &str) -> Self {
+        Self {
+            text: text.into(),
+            invalid_entry: None,
+        }
+    }
+
+    /// The way for the calls of a ServiceEntry with a problem. No Gateway has it, so they fail.
+    pub(crate) fn of_invalid_entry(entry: &ObjectName) -> Self {
+        Self {
+            text: "(none)".into(),
+            invalid_entry: Some(entry.clone()),
+        }
+    }
+
+    /// The ServiceEntry whose problem makes the calls fail.
+    #[must_use]
+    pub fn invalid_entry(&self) -> Option<&ObjectName> {
+        self.invalid_entry.as_ref()
+    }
+
+    /// Whether `annotation` is one of [`Self::marks`].
+    pub(crate) fn is_mark(annotation: &str) -> bool {
+        [GATEWAY_MARK, WAYPOINT_MARK].contains(&annotation)
+    }
+
     /// The annotations that carry the `labels` of an entry in the namespace `own`.
     pub(crate) fn marks(labels: &Value, own: &Namespace) -> Vec<(String, String)> {
         let Some(name) = Self::of_labels(labels, own) else {
@@ -54,7 +84,7 @@ impl GatewayName {
         };
         let is_off = matches!(name.as_str(), "" | "none") && namespace.is_none();
         let namespace = namespace.as_deref().unwrap_or(own.as_str());
-        (!is_off).then(|| Self(format!("{namespace}/{name}").into()))
+        (!is_off).then(|| Self::new(&format!("{namespace}/{name}")))
     }
 
     /// Warns of `labels` that name no gateway, but probably were meant to.
@@ -80,15 +110,12 @@ impl GatewayName {
 
     /// The gateway of a ServiceEntry that was read.
     pub(crate) fn of(entry: &Object) -> Option<Self> {
-        entry
-            .annotations
-            .get(GATEWAY_MARK)
-            .map(|text| Self(text.as_str().into()))
+        entry.annotations.get(GATEWAY_MARK).map(|text| Self::new(text))
     }
 
     /// Namespace and name.
     pub(crate) fn parts(&self) -> (&str, &str) {
-        self.0.split_once('/').unwrap_or_default()
+        self.text.split_once('/').unwrap_or_default()
     }
 
     /// The Service of its pods. None if no Gateway can have this name.
@@ -116,6 +143,6 @@ impl Object {
 
 impl fmt::Display for GatewayName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.escape_debug().fmt(f)
+        self.text.escape_debug().fmt(f)
     }
 }

@@ -1,6 +1,6 @@
 //! The access rules of objects, also of those with a problem.
 //!
-//! Other kinds have no effect while they have a problem. Without an access rule, more would be allowed than its author wants, so:
+//! Most other kinds have no effect while they have a problem. Without an access rule, more would be allowed than its author wants, so:
 //!
 //! - A rule with a problem cannot be evaluated. It allows nothing; if it denies, it denies everything.
 //! - If another part has a problem, the object denies every call to the workloads that it may mean.
@@ -11,11 +11,11 @@ use serde_json::Value;
 use tombolo_clusterset::Namespace;
 
 use super::edge_target::EdgeTarget;
-use super::{access_policy, authorization_policy};
+use super::{access_policy, authorization_policy, lenient};
 use crate::access::{Action, Authorizer, Policy, Rule};
 use crate::finding::{Findings, Severity, is_of};
 use crate::mtls::Covers;
-use crate::object::{Kind, Object, PROBLEMS_ANNOTATION};
+use crate::object::{Kind, Object, ObjectName, PROBLEMS_ANNOTATION};
 use crate::schema;
 
 /// Asks for rules that are not enforced: sidecars only log what they would deny.
@@ -126,8 +126,22 @@ pub(super) fn possibly_meant(object: &Object, problems: &BTreeSet<String>) -> Ve
                 false => vec![access_policy::everything(namespace), edge],
             }
         }
-        _ => vec![everything(namespace)],
+        _ => named_entries(object).chain([everything(namespace)]).collect(),
     }
+}
+
+/// The ServiceEntries among the targets of one of Istio's kinds. Their egress gateway can be in another namespace.
+fn named_entries(object: &Object) -> impl Iterator<Item = Covers> {
+    let lists = ["targetRefs", "targetRef"].map(|name| lenient::items(lenient::field(&object.spec, name)));
+
+    lists.into_iter().flatten().filter_map(|target| {
+        lenient::text(target, "kind").filter(|kind| lenient::resembles(kind, Kind::ServiceEntry.as_str()))?;
+        Some(Covers::Edge(EdgeTarget::Route(ObjectName {
+            kind: Kind::ServiceEntry,
+            namespace: object.name.namespace.clone(),
+            name: lenient::text(target, "name")?.into(),
+        })))
+    })
 }
 
 /// The position of the rule that a problem concerns.

@@ -176,6 +176,8 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         Some(_) => BTreeSet::from([".".to_owned()]),
         None => spec.export_to.into_iter().collect(),
     };
+    let has_selector = (spec.workload_selector.as_ref())
+        .is_some_and(|selector| !selector.match_labels.is_empty() || object.is_stand_in());
     let callers = match spec.workload_selector {
         // A selector never reaches into other namespaces.
         Some(selector) => Callers {
@@ -199,11 +201,23 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         }
         subsets.extend(subset.parse(object, &path, findings));
     }
+
+    let mut general = policy.parse(object, "spec.trafficPolicy", scope, findings);
+    if object.is_stand_in() {
+        let reason = format!(
+            "{} asks for TLS, but has a problem; see `tombolo check`",
+            object.name
+        );
+        general.refusal = Some(reason.into());
+    }
+
     Some(Settings {
         hosts: vec![host],
         callers,
         exports,
-        policy: policy.parse(object, "spec.trafficPolicy", scope, findings),
+        has_selector,
+        is_stand_in: object.is_stand_in(),
+        policy: general,
         ports: policy.ports(object, "spec.trafficPolicy", scope, findings),
         subsets,
     })

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::access::{is_root, is_trial, problems};
 use super::access_policy::ROOT_NAMESPACE;
+use super::lenient;
 use crate::egress::EgressMode;
 use crate::finding::Findings;
 use crate::object::{Kind, Object};
@@ -60,7 +61,8 @@ fn has_problems(object: &Object) -> bool {
 }
 
 fn of_access_policy(object: &Object, findings: &mut Findings) -> Option<EgressRule> {
-    let mode = match object.spec.get("egress")?.as_str() {
+    let misspelt = || Some(lenient::field(&object.spec, "egress")).filter(|mode| mode.is_string());
+    let mode = match object.spec.get("egress").or_else(misspelt)?.as_str() {
         Some("Any") => EgressMode::Any,
         Some("Audit") => EgressMode::Audit,
         _ => EgressMode::Registered,

@@ -58,15 +58,17 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
         return Vec::new();
     };
     let (namespace, labels) = (&object.name.namespace, spec.selector.match_labels);
-    let covers = match labels.is_empty() {
-        true => everything(namespace),
-        false => Covers::Pods(Some(namespace.clone()), labels.clone(), None),
+    // A stand-in selects pods even if it has lost all labels.
+    let has_selector = !labels.is_empty() || object.is_stand_in() && object.spec.get("selector").is_some();
+    let covers = match has_selector {
+        false => everything(namespace),
+        true => Covers::Pods(Some(namespace.clone()), labels.clone(), None),
     };
     let whole = ModeRule {
         covers,
         mode: spec.mtls.parse(),
     };
-    if !spec.port_level_mtls.is_empty() && labels.is_empty() {
+    if !spec.port_level_mtls.is_empty() && !has_selector {
         findings.warning(
             "spec.portLevelMtls",
             "has no effect without `selector`, as in Istio; select the pods whose ports you mean",

@@ -19,7 +19,7 @@ use crate::object::Object;
 use crate::schema::{Field, Shape, applied, ignored, instead, refused};
 
 /// The protocols that Istio knows.
-const PROTOCOLS: &[&str] = &[
+pub(super) const PROTOCOLS: &[&str] = &[
     "HTTP", "HTTP2", "GRPC", "GRPC-WEB", "HTTPS", "TLS", "TCP", "UDP", "MONGO", "MYSQL", "REDIS",
 ];
 
@@ -161,6 +161,10 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         );
         findings.unmet("metadata.labels", text);
     }
+    let gateway = match object.is_stand_in() {
+        true => Some(GatewayName::of_invalid_entry(&object.name)),
+        false => gateway,
+    };
     let (mut ports, mut other_ports, mut listed) = (Vec::new(), Vec::new(), Vec::new());
     for (at, port) in spec.ports.iter().enumerate() {
         if !port.is_tcp(&format!("spec.ports[{at}]"), findings) {

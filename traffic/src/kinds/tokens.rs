@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::access::{is_trial, possibly_meant, problems};
 use super::selection::{SELECTOR, Selection, TARGET};
-use super::{access_policy, spec};
+use super::{access_policy, lenient, spec};
 use crate::finding::{Findings, is_of};
 use crate::mtls::Covers;
 use crate::object::{Kind, Object};
@@ -93,27 +93,60 @@ pub(crate) fn policy(object: &Object) -> Option<TokenPolicy> {
     let others = ["spec.rules", "spec.action", "spec.mtls", "spec.authorizer"];
     let concerns = |problem: &&String| !others.iter().any(|field| is_of(problem, field));
     let list = match object.name.kind {
-        Kind::AccessPolicy => "spec.tokens[",
-        _ => "spec.jwtRules[",
+        Kind::AccessPolicy => "tokens",
+        _ => "jwtRules",
     };
+    let written = lenient::items(lenient::field(&object.spec, list));
+
     let mut policy = policy;
     for problem in problems.iter().filter(concerns) {
-        let at = problem.strip_prefix(list).and_then(|rest| rest.split_once(']'));
+        let at = problem
+            .strip_prefix(&format!("spec.{list}["))
+            .and_then(|rest| rest.split_once(']'));
         let at = at.and_then(|(at, _)| at.parse::<usize>().ok());
-        match at.and_then(|at| policy.issuers.get_mut(at)) {
-            Some(issuer) => issuer.keys = None,
+        match at.and_then(|at| policy.issuers.get_mut(at).zip(written.get(at))) {
+            Some((issuer, written)) => *issuer = without_keys(written),
             None => {
                 policy.covers = possibly_meant(object, &problems);
-                let is_required = policy.issuers.iter().any(|issuer| issuer.is_required);
-                policy.issuers = vec![Issuer {
-                    is_required,
-                    ..Issuer::default()
-                }];
+                policy.issuers = written
+                    .iter()
+                    .map(without_keys)
+                    .chain([Issuer::default()])
+                    .collect();
                 break;
             }
         }
     }
     Some(policy)
+}
+
+/// An issuer with a problem. It still refuses the tokens at its locations, and keeps clients from writing its headers.
+fn without_keys(written: &Value) -> Issuer {
+    let list = |name| lenient::items(lenient::field(written, name)).iter();
+    let names = |name| lenient::texts(lenient::field(written, name)).map(Box::from);
+
+    let headers = list("fromHeaders").filter_map(|header| {
+        let name = lenient::text(header, "name").or(header.as_str())?;
+        let prefix = lenient::text(header, "prefix").unwrap_or_default();
+        Some(TokenLocation::Header(
+            name.to_ascii_lowercase().into(),
+            prefix.into(),
+        ))
+    });
+    let places = headers
+        .chain(names("fromParams").map(TokenLocation::Query))
+        .chain(names("fromCookies").map(TokenLocation::Cookie));
+    let claim_headers = list("outputClaimToHeaders").filter_map(|output| lenient::text(output, "header"));
+
+    // A misspelt value may mean that a token is required.
+    let presence = lenient::field(written, "presence");
+    Issuer {
+        is_required: !presence.is_null() && presence != "OPTIONAL",
+        places: places.collect(),
+        payload_header: names("outputPayloadToHeader").next(),
+        claim_headers: claim_headers.map(|header| (header.into(), Vec::new())).collect(),
+        ..Issuer::default()
+    }
 }
 
 /// The tokens that `object` accepts, as it is written.
@@ -144,18 +177,11 @@ pub(crate) fn read(object: &Object, findings: &mut Findings) -> Option<TokenPoli
 }
 
 fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -> Issuer {
-    // A misspelt value may mean that a token is required.
-    let is_required = value
-        .get("presence")
-        .is_some_and(|presence| presence != "OPTIONAL");
     let rule = match Rule::deserialize(value) {
         Ok(rule) => rule,
         Err(error) => {
             findings.problem(path, format!("cannot be read: {error}"));
-            return Issuer {
-                is_required,
-                ..Issuer::default()
-            };
+            return without_keys(value);
         }
     };
     match (object.name.kind, &rule.issuer, value.get("jwksUri")) {
@@ -195,7 +221,7 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
     let claims = rule.output_claim_to_headers.into_iter();
     Issuer {
         name: rule.issuer,
-        is_required,
+        is_required: value["presence"] == "REQUIRED",
         audiences: rule.audiences,
         keys: keys.ok(),
         places: places

@@ -332,6 +332,8 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
     Some(Settings {
         hosts,
         callers: Callers::default(),
+        has_selector: false,
+        is_stand_in: false,
         exports: BTreeSet::new(),
         policy,
         ports: BTreeMap::new(),

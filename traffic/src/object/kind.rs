@@ -172,6 +172,15 @@ impl Kind {
         self.restricts_access() || self == Self::Sidecar
     }
 
+    /// Whether an object with a problem can get a [stand-in](crate::Object::is_stand_in).
+    #[must_use]
+    pub fn has_stand_in(self) -> bool {
+        matches!(
+            self,
+            Self::DestinationRule | Self::ServiceEntry | Self::PeerAuthentication
+        )
+    }
+
     /// The misspelt fields in a document that a user has applied. An API server stores the object without them.
     #[must_use]
     pub fn unknown_fields(self, mut applied: Value) -> Vec<Finding> {

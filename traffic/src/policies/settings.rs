@@ -49,6 +49,10 @@ pub(crate) struct Settings {
     pub(crate) callers: Callers,
     /// `exportTo` of a DestinationRule as it is written, or `.` if it has a selector. It decides which rules are merged.
     pub(crate) exports: BTreeSet<String>,
+    /// Whether a DestinationRule selects pods. A stand-in does so even if it has lost all labels.
+    pub(crate) has_selector: bool,
+    /// Whether it takes the place of a DestinationRule with a problem.
+    pub(crate) is_stand_in: bool,
     pub(crate) policy: ServicePolicy,
     /// Settings that replace `policy` for one port.
     pub(crate) ports: BTreeMap<u16, ServicePolicy>,
@@ -99,7 +103,9 @@ impl Policies {
         let mut rules = all.iter().filter(|(_, origin, settings)| {
             origin.name.kind == Kind::DestinationRule && settings.has_policy()
         });
-        if let Some((_, origin, rule)) = rules.next() {
+        // A stand-in may have lost the `exportTo` that kept its rule apart from older ones.
+        let stand_in = all.iter().find(|(.., settings)| settings.is_stand_in);
+        if let Some((_, origin, rule)) = stand_in.or_else(|| rules.next()) {
             policy.refusal = self.refusal(
                 origin,
                 rule.ports.get(&port).unwrap_or(&rule.policy),
@@ -201,8 +207,19 @@ impl Settings {
         policies.filter_map(|policy| policy.tls.as_ref()?.credential.as_ref())
     }
 
+    /// Whether the object lets no request to some port go out in plain text.
+    pub(super) fn requires_tls(&self) -> bool {
+        let mut policies = self.ports.values().chain([&self.policy]);
+        policies.any(|policy| policy.tls.is_some() || policy.refusal.is_some())
+    }
+
     /// Whether the object is for a host of `listed`, which must be in its own namespace.
     pub(crate) fn concern(&self, origin: &ObjectName, listed: &ListedPort) -> bool {
+        origin.namespace == listed.object.namespace && self.name_host_of(listed)
+    }
+
+    /// Whether the object is for a host of `listed`.
+    pub(super) fn name_host_of(&self, listed: &ListedPort) -> bool {
         let namespace = &listed.object.namespace;
         let is_meant = |host: &Host| {
             let mut services = listed
@@ -213,13 +230,16 @@ impl Settings {
             services.any(|service| host.covers(&service).is_some())
                 || matches!(host, Host::External(name) if listed.pattern(name).is_some())
         };
-        origin.namespace == *namespace && self.hosts.iter().any(is_meant)
+        self.hosts.iter().any(is_meant)
     }
 
-    /// Whether the object names a Secret for `port` of `service`, for any callers.
-    pub(crate) fn has_credential(&self, service: &ServiceKey, port: u16) -> bool {
-        let tls = self.ports.get(&port).unwrap_or(&self.policy).tls.as_ref();
-        tls.is_some_and(|tls| tls.credential.is_some())
+    /// Whether the object may leave TLS to an egress gateway for `port` of `service`, for any callers: it names a Secret, or cannot be
+    /// applied.
+    pub(crate) fn may_need_gateway(&self, service: &ServiceKey, port: u16) -> bool {
+        let policy = self.ports.get(&port).unwrap_or(&self.policy);
+        let has_credential = policy.tls.as_ref().is_some_and(|tls| tls.credential.is_some());
+
+        (has_credential || policy.refusal.is_some())
             && self.hosts.iter().any(|host| host.covers(service).is_some())
     }
 

@@ -1,6 +1,6 @@
 //! Finds the objects that do not work with egress gateways, or that lead calls past them.
 
-use crate::egress::ListedPort;
+use crate::egress::{GatewayName, ListedPort};
 use crate::finding::{Finding, Findings, Severity};
 use crate::hosts::external_name;
 use crate::kinds::destination_rule;
@@ -11,6 +11,7 @@ use crate::policies::CREDENTIAL_NEEDS_GATEWAY;
 pub(super) fn review(objects: &[&Object]) -> Vec<(ObjectName, Finding)> {
     let of_kind = |kind| objects.iter().filter(move |object| object.name.kind == kind);
     let entries = of_kind(Kind::ServiceEntry)
+        .filter(|object| !object.is_stand_in() || GatewayName::of(object).is_some())
         .filter_map(|object| service_entry::entry(object, &mut Findings::default()));
     let (gated, direct): (Vec<Entry>, Vec<Entry>) =
         entries.partition(|entry| entry.listed.iter().any(|port| port.gateway.is_some()));

@@ -401,3 +401,34 @@ fn a_rule_for_an_entry_reaches_the_gateways_of_other_namespaces() {
         assert_eq!(policies.audiences(&objects).is_empty(), is_for_all, "{kind}");
     }
 }
+
+#[test]
+fn an_entry_or_a_rule_with_a_problem_refuses_its_calls_at_the_gateway() {
+    let table = [
+        ("", "", Ok(())),
+        (
+            "resolutoin: DNS",
+            "",
+            Err("ServiceEntry/infra/bank has a problem"),
+        ),
+        (
+            "",
+            "subset: []",
+            Err("DestinationRule/infra/bank asks for TLS, but has a problem"),
+        ),
+    ];
+
+    for (in_entry, in_rule, expected) in table {
+        let gateway = open_gateway(vec![
+            istio("ServiceEntry", entry("infra/bank", OURS, in_entry)),
+            istio("DestinationRule", rule("infra/bank", in_rule)),
+            secret("infra"),
+        ]);
+
+        match (find(&gateway, "shop", HOST, false), expected) {
+            (Ok(exit), Ok(())) => assert!(exit.tls.is_some()),
+            (Err(reason), Err(start)) => assert!(reason.starts_with(start), "{reason}"),
+            (found, _) => panic!("{in_entry}{in_rule}: {found:?}"),
+        }
+    }
+}

@@ -9,6 +9,7 @@ mod egress;
 mod egress_gateway;
 mod findings;
 mod gateway_api;
+mod mistakes;
 mod settings;
 mod telemetry;
 mod virtual_service;

@@ -10,6 +10,7 @@ use tombolo_install::shell::join::{JoinRequest, join};
 use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
+use tombolo_install::shell::upgrade_policies::changed_policies;
 use tombolo_install::upgrade_notes::moved_traffic;
 
 use super::options::installed_layers;
@@ -42,7 +43,8 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
     );
     let mut progress = ProgressLines { dry_run: args.plan };
-    let moved = moved_traffic(installed.from, request.options.mesh);
+    let mut moved = moved_traffic(installed.from, request.options.mesh);
+    moved.extend(changed_policies(&cluster, installed.from, &request.options).await);
     progress.checked(&moved);
     let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
     if let Ok(report) = &mut outcome {

@@ -388,7 +388,7 @@ impl Reader<'_> {
         let mut policies = Vec::new();
         for &kind in kinds {
             for api in apis(kind) {
-                // Invalid policies do not apply.
+                // An invalid policy counts as sidecars get it.
                 let read = |policy: DynamicObject| Some(observe::policy(kind, &policy).ok()?.object);
                 let found = match list::all(&api, ListParams::default(), read).await {
                     Err(error) if is_absent(&error) => Ok(Vec::new()),

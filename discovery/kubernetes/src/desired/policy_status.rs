@@ -1,4 +1,5 @@
-//! The status of traffic policies: that of routes as Gateway API defines it, and conditions of Tombolo's own kinds. Pure.
+//! The status of traffic policies: that of routes as Gateway API defines it, and conditions of Tombolo's own kinds. Objects of Istio
+//! that can refuse calls because of a problem have a condition while it lasts. Pure.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
@@ -73,7 +74,7 @@ impl PolicyState {
     /// Reads an object of `kind`. None for kinds whose status belongs to others.
     #[must_use]
     pub fn read(kind: Kind, metadata: &ObjectMeta, data: &Value) -> Option<Self> {
-        if !is_route(kind) && kind.group() != Kind::TrafficPolicy.group() {
+        if !is_route(kind) && !kind.has_stand_in() && kind.group() != Kind::TrafficPolicy.group() {
             return None;
         }
         let namespace = metadata.namespace.as_deref().unwrap_or_default();
@@ -118,6 +119,12 @@ impl PolicyState {
     ) -> Option<Value> {
         let (field, next) = if is_route(kind) {
             ("parents", self.parents(review, exists, now))
+        } else if kind.has_stand_in() {
+            let verdicts = review.problem.map(|_| (ACCEPTED, accepted(review)));
+            (
+                "conditions",
+                self.conditions(&self.status["conditions"], verdicts.into_iter().collect(), now),
+            )
         } else {
             let enforced = review.enforcement.map(|pods| (ENFORCED, enforced(pods)));
             let verdicts = [(ACCEPTED, accepted(review))].into_iter().chain(enforced);
@@ -313,6 +320,33 @@ mod tests {
         let data =
             json!({"spec": {"parentRefs": parents, "rules": [{"backendRefs": backends}]}, "status": status});
         PolicyState::read(Kind::HttpRoute, &metadata, &data).unwrap()
+    }
+
+    #[test]
+    fn an_object_of_istio_has_a_condition_only_while_it_has_a_problem() {
+        let next = |status: &Value, problem| {
+            let data = json!({ "spec": {}, "status": status });
+            let state = PolicyState::read(Kind::DestinationRule, &ObjectMeta::default(), &data).unwrap();
+            let review = Review { problem, ..OK };
+            state.next_status(
+                Kind::DestinationRule,
+                review,
+                |_, _, _| true,
+                jiff::Timestamp::UNIX_EPOCH,
+            )
+        };
+        let of_istio = json!({ "conditions": [{ "type": "Reconciled", "status": "True" }] });
+        assert_eq!(next(&Value::Null, None), None);
+        assert_eq!(next(&of_istio, None), None);
+
+        let refused = next(&of_istio, Some("a mistake")).unwrap();
+        let condition = &refused["conditions"][1];
+        assert_eq!(
+            [&condition["type"], &condition["status"], &condition["message"]],
+            ["Accepted", "False", "a mistake"]
+        );
+        assert_eq!(next(&refused, Some("a mistake")), None);
+        assert_eq!(next(&refused, None), Some(of_istio));
     }
 
     fn service(name: &str) -> Value {

@@ -12,7 +12,7 @@ use tombolo_traffic::edge::{Document, Settings, gateways};
 use tombolo_traffic::{Kind, Object};
 
 use super::egress::{BINARY, IN_RANGE, LISTED, SMTP, UNLISTED, call, get, hello, in_network, snapshot};
-use super::external::{Pod, Process};
+use super::external::{Pod, Process, insert_as_agent};
 use crate::edge::Placement;
 
 const PORT: u16 = 15008;
@@ -213,6 +213,24 @@ fn no_call_passes_a_gateway_that_is_missing_false_or_unwilling() {
             assert_eq!(reached.lock().is_empty(), refusal.is_some());
         });
     }
+}
+
+#[test]
+fn no_call_avoids_its_gateway_because_of_a_mistake() {
+    in_network(async |reached| {
+        let mut snapshot = snapshot_of("Any", &[]);
+        for mut entry in entries() {
+            entry["spec"]["hosts"]
+                .as_array_mut()
+                .unwrap()
+                .push("reports.example:443".into());
+            insert_as_agent(&mut snapshot, Kind::ServiceEntry, entry);
+        }
+
+        let _pod = Pod::capturing(snapshot).await;
+        all_calls_fail("503", "has a problem");
+        assert_eq!(*reached.lock(), [].into());
+    });
 }
 
 #[test]

@@ -429,3 +429,62 @@ async fn nothing_is_sent_if_a_rule_asks_for_tls_that_cannot_be_given() {
     assert!(status == 503 && reason.contains("tls.mode"), "{status} {reason}");
     assert_eq!(seen.load(Ordering::SeqCst), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_sent_in_plain_text_because_of_a_mistake() {
+    let (api, seen) = server("api", 0).await;
+    let rule = |pool: Value| {
+        let policy = json!({ "tls": { "mode": "SIMPLE" }, "connectionPool": { "tcp": pool } });
+        (
+            Kind::DestinationRule,
+            json!({ "host": HOST, "trafficPolicy": policy }),
+        )
+    };
+    let table = [
+        (
+            entry(api.port(), json!({})),
+            rule(json!({ "maxConnection": 10 })),
+            "DestinationRule",
+        ),
+        (
+            entry(api.port(), json!({ "resolutoin": "DNS" })),
+            rule(json!({})),
+            "ServiceEntry",
+        ),
+    ];
+
+    for (entry, rule, invalid) in table {
+        let mut snapshot = snapshot_with(&[]);
+        for (kind, spec) in [entry, rule] {
+            insert_as_agent(
+                &mut snapshot,
+                kind,
+                json!({ "metadata": { "name": "a", "namespace": "shop" }, "spec": spec }),
+            );
+        }
+
+        let pod = Pod::serving(snapshot, Some(api)).await;
+        let (status, reason) = ask_host(pod.listen, HOST, "GET /secret HTTP/1.1", "").await;
+        assert!(
+            status == 503 && reason.starts_with(invalid) && reason.contains("has a problem"),
+            "{status} {reason}"
+        );
+    }
+    assert_eq!(seen.load(Ordering::SeqCst), 0);
+}
+
+/// Adds what an agent sends of `document`, which may have problems.
+pub(super) fn insert_as_agent(snapshot: &mut Snapshot, kind: Kind, document: Value) {
+    let (mut object, findings) = Object::read(kind, document).unwrap();
+    if findings.has_problems() {
+        object = object.with_problems(findings.all()).unwrap();
+    }
+
+    let policy = PolicyObject {
+        created_ms: 0,
+        document: object.encode(),
+    };
+    snapshot
+        .policies
+        .insert(object.name.to_string(), Arc::new(policy));
+}

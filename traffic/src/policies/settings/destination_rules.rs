@@ -43,7 +43,7 @@ impl Policies {
         }
         let (selective, mut general): (Vec<_>, Vec<_>) = found
             .into_iter()
-            .partition(|rules| leader(rules).is_some_and(Settings::has_selector));
+            .partition(|rules| leader(rules).is_some_and(|rule| rule.has_selector));
         let selects = |rule: &Settings| rule.callers.contain(&self.caller, &self.labels);
         if let Some(counting) = selective
             .into_iter()
@@ -69,7 +69,7 @@ impl Policies {
 fn merged(mut rules: Vec<Candidate<'_>>) -> Vec<Merged<'_>> {
     let best = rules.iter().map(|(exactness, ..)| *exactness).min();
     rules.retain(|(exactness, ..)| Some(*exactness) == best);
-    rules.sort_by_key(|(.., rule)| !rule.has_selector());
+    rules.sort_by_key(|(.., rule)| !rule.has_selector);
     let mut all: Vec<Merged<'_>> = Vec::new();
     for candidate @ (.., rule) in rules {
         let mut stands_alone = true;
@@ -77,9 +77,9 @@ fn merged(mut rules: Vec<Candidate<'_>>) -> Vec<Merged<'_>> {
             let Some(first) = leader(earlier) else { continue };
             let is_equal = rule.exports == first.exports;
             let is_wider = !first.exports.is_empty() && rule.exports.is_superset(&first.exports);
-            let is_for_others = rule.has_selector() && rule.callers.labels != first.callers.labels;
+            let is_for_others = rule.has_selector && rule.callers.labels != first.callers.labels;
             let joins = (is_equal || is_wider) && !is_for_others;
-            stands_alone = !joins || !is_equal && rule.has_selector() != first.has_selector();
+            stands_alone = !joins || !is_equal && rule.has_selector != first.has_selector;
             earlier.extend(joins.then_some(candidate));
         }
         all.extend(stands_alone.then(|| vec![candidate]));
@@ -92,10 +92,6 @@ fn leader<'a>(rules: &Merged<'a>) -> Option<&'a Settings> {
 }
 
 impl Settings {
-    fn has_selector(&self) -> bool {
-        !self.callers.labels.is_empty()
-    }
-
     /// Whether the rule, which is in `namespace`, is exported to no other.
     fn is_private(&self, namespace: &str) -> bool {
         self.exports.len() == 1 && (self.exports.contains(".") || self.exports.contains(namespace))
