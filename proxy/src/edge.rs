@@ -1,7 +1,7 @@
 //! Calls from outside the clusterset. The edge forwards them as a sidecar forwards the calls of its workload.
 //!
 //! ```text
-//! limit ─▶ PROXY ─▶ TLS ─┬─▶ HTTP: for each request, forwarding headers ─▶ admission ─▶ routing ─▶ exchange
+//! limit ─▶ PROXY ─▶ TLS ─┬─▶ HTTP: for each request, steps ─▶ exchange
 //!                        └─▶ other: admission ─▶ backend ─▶ connect ─▶ copy
 //! ```
 
@@ -15,6 +15,7 @@ mod policy;
 pub mod proxy_header;
 mod requests;
 mod stall;
+mod steps;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -165,6 +165,17 @@ pub(crate) fn other_readings(path: &str) -> BTreeSet<String> {
     readings
 }
 
+/// Whether `reading` has the elements of `path`, apart from the letter case and a final slash. Encoded dots and separators do not count as
+/// decoded.
+pub(crate) fn has_same_elements(path: &str, reading: &str) -> bool {
+    let decoded = with_decoded(path, |byte| byte.is_ascii() && !b"./\\;%#?\0".contains(byte));
+    let reading = reading.strip_suffix('/').unwrap_or(reading);
+
+    [path, &decoded]
+        .iter()
+        .any(|own| own.strip_suffix('/').unwrap_or(own).eq_ignore_ascii_case(reading))
+}
+
 fn with_decoded(path: &str, is_decoded: impl Fn(&u8) -> bool) -> String {
     let mut parts = path.split('%');
     let mut decoded = parts.next().unwrap_or_default().to_owned();

@@ -4,8 +4,11 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use serde_json::Value;
+
 use crate::model::TextMatch;
 use crate::re2::Pattern;
+use crate::token::{Claims, claim};
 
 /// The head of a request.
 pub trait Request: Debug + Sync {
@@ -33,16 +36,41 @@ pub trait Request: Debug + Sync {
     fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
         self.header(name).is_some_and(holds)
     }
+    /// The claims by which routes may choose. Only the edge knows them.
+    fn claims(&self) -> Option<&Claims> {
+        None
+    }
 }
 
-/// A request with another path.
+/// A request as the routes of the edge see it.
 #[derive(Debug)]
-pub(crate) struct WithPath<'r, R> {
-    pub(crate) request: &'r R,
-    pub(crate) path: &'r str,
+pub struct EdgeRequest<'r, R> {
+    request: &'r R,
+    path: &'r str,
+    claims: Option<&'r Claims>,
 }
 
-impl<R: Request> Request for WithPath<'_, R> {
+impl<'r, R: Request> EdgeRequest<'r, R> {
+    /// `claims` are those of the token that the Gateway has accepted.
+    pub fn new(request: &'r R, claims: Option<&'r Claims>) -> Self {
+        Self {
+            request,
+            path: request.path(),
+            claims,
+        }
+    }
+
+    /// `request` with another path.
+    pub(crate) fn with_path(request: &'r R, path: &'r str) -> Self {
+        Self {
+            request,
+            path,
+            claims: request.claims(),
+        }
+    }
+}
+
+impl<R: Request> Request for EdgeRequest<'_, R> {
     fn method(&self) -> &str {
         self.request.method()
     }
@@ -74,6 +102,10 @@ impl<R: Request> Request for WithPath<'_, R> {
     fn has_line(&self, name: &str, holds: &dyn Fn(&[u8]) -> bool) -> bool {
         self.request.has_line(name, holds)
     }
+
+    fn claims(&self) -> Option<&Claims> {
+        self.claims
+    }
 }
 
 /// Conditions on a request. All must hold.
@@ -91,6 +123,19 @@ pub struct RequestMatch {
     pub headers: Vec<HeaderMatch>,
     /// Query parameters.
     pub query: Vec<QueryMatch>,
+    /// Claims of the token.
+    pub claims: Vec<ClaimMatch>,
+}
+
+/// A condition on a claim that is a text, or on any text of its list.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClaimMatch {
+    /// The names that lead to the claim.
+    pub names: Vec<Box<str>>,
+    /// The value.
+    pub value: TextMatch,
+    /// Whether the condition must not hold.
+    pub inverted: bool,
 }
 
 /// A condition on the first query parameter of a name.
@@ -127,6 +172,11 @@ pub enum PathMatch {
 }
 
 impl PathMatch {
+    /// Whether it spells the path out, or its beginning.
+    pub(crate) fn is_literal(&self) -> bool {
+        !matches!(self, Self::Text(TextMatch::Pattern(_) | TextMatch::Present))
+    }
+
     fn holds(&self, path: &str) -> bool {
         match self {
             Self::Elements(prefix) => begins_with_elements(path, prefix),
@@ -179,6 +229,7 @@ impl RequestMatch {
             authority,
             headers,
             query,
+            claims,
         } = self;
         let holds =
             |wanted: &Option<TextMatch>, text: &str| wanted.as_ref().is_none_or(|wanted| wanted.holds(text));
@@ -187,6 +238,7 @@ impl RequestMatch {
             && holds(scheme, request.scheme())
             && holds(authority, request.authority())
             && headers.iter().all(|header| header.holds(request))
+            && claims.iter().all(|claim| claim.holds(request))
             && query
                 .iter()
                 .all(|parameter| parameter.holds(request.query().unwrap_or_default()))
@@ -206,6 +258,19 @@ impl HeaderMatch {
             }
             (Some(value), _) => matches(&value),
         };
+        found != self.inverted
+    }
+}
+
+impl ClaimMatch {
+    fn holds(&self, request: &impl Request) -> bool {
+        let matches = |value: &Value| value.as_str().is_some_and(|text| self.value.holds(text));
+        let found = match request.claims().and_then(|claims| claim(claims, &self.names)) {
+            Some(Value::Array(items)) => items.iter().any(matches),
+            Some(value) => matches(value),
+            None => false,
+        };
+
         found != self.inverted
     }
 }

@@ -4,6 +4,7 @@ pub mod fetched;
 mod keys;
 mod location;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use data_encoding::BASE64URL_NOPAD;
@@ -126,6 +127,22 @@ impl Tokens {
         self.0.is_empty()
     }
 
+    /// The headers for claims, which clients must not write.
+    pub fn own_headers(&self) -> impl Iterator<Item = Arc<str>> {
+        self.issuers().flat_map(Issuer::own_headers)
+    }
+
+    /// All tokens of `request`, valid or not.
+    #[must_use]
+    pub fn found_in(&self, request: &dyn Request) -> BTreeSet<String> {
+        let locations = self.issuers().flat_map(Issuer::locations);
+        locations.flat_map(|location| location.tokens(request)).collect()
+    }
+
+    fn issuers(&self) -> impl Iterator<Item = &Issuer> {
+        self.0.iter().flat_map(|(_, policy)| &policy.issuers)
+    }
+
     /// Checks all tokens of a request, because the application may read any of them. The first valid one gives the claims, unless
     /// another one is required. `now` is in seconds since the Unix epoch.
     ///
@@ -217,15 +234,17 @@ impl Issuer {
             .map(|name| Arc::from(&**name))
     }
 
-    /// The tokens of `request` at the locations of this issuer.
-    fn tokens(&self, request: &dyn Request) -> Result<Vec<(&TokenLocation, String)>, Invalid> {
-        let locations = match self.places.is_empty() {
+    fn locations(&self) -> &[TokenLocation] {
+        match self.places.is_empty() {
             true => TokenLocation::usual(),
             false => &self.places,
-        };
+        }
+    }
 
+    /// The tokens of `request` at the locations of this issuer.
+    fn tokens(&self, request: &dyn Request) -> Result<Vec<(&TokenLocation, String)>, Invalid> {
         let mut all = Vec::new();
-        for location in locations {
+        for location in self.locations() {
             let mut tokens = location.tokens(request);
             tokens.dedup();
             if tokens.len() > TOKENS_OF_LOCATION_MAX {

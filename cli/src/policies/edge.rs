@@ -129,15 +129,8 @@ impl EdgeQuery<'_> {
     ) -> Result<ExplainedRequest, Box<ExplainedRequest>> {
         let (port, host) = (request.port, requested_host(request.authority()));
         let server_name = (request.scheme() == "https").then_some(&*host);
-        self.pass(&policies.of_gateway(gateway, port), request, passage)?;
-        let route = gateway.route_to_admit((port, server_name), request, |route| {
-            !policies.of_route(route).is_empty()
-        });
-        let route =
-            route.map_err(|ambiguous| denied(400, ambiguous.0.to_string(), &ambiguous.to_string()))?;
-        if let Some(route) = route {
-            self.pass(&policies.of_route(&route), request, passage)?;
-        }
+        let request = &self.admit((gateway, policies), (port, server_name), request, passage)?;
+
         let answered = |verdict, status| ExplainedRequest {
             verdict,
             status: Some(status),
@@ -172,6 +165,30 @@ impl EdgeQuery<'_> {
             Routing::Misdirected => answered("answered", 421),
             Routing::NotFound => answered("answered", 404),
         })
+    }
+
+    /// Passes the policies in the order of the edge. Returns the request as routes see it then.
+    fn admit(
+        &self,
+        (gateway, policies): (&Gateway, &Policies),
+        place: (u16, Option<&str>),
+        request: &RequestDescription,
+        passage: &mut Passage,
+    ) -> Result<RequestDescription, Box<ExplainedRequest>> {
+        let cors = gateway.rule(place, request).and_then(|rule| rule.cors.as_ref());
+        if cors.is_some_and(|cors| cors.answers(request)) {
+            return Ok(request.clone());
+        }
+
+        self.pass(&policies.of_gateway(gateway, request.port), request, passage)?;
+        let request = request.with_claims(passage.caller.token.clone());
+
+        let rule = gateway.rule_to_admit(place, &request, |route| !policies.of_route(route).is_empty());
+        let rule = rule.map_err(|ambiguous| denied(400, ambiguous.0.to_string(), &ambiguous.to_string()))?;
+        if let Some(rule) = rule {
+            self.pass(&policies.of_route(&rule.object), &request, passage)?;
+        }
+        Ok(request)
     }
 
     fn pass(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use tombolo_clusterset::{Namespace, ServiceKey};
@@ -9,6 +10,7 @@ use tombolo_observability::entry::Entry;
 use tombolo_traffic::external::is_host;
 use tombolo_traffic::request::host_of;
 use tombolo_traffic::review::service_of_host;
+use tombolo_traffic::token::Claims;
 use tombolo_traffic::{Policies, Request};
 
 /// Who calls: `NAMESPACE/ACCOUNT`.
@@ -88,6 +90,8 @@ pub(crate) struct RequestDescription {
     query: Option<String>,
     /// Names in lower case.
     headers: BTreeMap<String, String>,
+    /// Those of the token that a Gateway has accepted.
+    claims: Option<Arc<Claims>>,
 }
 
 impl RequestDescription {
@@ -154,6 +158,7 @@ impl RequestDescription {
             path: if path.is_empty() { "/" } else { path }.to_owned(),
             query,
             headers: headers.iter().map(lower).collect(),
+            claims: None,
         })
     }
 }
@@ -194,6 +199,14 @@ impl RequestDescription {
         }
     }
 
+    /// The request after a Gateway has accepted a token with `claims`.
+    pub(crate) fn with_claims(&self, claims: Option<Arc<Claims>>) -> Self {
+        Self {
+            claims,
+            ..self.clone()
+        }
+    }
+
     /// Whether the client called the name of an import.
     pub(crate) fn is_of_clusterset(&self) -> bool {
         host_of(&self.authority)
@@ -229,6 +242,10 @@ impl Request for RequestDescription {
 
     fn query(&self) -> Option<&str> {
         self.query.as_deref()
+    }
+
+    fn claims(&self) -> Option<&Claims> {
+        self.claims.as_deref()
     }
 
     fn header(&self, name: &str) -> Option<&[u8]> {

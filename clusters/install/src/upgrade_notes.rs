@@ -112,6 +112,18 @@ const NOTES: &[Note] = &[
                  their TLS or their egress gateway",
         remedy: "the plan names each such object; correct it, or delete it to keep the old behaviour",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted sidecars and edges check the token that an authorizer sets, and rules see its claims; an invalid one gets 401",
+        remedy: "to keep passing another token to the backend, let the authorizer set a header in which no issuer looks for tokens",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted edges answer the CORS preflights of a route before its access rules, and apply conditions on `@request.auth.claims`",
+        remedy: "to keep the old behaviour, remove the CORS filter or these conditions from the route",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

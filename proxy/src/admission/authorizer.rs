@@ -6,8 +6,9 @@ mod plain;
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use prost::Message;
-use tombolo_traffic::access::{Authorizer, Denial, Rules};
+use tombolo_traffic::access::{Authorizer, Decider, Denial};
 use tombolo_traffic::server::Server;
 use tombolo_traffic::{Policies, Request};
 use tombolo_wire::authorizer::CheckResponse;
@@ -37,24 +38,24 @@ pub(super) struct Refusal {
     pub(super) answer: Option<LocalResponse>,
 }
 
-/// The authorizers that the rules name for one call.
+/// The way to the authorizers of one call.
 #[derive(Debug)]
 pub(super) struct Authorizers<'a> {
     pub(super) outbound: &'a Arc<Outbound>,
     pub(super) policies: &'a Policies,
-    pub(super) access: &'a Rules,
     pub(super) call: &'a Call<'a>,
     pub(super) request: Option<&'a RequestHead>,
 }
 
 impl Authorizers<'_> {
-    /// Asks them one after the other.
-    pub(super) async fn ask_all(self, version: Version) -> Result<Approval, Box<Refusal>> {
+    /// Asks those that are `due`, one after the other.
+    pub(super) async fn ask_all(
+        self,
+        due: Vec<(Decider<'_>, &Authorizer)>,
+        version: Version,
+    ) -> Result<Approval, Box<Refusal>> {
         let mut approval = Approval::default();
-        for (decider, authorizer) in self
-            .access
-            .authorizers(&self.call.caller(), self.call.facts(self.request))
-        {
+        for (decider, authorizer) in due {
             let (rule, server) = (decider.name(), &authorizer.server);
             let refusal = |why: Denial, detail: &str, answer| {
                 let rejection = Rejection::new(why, format!("{}{detail}", why.as_str()), rule.clone());
@@ -74,7 +75,8 @@ impl Authorizers<'_> {
             if let Some(obstacle) = obstacle {
                 return Err(refusal(Denial::NoAuthorizer, obstacle, None));
             }
-            match Box::pin(self.ask(authorizer, version)).await {
+            // Without its type, the compiler need not follow the whole way of a request again.
+            match self.ask(authorizer, version).boxed().await {
                 Ok(Decision::Allowed(changes)) => approval.changes.push(changes),
                 Ok(Decision::Denied(answer)) => return Err(refusal(Denial::Authorizer, "", answer)),
                 Err(error) if authorizer.allows_on_failure => {

@@ -1,4 +1,4 @@
-//! Decides whether a call may pass the edge: by the policies of its Gateway, and then by those of its route.
+//! The single checks of a call at the edge. [`super::steps`] has their order for requests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::access::Peer;
+use tombolo_traffic::token::Claims;
 
 use super::policy::Policy;
 use super::{Connection, Edge, GatewayState};
@@ -15,7 +16,7 @@ use crate::admission::{Checks, DeniedRequest};
 use crate::codec::Version;
 use crate::codec::message::{REASON_HEADER, RequestHead};
 use crate::http::HeaderChange;
-use crate::http::answer::{self, LocalResponse};
+use crate::http::answer::LocalResponse;
 
 /// Decides about one call.
 #[derive(Debug)]
@@ -24,6 +25,17 @@ pub(super) struct Admitter<'a> {
     served: &'a GatewayState,
     connection: &'a Connection,
     call: Call<'a>,
+    /// What authorizers change of the response.
+    pub(super) response: Vec<HeaderChange>,
+}
+
+/// A part of the rate limits of a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Limits {
+    /// Those that depend only on the client. They come first, and so protect authorizers too.
+    OfClient,
+    /// The others. They come last, so that denied requests use up no limit that clients share.
+    Shared,
 }
 
 impl<'a> Admitter<'a> {
@@ -48,6 +60,7 @@ impl<'a> Admitter<'a> {
                 service: Some(&connection.gateway),
                 asks_authorizers: true,
             },
+            response: Vec::new(),
         }
     }
 
@@ -68,11 +81,7 @@ impl<'a> Admitter<'a> {
 
     /// Admits a connection to `port` of a ServiceEntry. An egress gateway reads none of its requests.
     pub(super) async fn entry(mut self, entry: &ObjectName, port: u16) -> Result<(), Rejection> {
-        let compiled = Arc::clone(&self.policy()?.compiled);
-        let policy = self
-            .served
-            .policies
-            .of_route(entry, &compiled, &self.edge.limiters);
+        let policy = self.policy_of_route(entry, &*self.policy()?);
         if policy.rules.is_empty() {
             return Ok(());
         }
@@ -81,63 +90,61 @@ impl<'a> Admitter<'a> {
         checked.inspect_err(|rejection| self.call.report(rejection, true))
     }
 
-    /// Admits a request, and changes its head as tokens and authorizers want. Returns what authorizers change of its response.
-    pub(super) async fn request(
-        mut self,
-        head: &mut RequestHead,
-        version: Version,
-    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
-        let gateway = self
-            .policy()
-            .map_err(|rejection| self.refuse(*DeniedRequest::new(head, rejection)))?;
-        let mut changes = self.pass(&gateway, head, version).await?;
-        if !gateway.concerns_routes {
-            return Ok(changes);
-        }
-        let (served, limiters) = (self.served, &self.edge.limiters);
-        let policy_of = |route: &ObjectName| served.policies.of_route(route, &gateway.compiled, limiters);
-        let place = (
-            self.connection.gateway.port,
-            self.connection.server_name.as_deref(),
-        );
-        let route_of = |head: &RequestHead| {
-            let route = served
-                .gateway
-                .route_to_admit(place, head, |route| !policy_of(route).rules.is_empty());
-            route.map_err(|ambiguous| Box::new(answer::error(head, 400, &ambiguous.to_string())))
-        };
-        let Some(route) = route_of(head)? else {
-            return Ok(changes);
-        };
-        let policy = policy_of(&route);
-        changes.extend(self.pass(&policy, head, version).await?);
-        if !policy.rules.is_empty()
-            && let Some(other) = route_of(head)?.filter(|other| *other != route)
-        {
-            let reason = format!("the policies of {route} have changed the request into one for {other}");
-            return Err(answer::error(head, 403, &reason).into());
-        }
-        Ok(changes)
+    /// Admits the CONNECT to an egress gateway, which has no routes.
+    pub(super) async fn connect(mut self, head: &mut RequestHead) -> Result<(), Box<LocalResponse>> {
+        let gateway = self.policy_of_gateway(head)?;
+
+        self.count(&gateway, head, Limits::OfClient)?;
+        self.pass(&gateway, None, head, Version::Http1).await?;
+        self.count(&gateway, head, Limits::Shared)
     }
 
-    /// A limit for each client comes first, so that it protects authorizers too. Denied requests use up no limit that others share.
-    async fn pass(
+    /// The policy of the port that is called. An error is the answer to `head`.
+    pub(super) fn policy_of_gateway(&self, head: &RequestHead) -> Result<Arc<Policy>, Box<LocalResponse>> {
+        self.policy()
+            .map_err(|rejection| self.refuse(*DeniedRequest::new(head, rejection)))
+    }
+
+    /// The policy of a route, from the same objects as that of the `gateway`.
+    pub(super) fn policy_of_route(&self, route: &ObjectName, gateway: &Policy) -> Arc<Policy> {
+        self.served
+            .policies
+            .of_route(route, &gateway.compiled, &self.edge.limiters)
+    }
+
+    /// The claims of the token that was accepted last.
+    pub(super) fn claims(&self) -> Option<Arc<Claims>> {
+        self.call.token.clone()
+    }
+
+    /// Checks tokens, authorizers and access rules, and changes `head` as they want. `passed` is the policy of the Gateway if `policy` is
+    /// that of a route.
+    pub(super) async fn pass(
         &mut self,
         policy: &Policy,
+        passed: Option<&Policy>,
         head: &mut RequestHead,
         version: Version,
-    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
-        self.count(policy, head, true)?;
-        let mut changes = Vec::new();
-        if !policy.rules.is_empty() {
-            let checked = Box::pin(self.checks(policy).request(&mut self.call, head, version)).await;
-            (_, changes) = checked.map_err(|denied| self.refuse(*denied))?;
+    ) -> Result<(), Box<LocalResponse>> {
+        if policy.rules.is_empty() {
+            return Ok(());
         }
-        self.count(policy, head, false)?;
-        Ok(changes)
+
+        let checks = Checks {
+            passed_tokens: passed.map(|gateway| &gateway.rules.tokens),
+            ..self.checks(policy)
+        };
+        let checked = Box::pin(checks.request(&mut self.call, head, version, &mut self.response)).await;
+        checked.map(drop).map_err(|denied| self.refuse(*denied))
     }
 
-    fn count(&self, policy: &Policy, head: &RequestHead, by_sender: bool) -> Result<(), Box<LocalResponse>> {
+    /// Counts a request against a part of the rate limits of `policy`.
+    pub(super) fn count(
+        &self,
+        policy: &Policy,
+        head: &RequestHead,
+        limits: Limits,
+    ) -> Result<(), Box<LocalResponse>> {
         if policy.limiters.is_empty() {
             return Ok(());
         }
@@ -149,7 +156,7 @@ impl<'a> Admitter<'a> {
         let limiters = policy
             .limiters
             .iter()
-            .filter(|one| one.is_by_sender() == by_sender);
+            .filter(|one| one.is_by_sender() == (limits == Limits::OfClient));
         rate::count(limiters, head, sender, self.call.telemetry.process.now())
     }
 
@@ -189,6 +196,7 @@ impl<'a> Admitter<'a> {
             policies: &policy.compiled.policies,
             access: &policy.rules.access,
             tokens: &policy.rules.tokens,
+            passed_tokens: None,
         }
     }
 }

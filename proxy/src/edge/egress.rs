@@ -124,7 +124,7 @@ async fn route(
     let (name, peer) = (caller.to_string(), access::peer(caller, false, None));
     let admitter = || Admitter::new(edge, served, connection, connection.client).of_caller(&name, &peer);
     admitter()
-        .request(head, Version::Http1)
+        .connect(head)
         .await
         .map_err(|answer| match answer.head.status {
             429 => (429, "the rate limit of the Gateway is reached".to_owned()),

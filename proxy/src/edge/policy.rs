@@ -21,6 +21,13 @@ pub(super) struct Policy {
     pub(super) concerns_routes: bool,
 }
 
+impl Policy {
+    /// For the policy of a Gateway: whether no request has to pass anything.
+    pub(super) fn is_open(&self) -> bool {
+        self.rules.is_empty() && self.limiters.is_empty() && !self.concerns_routes
+    }
+}
+
 /// The policies of one Gateway and of its routes.
 #[derive(Debug, Default)]
 pub(super) struct Policies {

@@ -1,14 +1,10 @@
-//! The requests of one client of the edge: each is recorded, admitted and routed.
+//! The requests of one client of the edge: each is recorded, takes its [steps](super::steps), and is forwarded or answered.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tombolo_traffic::edge::Routing;
-use tombolo_traffic::model::{Redirect, RedirectPort};
-
-use super::admission::Admitter;
-use super::{Connection, Edge, forwarding};
+use super::steps::{Steps, not_found};
+use super::{Connection, Edge};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
@@ -60,47 +56,12 @@ impl Requests {
         if !head.has_valid_host() {
             return Err(answer::error(head, 400, "the host of the request is not valid").into());
         }
-        let not_found = |head: &_| answer::error(head, 404, "no route of the Gateway matches this request");
-        let served = self
-            .edge
-            .served(&connection.gateway.service)
-            .ok_or_else(|| not_found(head))?;
-        let server_name = connection.server_name.as_deref();
-        let client = forwarding::prepare(
-            head,
-            connection.client.ip(),
-            server_name.is_some(),
-            &self.edge.settings.trusted_proxies,
-        );
-        let client = SocketAddr::new(client, connection.client.port());
-        record.client = client;
-        let admitter = Admitter::new(&self.edge, &served, connection, client);
-        let changes = admitter.request(head, session.version).await?;
-        let ports = (connection.gateway.port, connection.local.port());
-        let routes = match served.gateway.routing(ports.0, server_name, &*head) {
-            Routing::Routes(routes) => routes,
-            Routing::NotFound => return Err(not_found(head).into()),
-            Routing::Misdirected => {
-                return Err(answer::error(
-                    head,
-                    421,
-                    "the host belongs to another listener than the connection",
-                )
-                .into());
-            }
-            Routing::ToHttps => return Err(answer::redirect(&to_https(), head, ports.1).into()),
-        };
-        let mut target = router.at_edge(head, routes, ports, record).await?;
-        target.version = routing::edge_version(&target, head, session.version);
-        let tls = served
-            .backends
-            .of(&served.gateway, &session.upstream, &target.port.id);
-        target.tls = tls.map_err(|reason| answer::error(head, 500, &reason))?;
-        head.is_https = target.tls.is_some();
-        target.changes = changes;
-        record.port = target.port.id.port;
-        record.fault = session.upstream.telemetry.faults.of(&target.port.id.service);
-        Ok(target)
+
+        let served = self.edge.served(&connection.gateway.service);
+        let served = served.ok_or_else(|| not_found(head))?;
+        Steps::begin(&self.edge, &served, connection, session, head)
+            .run(router, head, record)
+            .await
     }
 }
 
@@ -118,15 +79,5 @@ impl Handler for Requests {
             Ok(target) => self.forwarder.forward(exchange, &target, &mut record).await,
             Err(answer) => exchange.answer(*answer, &mut record).await,
         }
-    }
-}
-
-fn to_https() -> Redirect {
-    Redirect {
-        scheme: Some("https".into()),
-        host: None,
-        port: RedirectPort::OfScheme,
-        path: None,
-        status: 301,
     }
 }

@@ -165,7 +165,13 @@ impl<'a> Admitter<'a> {
         let policy = self
             .policy
             .ok_or_else(|| DeniedRequest::new(head, Rejection::rules_unknown()))?;
-        self.checks(policy).request(&mut self.call, head, version).await
+
+        let mut changes = Vec::new();
+        let rule = self
+            .checks(policy)
+            .request(&mut self.call, head, version, &mut changes)
+            .await?;
+        Ok((rule, changes))
     }
 
     fn checks(&self, policy: &'a InboundPolicy) -> Checks<'a> {
@@ -174,6 +180,7 @@ impl<'a> Admitter<'a> {
             policies: &policy.compiled.policies,
             access: &policy.access,
             tokens: &policy.tokens,
+            passed_tokens: None,
         }
     }
 }

@@ -13,6 +13,8 @@ use tombolo_traffic::model::{Action, Backend, BackendKind, HeaderChanges, Rewrit
 use tombolo_traffic::object::Kind;
 use tombolo_traffic::path::normalized;
 use tombolo_traffic::policies::RouteTable;
+use tombolo_traffic::request::EdgeRequest;
+use tombolo_traffic::token::Claims;
 use tombolo_traffic::{Request, Verdict, decide};
 
 use super::egress::{EgressCheck, count_routed};
@@ -37,6 +39,8 @@ pub(crate) struct Router<'r> {
     callee: &'r Callee,
     pub(super) snapshot: Arc<Snapshot>,
     pub(crate) policies: Arc<PolicySet>,
+    /// The claims by which routes may choose.
+    claims: Option<Arc<Claims>>,
 }
 
 impl<'r> Router<'r> {
@@ -48,7 +52,12 @@ impl<'r> Router<'r> {
             callee,
             policies: process.compiler.of(&snapshot),
             snapshot,
+            claims: None,
         })
+    }
+
+    pub(crate) fn with_claims(self, claims: Option<Arc<Claims>>) -> Self {
+        Self { claims, ..self }
     }
 
     /// Where the request goes.
@@ -159,7 +168,13 @@ impl<'r> Router<'r> {
         };
         let passed = |head: &RequestHead| Err(answer::error(head, 404, "the host has no route").into());
         let target = self.decided(head, (routes, &PortId::unknown(called)), (find, passed), record)?;
-        self.checked(target, head).await
+
+        let rule = target.rule.clone();
+        self.checked(target, head).await.map_err(|mut answer| {
+            rule.iter()
+                .for_each(|rule| answer.head.headers.apply(&rule.response));
+            answer
+        })
     }
 
     /// The target that `routes` choose for a call to the port `id`. `find` gives the port of a backend, and `passed` the target without
@@ -185,7 +200,12 @@ impl<'r> Router<'r> {
             last.set(Some((ptr::from_ref(backend), port)));
             availability
         };
-        let decision = decide(routes, &*head, state, rng);
+        let decision = decide(
+            routes,
+            &EdgeRequest::new(&*head, self.claims.as_deref()),
+            state,
+            rng,
+        );
         let rule = decision.rule.cloned();
         record.labels.rule = (rule.as_ref()).map(|rule| (rule.object.clone(), Arc::clone(&rule.place)));
         // As in Istio, the rule and its backend also change the responses of this process, except those to preflights.

@@ -6,6 +6,7 @@ mod clients;
 mod mistakes;
 mod responses;
 mod site;
+mod steps;
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

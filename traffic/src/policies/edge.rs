@@ -4,20 +4,17 @@
 
 use std::sync::Arc;
 
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-
 use super::{Policies, Settings};
 use crate::access::{Holds, Policy, Rules};
-use crate::decide::{Availability, decide};
 use crate::edge::{Gateway, Routing};
 use crate::finding::Findings;
+use crate::kinds::Entry;
 use crate::kinds::edge_target::{self, EdgeTarget};
-use crate::model::RateLimit;
+use crate::model::{RateLimit, Rule};
 use crate::mtls::Covers;
 use crate::object::{Object, ObjectName};
-use crate::path::other_readings;
-use crate::request::{Request, WithPath};
+use crate::path::{has_same_elements, normalized, other_readings};
+use crate::request::{EdgeRequest, PathMatch, Request};
 use crate::token::Tokens;
 
 /// Who may call a Gateway or a route.
@@ -82,35 +79,57 @@ impl Policies {
 }
 
 impl Gateway {
-    /// The route whose policies a request must pass. None if no route gets it. The first arguments are those of [`Self::routing`].
+    /// The rule that gets a request. The arguments are those of [`Self::routing`].
+    pub fn rule(&self, place: (u16, Option<&str>), request: &impl Request) -> Option<&Arc<Rule>> {
+        self.entry(place, request).map(|entry| &entry.rule)
+    }
+
+    /// The same rule, if the policies of its route are all that the request must pass.
     ///
     /// # Errors
     /// Another reading of the path leads to another route, which `is_protected`. The request could avoid its rules.
-    pub fn route_to_admit(
+    pub fn rule_to_admit(
         &self,
-        (port, server_name): (u16, Option<&str>),
+        place: (u16, Option<&str>),
         request: &impl Request,
         is_protected: impl Fn(&ObjectName) -> bool,
-    ) -> Result<Option<ObjectName>, Ambiguous> {
-        // Chance only picks the backend.
-        let rng = &mut StdRng::from_seed(Default::default());
-        let mut route_of = |path: &str| {
-            let request = WithPath { request, path };
-            let Routing::Routes(routes) = self.routing(port, server_name, &request) else {
-                return None;
-            };
-            let rule = decide(routes, &request, |_| Availability::Ready, rng).rule?;
-            Some(rule.object.clone())
-        };
-        let Some(own) = route_of(request.path()) else {
+    ) -> Result<Option<&Arc<Rule>>, Ambiguous> {
+        let Some(own) = self.entry(place, request) else {
             return Ok(None);
         };
-        let readings = other_readings(request.path());
-        let mut others = readings.iter().filter_map(|path| route_of(path));
-        match others.find(|other| *other != own && is_protected(other)) {
-            Some(other) => Err(Ambiguous(other)),
-            None => Ok(Some(own)),
+
+        let path = request.path();
+        let is_literal = own.when.path.as_ref().is_some_and(PathMatch::is_literal);
+        for reading in other_readings(path) {
+            let Some(other) = self.entry(place, &EdgeRequest::with_path(request, &reading)) else {
+                continue;
+            };
+
+            // The other route matches the path as it is spelt too, so the own one is an exception from it.
+            let is_exception = || {
+                is_literal
+                    && has_same_elements(path, &reading)
+                    && other.when.holds(request, &normalized(path))
+            };
+            let route = &other.rule.object;
+            if *route != own.rule.object && is_protected(route) && !is_exception() {
+                return Err(Ambiguous(route.clone()));
+            }
         }
+
+        Ok(Some(&own.rule))
+    }
+
+    fn entry(&self, (port, server_name): (u16, Option<&str>), request: &impl Request) -> Option<&Entry> {
+        let Routing::Routes(routes) = self.routing(port, server_name, request) else {
+            return None;
+        };
+
+        let path = normalized(request.path());
+        routes
+            .entries
+            .iter()
+            .find(|entry| entry.when.holds(request, &path))
     }
 }
 

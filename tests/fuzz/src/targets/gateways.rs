@@ -93,7 +93,7 @@ fn run(input: &[u8]) {
         for listener in &gateway.listeners {
             let place = (listener.port, listener.protocol.is_tls().then_some(host));
             let admitted =
-                gateway.route_to_admit(place, &request, |route| !policies.of_route(route).is_empty());
+                gateway.rule_to_admit(place, &request, |route| !policies.of_route(route).is_empty());
             if let Routing::Routes(routes) = gateway.routing(place.0, place.1, &request) {
                 let decision = decide(
                     routes,
@@ -101,8 +101,8 @@ fn run(input: &[u8]) {
                     |_| Availability::Ready,
                     &mut StdRng::seed_from_u64(0),
                 );
-                let route = decision.rule.expect("a rule matches").object.clone();
-                assert!(admitted.is_err() || admitted == Ok(Some(route)));
+                let rule = decision.rule.expect("a rule matches");
+                assert!(admitted.is_err() || admitted == Ok(Some(rule)));
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::finding::Findings;
 use crate::kinds::Entry;
 use crate::kinds::callers::Callers;
 use crate::model::{Rule, TextMatch};
-use crate::request::{HeaderMatch, PathMatch, QueryMatch, RequestMatch};
+use crate::request::{ClaimMatch, HeaderMatch, PathMatch, QueryMatch, RequestMatch};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -103,15 +103,25 @@ impl Condition {
             ("headers", &self.headers, false),
             ("withoutHeaders", &self.without_headers, true),
         ] {
-            when.headers.extend(named.iter().filter_map(|(name, value)| {
-                let value = text(&format!("{field}.{name}"), Some(value))?;
-                Some(HeaderMatch {
-                    name: name.to_ascii_lowercase().into(),
-                    value,
-                    inverted,
-                    is_each_line: true,
-                })
-            }));
+            for (name, value) in named {
+                let Some(value) = text(&format!("{field}.{name}"), Some(value)) else {
+                    continue;
+                };
+
+                match claim_names(name) {
+                    Some(names) => when.claims.push(ClaimMatch {
+                        names,
+                        value,
+                        inverted,
+                    }),
+                    None => when.headers.push(HeaderMatch {
+                        name: name.to_ascii_lowercase().into(),
+                        value,
+                        inverted,
+                        is_each_line: true,
+                    }),
+                }
+            }
         }
         when.query
             .extend(self.query_params.iter().filter_map(|(name, value)| {
@@ -122,6 +132,13 @@ impl Condition {
                     is_decoded: false,
                 })
             }));
+
+        if !when.claims.is_empty() {
+            findings.warning(
+                path,
+                "compares a claim, which only the edge does; for sidecars, no request has it",
+            );
+        }
         when
     }
 
@@ -145,6 +162,24 @@ impl Condition {
         );
         Callers::default()
     }
+}
+
+/// The names in `@request.auth.claims.a.b` or `@request.auth.claims[a][b]`. None for the name of a header.
+fn claim_names(name: &str) -> Option<Vec<Box<str>>> {
+    const PREFIX: &str = "@request.auth.claims";
+    let (_, rest) = name
+        .split_at_checked(PREFIX.len())
+        .filter(|(prefix, _)| prefix.eq_ignore_ascii_case(PREFIX))?;
+
+    Some(match rest.strip_prefix('.') {
+        Some(dotted) => dotted.split('.').map(Into::into).collect(),
+        None => rest
+            .strip_prefix('[')?
+            .strip_suffix(']')?
+            .split("][")
+            .map(Into::into)
+            .collect(),
+    })
 }
 
 impl StringMatch {
