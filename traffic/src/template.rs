@@ -24,13 +24,28 @@ pub(crate) enum Part {
     /// The client's address and port.
     Client,
     ClientIp,
+    /// The same for the other end of the connection.
+    Peer,
+    PeerIp,
+}
+
+/// Who has sent a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Sender {
+    /// The address behind all trusted proxies.
+    pub client: SocketAddr,
+    /// The other end of the connection.
+    pub peer: SocketAddr,
 }
 
 impl HeaderTemplate {
-    /// The value for a request of `client`. None if it is empty: the header then stays as it is.
+    /// The value for a request. None if it is empty: the header then stays as it is.
     #[must_use]
-    pub fn value(&self, request: &impl Request, client: SocketAddr) -> Option<Vec<u8>> {
-        let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+    pub fn value(&self, request: &impl Request, sender: Sender) -> Option<Vec<u8>> {
+        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        let client = canonical(sender.client);
+        let peer = canonical(sender.peer);
+
         let mut value = Vec::new();
         for part in &self.parts {
             match part {
@@ -41,6 +56,8 @@ impl HeaderTemplate {
                 }
                 Part::Client => value.extend(client.to_string().bytes()),
                 Part::ClientIp => value.extend(client.ip().to_string().bytes()),
+                Part::Peer => value.extend(peer.to_string().bytes()),
+                Part::PeerIp => value.extend(peer.ip().to_string().bytes()),
             }
         }
         (!value.is_empty()).then_some(value)
@@ -58,10 +75,10 @@ pub(crate) fn parts(value: &str) -> Result<Vec<Part>, String> {
     let part = |(at, text): (usize, &str)| match text {
         text if at % 2 == 0 => Ok(Part::Text(text.into())),
         "" => Ok(Part::Text("%".into())),
-        "DOWNSTREAM_REMOTE_ADDRESS" | "DOWNSTREAM_DIRECT_REMOTE_ADDRESS" => Ok(Part::Client),
-        "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT" | "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT" => {
-            Ok(Part::ClientIp)
-        }
+        "DOWNSTREAM_REMOTE_ADDRESS" => Ok(Part::Client),
+        "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT" => Ok(Part::ClientIp),
+        "DOWNSTREAM_DIRECT_REMOTE_ADDRESS" => Ok(Part::Peer),
+        "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT" => Ok(Part::PeerIp),
         variable => {
             let names = variable
                 .strip_prefix("REQ(")
@@ -83,7 +100,7 @@ pub(crate) fn parts(value: &str) -> Result<Vec<Part>, String> {
 pub(crate) fn constant(parts: &[Part]) -> Option<String> {
     let texts = parts.iter().map(|part| match part {
         Part::Text(text) => Some(&**text),
-        Part::Header(_) | Part::Client | Part::ClientIp => None,
+        Part::Header(_) | Part::Client | Part::ClientIp | Part::Peer | Part::PeerIp => None,
     });
     texts.collect()
 }

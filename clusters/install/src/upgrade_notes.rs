@@ -124,6 +124,13 @@ const NOTES: &[Note] = &[
         change: "restarted edges answer the CORS preflights of a route before its access rules, and apply conditions on `@request.auth.claims`",
         remedy: "to keep the old behaviour, remove the CORS filter or these conditions from the route",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "behind a trusted proxy, restarted edges pass its `X-Forwarded-Port` and `X-Forwarded-Prefix` on, and redirect to the port that the \
+                 client has called",
+        remedy: "let the proxy remove these headers if clients can write them; to keep the port of a redirect, name it in the route",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -14,21 +14,39 @@ use crate::codec::message::RequestHead;
 const FOR: &str = "x-forwarded-for";
 const PROTO: &str = "x-forwarded-proto";
 const HOST: &str = "x-forwarded-host";
+const PORT: &str = "x-forwarded-port";
+const PREFIX: &str = "x-forwarded-prefix";
 
-/// Rewrites the head of a request from `peer`. Returns the client's address.
-pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxies: &[IpNet]) -> IpAddr {
+/// What a request says about its way to the edge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Forwarded {
+    /// The address behind all trusted proxies.
+    pub(super) client: IpAddr,
+    /// The port that the client has called. None unless a trusted proxy has named the scheme, to which it belongs.
+    pub(super) port: Option<u16>,
+}
+
+/// Rewrites the head of a request from `peer`.
+pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxies: &[IpNet]) -> Forwarded {
     let is_proxy = is_trusted(peer, proxies);
     let client = client_address(peer, &head.headers.merged(FOR).unwrap_or_default(), proxies);
-    head.is_secure = match head.headers.get(PROTO).filter(|_| is_proxy) {
-        Some(scheme) => scheme.eq_ignore_ascii_case(b"https"),
-        None => has_tls,
+    let believed = |name| {
+        head.headers
+            .get(name)
+            .filter(|_| is_proxy)
+            .map(Bytes::copy_from_slice)
     };
-    let host = head
-        .headers
-        .get(HOST)
-        .filter(|_| is_proxy)
-        .map(Bytes::copy_from_slice);
+    let [scheme, host, port, prefix] = [PROTO, HOST, PORT, PREFIX].map(believed);
+
+    head.is_secure = scheme.as_deref().map_or(has_tls, is_secure);
+    let called = scheme.map(|_| called_port(head, port.as_deref()));
+
     head.headers.retain(|name| !is_claim(name));
+    for (name, value) in [(PORT, port), (PREFIX, prefix)] {
+        value
+            .into_iter()
+            .for_each(|value| head.headers.set_owned(name, value));
+    }
     let chain = match client == peer {
         true => peer.to_string(),
         false => format!("{client}, {peer}"),
@@ -49,7 +67,31 @@ pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxi
     }
     // The next hop is plain, or has the TLS of the mesh.
     head.is_https = false;
-    client
+
+    Forwarded { client, port: called }
+}
+
+/// Of a list, the first entry is that of the proxy which the client has called.
+fn first_entry(list: &[u8]) -> &[u8] {
+    list.split(|byte| *byte == b',')
+        .next()
+        .unwrap_or_default()
+        .trim_ascii()
+}
+
+fn is_secure(schemes: &[u8]) -> bool {
+    let scheme = first_entry(schemes);
+    scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss")
+}
+
+/// The port that a proxy has `named`, or else that of the host, or else the usual one of the scheme.
+fn called_port(head: &RequestHead, named: Option<&[u8]>) -> u16 {
+    let named = named.and_then(|ports| std::str::from_utf8(first_entry(ports)).ok()?.parse().ok());
+    let of_host = || head.authority().rsplit_once(':')?.1.parse().ok();
+
+    named
+        .or_else(of_host)
+        .unwrap_or(if head.is_secure { 443 } else { 80 })
 }
 
 /// Whether applications or sidecars believe that a proxy has written the header. CGI and its relatives read `_` as `-`.
@@ -68,4 +110,54 @@ fn is_claim(name: &[u8]) -> bool {
         || ["forwarded", "x-real-ip", "true-client-ip", "proxy"]
             .into_iter()
             .any(|whole| name.len() == whole.len() && begins(whole))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::codec::h1::head::{Search, take_request};
+
+    const PROXY: [u8; 4] = [10, 0, 0, 1];
+    const STRANGER: [u8; 4] = [192, 0, 2, 1];
+
+    /// The port for redirects, and the scheme, port and prefix that the backend gets.
+    fn prepared(peer: [u8; 4], lines: &str) -> (Option<u16>, String) {
+        let text = format!("GET / HTTP/1.1\r\n{}\r\n\r\n", lines.replace("; ", "\r\n"));
+        let taken = take_request(&mut BytesMut::from(text.as_bytes()), &mut Search::default());
+        let (mut head, _) = taken.unwrap().unwrap();
+
+        let forwarded = prepare(&mut head, peer.into(), false, &[IpAddr::from(PROXY).into()]);
+        let values =
+            [PROTO, PORT, PREFIX].map(|name| String::from_utf8_lossy(head.headers.get(name).unwrap_or(b"-")));
+        (forwarded.port, values.join(" "))
+    }
+
+    #[test]
+    fn only_a_trusted_proxy_names_scheme_port_and_prefix() {
+        let all = "Host: a; X-Forwarded-Proto: https; X-Forwarded-Port: 444; X-Forwarded-Prefix: /shop";
+        let table = [
+            (PROXY, all, Some(444), "https 444 /shop"),
+            (STRANGER, all, None, "http - -"),
+            (PROXY, "Host: a", None, "http - -"),
+            (PROXY, "Host: a; X-Forwarded-Proto: wss", Some(443), "https - -"),
+            (
+                PROXY,
+                "Host: a:8443; X-Forwarded-Proto: https, http",
+                Some(8443),
+                "https - -",
+            ),
+            (
+                PROXY,
+                "Host: [::1]; X-Forwarded-Proto: http",
+                Some(80),
+                "http - -",
+            ),
+        ];
+
+        for (peer, lines, port, values) in table {
+            assert_eq!(prepared(peer, lines), (port, values.to_owned()), "{lines}");
+        }
+    }
 }

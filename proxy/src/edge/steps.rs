@@ -42,6 +42,8 @@ pub(super) struct Steps<'s> {
     admitter: Admitter<'s>,
     /// The address behind all trusted proxies.
     client: SocketAddr,
+    /// The port that the client has called, at the edge or at a proxy before it.
+    called: u16,
     /// The claims of the Gateway's token. Routes choose by no others.
     claims: Option<Arc<Claims>>,
     /// The rule that gets the request, as far as it is known.
@@ -58,13 +60,13 @@ impl<'s> Steps<'s> {
         head: &mut RequestHead,
     ) -> Self {
         let has_tls = connection.server_name.is_some();
-        let client = forwarding::prepare(
+        let forwarded = forwarding::prepare(
             head,
             connection.client.ip(),
             has_tls,
             &edge.settings.trusted_proxies,
         );
-        let client = SocketAddr::new(client, connection.client.port());
+        let client = SocketAddr::new(forwarded.client, connection.client.port());
 
         Self {
             served,
@@ -72,6 +74,7 @@ impl<'s> Steps<'s> {
             session,
             admitter: Admitter::new(edge, served, connection, client),
             client,
+            called: forwarded.port.unwrap_or(connection.local.port()),
             claims: None,
             rule: None,
         }
@@ -167,7 +170,7 @@ impl<'s> Steps<'s> {
     ) -> Step<Target<'static>> {
         let gateway = &self.served.gateway;
         let (port, server_name) = self.place();
-        let called = self.connection.local.port();
+        let called = self.called;
 
         let routes = match gateway.routing(port, server_name, &self.request(head)) {
             Routing::Routes(routes) => routes,
@@ -188,7 +191,7 @@ impl<'s> Steps<'s> {
             self.find_rule(head);
         }
 
-        let router = router.with_claims(self.claims.clone());
+        let router = router.for_client(self.client, self.claims.clone());
         let mut target = router.at_edge(head, routes, (port, called), record).await?;
         target.version = routing::edge_version(&target, head, self.session.version);
         target.tls = match self

@@ -14,6 +14,7 @@ use tombolo_traffic::object::Kind;
 use tombolo_traffic::path::normalized;
 use tombolo_traffic::policies::RouteTable;
 use tombolo_traffic::request::EdgeRequest;
+use tombolo_traffic::template::Sender;
 use tombolo_traffic::token::Claims;
 use tombolo_traffic::{Request, Verdict, decide};
 
@@ -39,6 +40,8 @@ pub(crate) struct Router<'r> {
     callee: &'r Callee,
     pub(super) snapshot: Arc<Snapshot>,
     pub(crate) policies: Arc<PolicySet>,
+    /// The address behind all trusted proxies.
+    client: SocketAddr,
     /// The claims by which routes may choose.
     claims: Option<Arc<Claims>>,
 }
@@ -52,12 +55,18 @@ impl<'r> Router<'r> {
             callee,
             policies: process.compiler.of(&snapshot),
             snapshot,
+            client: session.client,
             claims: None,
         })
     }
 
-    pub(crate) fn with_claims(self, claims: Option<Arc<Claims>>) -> Self {
-        Self { claims, ..self }
+    /// The same for a client of the edge.
+    pub(crate) fn for_client(self, client: SocketAddr, claims: Option<Arc<Claims>>) -> Self {
+        Self {
+            client,
+            claims,
+            ..self
+        }
     }
 
     /// Where the request goes.
@@ -255,7 +264,11 @@ impl<'r> Router<'r> {
             _ => find(backend).map_err(|error| unavailable(head, &error))?,
         };
         if let Some(rule) = &rule {
-            change_request(rule, backend, session.client, head);
+            let sender = Sender {
+                client: self.client,
+                peer: session.client,
+            };
+            change_request(rule, backend, sender, head);
         }
         Ok(Target::new(session, head, rule, port, Some(backend.clone())))
     }
@@ -350,10 +363,10 @@ fn meant_backend<'r>(
     }
 }
 
-/// Changes a request of `client` as the rule and its backend want.
-fn change_request(rule: &Rule, backend: &Backend, client: SocketAddr, head: &mut RequestHead) {
+/// Changes a request as the rule and its backend want.
+fn change_request(rule: &Rule, backend: &Backend, sender: Sender, head: &mut RequestHead) {
     for changes in rule.request_changes(backend) {
-        change_headers(changes, client, head);
+        change_headers(changes, sender, head);
     }
     if let Some(rewrite) = &rule.rewrite {
         rewrite_path(rewrite, head);
@@ -371,11 +384,11 @@ fn change_request(rule: &Rule, backend: &Backend, client: SocketAddr, head: &mut
     }
 }
 
-fn change_headers(changes: &HeaderChanges, client: SocketAddr, head: &mut RequestHead) {
+fn change_headers(changes: &HeaderChanges, sender: Sender, head: &mut RequestHead) {
     head.headers.apply(changes);
     let templates = changes.templates.iter();
     let values: Vec<_> = templates
-        .filter_map(|template| Some((template, template.value(head, client)?)))
+        .filter_map(|template| Some((template, template.value(head, sender)?)))
         .collect();
     for (template, value) in values {
         if template.replaces {

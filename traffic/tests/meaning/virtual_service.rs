@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use tombolo_traffic::model::{Action, Backend, HeaderChanges};
 use tombolo_traffic::policies::Frontend;
+use tombolo_traffic::template::Sender;
 use tombolo_traffic::{Kind, Object};
 
 use crate::world::{Get, PORT, first_rule, object, outcome, outcome_at, policies, web, with};
@@ -309,11 +310,12 @@ fn headers_change_as_in_envoy() {
     ];
     for (of_rule, of_destination, expected) in table {
         let (all, _) = changes(&of_rule, &of_destination);
+        let client = "10.0.0.7:1".parse().unwrap();
         let computed = all
             .templates
             .iter()
             .rev()
-            .find_map(|one| one.value(&Get::new("/ x-user=ann"), "10.0.0.7:1".parse().unwrap()));
+            .find_map(|one| one.value(&Get::new("/ x-user=ann"), Sender { client, peer: client }));
         let found = computed.or(all.set.last().map(|(_, value)| value.as_bytes().to_vec()));
         assert_eq!(
             found.as_deref(),

@@ -8,7 +8,7 @@ use serde_json::json;
 use tombolo_test_support::eventually;
 
 use super::address;
-use super::site::Site;
+use super::site::{PROXY, Site};
 use crate::AKS;
 use crate::client::{LIMIT, Response, assert_answer, curl, wait_for};
 use crate::shop::apply;
@@ -38,7 +38,15 @@ fn a_request_takes_the_steps_in_their_order() {
         let listing = site.clusterset.json(&["get", "gateways", "--cluster", AKS]);
         listing.to_string().contains("istio-ingressgateway")
     });
-    istio_asks_first_and_routes_by_claims(address(&site.clusterset, AKS, "istio-ingressgateway", "http"));
+    let istio = address(&site.clusterset, AKS, "istio-ingressgateway", "http");
+    istio_asks_first_and_routes_by_claims(istio);
+
+    let forwarded = curl(
+        istio,
+        "/login",
+        &["--interface", PROXY, "-H", "X-Forwarded-For: 192.0.2.7"],
+    );
+    assert_answer(&forwarded, 200, &format!("user=192.0.2.7 {PROXY};"));
 }
 
 fn each_token_is_checked(edge: SocketAddr) {

@@ -90,6 +90,9 @@ spec:
   http:
     - match: [{headers: {"@request.auth.claims.group": {exact: beta}}}]
       directResponse: {status: 202}
+    - match: [{uri: {exact: /login}}]
+      headers: {request: {set: {x-user: "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"}}}
+      route: [{destination: {host: site, port: {number: 8096}}}]
     - directResponse: {status: 200}
 ---
 apiVersion: security.istio.io/v1
