@@ -7,7 +7,7 @@ mod location;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use data_encoding::BASE64URL_NOPAD;
+use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
 pub use self::keys::Keys;
@@ -305,7 +305,7 @@ impl Issuer {
                 Some(value @ (Value::Number(_) | Value::Bool(_))) => Some(value.to_string()),
                 // As Istio passes lists and objects on.
                 Some(value @ (Value::Array(_) | Value::Object(_))) => {
-                    Some(BASE64URL_NOPAD.encode(value.to_string().as_bytes()))
+                    Some(BASE64.encode(value.to_string().as_bytes()))
                 }
                 _ => None,
             };

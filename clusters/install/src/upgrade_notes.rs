@@ -131,6 +131,12 @@ const NOTES: &[Note] = &[
                  client has called",
         remedy: "let the proxy remove these headers if clients can write them; to keep the port of a redirect, name it in the route",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted sidecars and edges write a list or an object in `outputClaimToHeaders` as base64 with padding, as Envoy does",
+        remedy: "let applications decode it with the standard alphabet instead of that for URLs",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -1,10 +1,12 @@
 //! Keys that verify the signatures of tokens (RFC 7515, RFC 7517).
 //!
-//! Each key has one algorithm. A token that names another one is not valid, so that nobody can choose a weaker check.
+//! The key decides about the algorithm, so that nobody can choose a weaker check. Only an RSA key without `alg` has several, which are
+//! equally strong.
 
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use data_encoding::BASE64URL_NOPAD;
 use jsonwebtoken::crypto::verify;
-use jsonwebtoken::{Algorithm, DecodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -18,8 +20,15 @@ pub struct Keys(Vec<Key>);
 #[derive(Debug, Clone)]
 struct Key {
     id: Option<String>,
-    algorithm: Algorithm,
-    key: DecodingKey,
+    material: Material,
+}
+
+#[derive(Debug, Clone)]
+enum Material {
+    /// With its algorithm. None: any of RSA.
+    Usual(DecodingKey, Option<Algorithm>),
+    /// An uncompressed point for ES512, which `jsonwebtoken` lacks.
+    P521(Vec<u8>),
 }
 
 /// A key as JSON.
@@ -68,8 +77,10 @@ impl Keys {
             .collect();
         for (at, key) in all.iter().enumerate() {
             let mut others = all.iter().skip(at + 1);
-            let is_same =
-                |other: &Jwk| (&other.kid, &other.kty, &other.usage) == (&key.kid, &key.kty, &key.usage);
+            let is_same = |other: &Jwk| {
+                (&other.kid, &other.kty, &other.usage, &other.alg)
+                    == (&key.kid, &key.kty, &key.usage, &key.alg)
+            };
             if let (Some(id), true) = (&key.kid, others.any(is_same)) {
                 return Err(format!("has two keys with the id '{id}'"));
             }
@@ -78,8 +89,7 @@ impl Keys {
         if keys.is_empty() {
             return Err("has no key that can verify a token".to_owned());
         }
-        let is_shared = |key: &Key| key.key.family() == jsonwebtoken::AlgorithmFamily::Hmac;
-        if keys.iter().any(is_shared) && !keys.iter().all(is_shared) {
+        if keys.iter().any(Key::is_secret) && !keys.iter().all(Key::is_secret) {
             return Err("has both public keys and shared secrets".to_owned());
         }
         Ok(Self(keys))
@@ -88,8 +98,7 @@ impl Keys {
     /// Whether the keys are secrets, with which tokens can be signed as well.
     #[must_use]
     pub fn are_secrets(&self) -> bool {
-        let mut keys = self.0.iter();
-        keys.any(|key| key.key.family() == jsonwebtoken::AlgorithmFamily::Hmac)
+        self.0.iter().any(Key::is_secret)
     }
 
     /// The payload of a token (RFC 7515 §3.1). None if no key has signed it.
@@ -97,22 +106,40 @@ impl Keys {
     pub fn verified(&self, token: &str) -> Option<Vec<u8>> {
         let (message, signature) = token.rsplit_once('.').filter(|_| token.len() <= TOKEN_MAX)?;
         let (header, payload) = message.split_once('.')?;
-        let header: Header = serde_json::from_slice(&BASE64URL_NOPAD.decode(header.as_bytes()).ok()?).ok()?;
+        let header: Header = serde_json::from_slice(&decoded(header)?).ok()?;
         if header.crit.is_some() {
             return None;
         }
-        let payload = BASE64URL_NOPAD.decode(payload.as_bytes()).ok()?;
+        let payload = decoded(payload)?;
         let is_named = |key: &&Key| match (&header.kid, &key.id) {
             (Some(wanted), Some(id)) => wanted == id,
             _ => true,
         };
-        let algorithm = header.alg.parse().ok()?;
         let mut keys = self.0.iter().filter(is_named);
-        let signs = |key: &Key| {
-            key.algorithm == algorithm
-                && verify(signature, message.as_bytes(), &key.key, algorithm).unwrap_or(false)
-        };
-        keys.any(signs).then_some(payload)
+        keys.any(|key| key.has_signed(message, unpadded(signature), &header.alg))
+            .then_some(payload)
+    }
+}
+
+impl Key {
+    fn is_secret(&self) -> bool {
+        matches!(&self.material, Material::Usual(key, _) if key.family() == AlgorithmFamily::Hmac)
+    }
+
+    /// `named` is the algorithm that the token names.
+    fn has_signed(&self, message: &str, signature: &str, named: &str) -> bool {
+        match &self.material {
+            Material::Usual(key, own) => named.parse().is_ok_and(|named: Algorithm| {
+                own.map_or(named.family() == AlgorithmFamily::Rsa, |own| own == named)
+                    && verify(signature, message.as_bytes(), key, named).unwrap_or(false)
+            }),
+            Material::P521(point) => {
+                let key = UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point);
+                named == "ES512"
+                    && decoded(signature)
+                        .is_some_and(|signature| key.verify(message.as_bytes(), &signature).is_ok())
+            }
+        }
     }
 }
 
@@ -125,22 +152,48 @@ impl Jwk {
         if !is_for_signatures || !may_verify {
             return None;
         }
+
+        let material = match (self.kty.as_str(), self.crv.as_str()) {
+            ("EC", "P-521") => self.point_of_p521()?,
+            _ => self.usual_key()?,
+        };
+        Some(Key {
+            id: self.kid,
+            material,
+        })
+    }
+
+    fn point_of_p521(&self) -> Option<Material> {
+        const COORDINATE_BYTES: usize = 66;
+        const UNCOMPRESSED: u8 = 4;
+        if self.alg.as_deref().is_some_and(|named| named != "ES512") {
+            return None;
+        }
+
+        let mut point = vec![UNCOMPRESSED];
+        for coordinate in [&self.x, &self.y] {
+            // Many issuers leave out a leading zero.
+            let bytes = decoded(coordinate)?;
+            point.resize(point.len() + COORDINATE_BYTES.checked_sub(bytes.len())?, 0);
+            point.extend(bytes);
+        }
+        Some(Material::P521(point))
+    }
+
+    fn usual_key(&self) -> Option<Material> {
+        let x = unpadded(&self.x);
+        let y = unpadded(&self.y);
         let (usual, key) = match (self.kty.as_str(), self.crv.as_str()) {
             ("RSA", _) => {
-                let (n, e) = (decoded(&self.n)?, decoded(&self.e)?);
+                let n = number(&self.n)?;
+                let e = number(&self.e)?;
                 let is_safe = !matches!(e.as_slice(), [] | [0..=2]) && !has_guessable_factors(&n);
                 let key = is_safe.then(|| DecodingKey::from_rsa_raw_components(&n, &e))?;
                 (Algorithm::RS256, key)
             }
-            ("EC", "P-256") => (
-                Algorithm::ES256,
-                DecodingKey::from_ec_components(&self.x, &self.y).ok()?,
-            ),
-            ("EC", "P-384") => (
-                Algorithm::ES384,
-                DecodingKey::from_ec_components(&self.x, &self.y).ok()?,
-            ),
-            ("OKP", "Ed25519") => (Algorithm::EdDSA, DecodingKey::from_ed_components(&self.x).ok()?),
+            ("EC", "P-256") => (Algorithm::ES256, DecodingKey::from_ec_components(x, y).ok()?),
+            ("EC", "P-384") => (Algorithm::ES384, DecodingKey::from_ec_components(x, y).ok()?),
+            ("OKP", "Ed25519") => (Algorithm::EdDSA, DecodingKey::from_ed_components(x).ok()?),
             ("oct", _) => (
                 Algorithm::HS256,
                 DecodingKey::from_secret(&decoded(&self.k)?).ok()?,
@@ -166,16 +219,27 @@ impl Jwk {
             // A curve has one algorithm.
             _ => algorithm == usual,
         };
-        fits.then_some(Key {
-            id: self.kid,
-            algorithm,
-            key,
-        })
+
+        let is_open = self.kty == "RSA" && self.alg.is_none();
+        fits.then(|| Material::Usual(key, (!is_open).then_some(algorithm)))
+    }
+}
+
+/// RFC 7515 §2 forbids padding, but some issuers write it.
+fn unpadded(text: &str) -> &str {
+    match text.len().is_multiple_of(4) {
+        true => text.strip_suffix("==").or(text.strip_suffix('=')).unwrap_or(text),
+        false => text,
     }
 }
 
 fn decoded(text: &str) -> Option<Vec<u8>> {
-    BASE64URL_NOPAD.decode(text.as_bytes()).ok()
+    BASE64URL_NOPAD.decode(unpadded(text).as_bytes()).ok()
+}
+
+/// A number without leading zeros. Java writes one before a modulus.
+fn number(text: &str) -> Option<Vec<u8>> {
+    Some(decoded(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
 /// Whether an RSA modulus comes from hardware whose keys can be factored (CVE-2017-15361). Both factors are powers of 65537 modulo many

@@ -69,5 +69,5 @@ fn after_prefix(lines: &str, prefix: &str) -> Option<String> {
 
 fn cookie_value(pair: &str, name: &str) -> Option<String> {
     let (own, value) = pair.split_once('=')?;
-    (own.trim() == name).then(|| value.trim().to_owned())
+    (own.trim() == name).then(|| value.trim().trim_matches('"').to_owned())
 }

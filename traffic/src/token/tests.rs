@@ -1,5 +1,9 @@
 use std::collections::BTreeMap;
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::rsa::{KeyPair as RsaKeyPair, KeySize};
+use aws_lc_rs::signature::{self, EcdsaKeyPair, KeyPair, RsaEncoding};
+use data_encoding::{BASE64URL, BASE64URL_NOPAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::json;
 use tombolo_clusterset::Namespace;
@@ -425,4 +429,95 @@ fn refusal_of(tokens: &Tokens, query: &str, headers: &[(&'static str, &str)]) ->
     };
 
     tokens.check(&request, NOW).err().map(|(invalid, _)| invalid)
+}
+
+/// Whether the set with `keys` accepts a token of `algorithm` whose parts have padding.
+fn accepts(keys: &Value, algorithm: &str, sign: impl Fn(&[u8]) -> Vec<u8>) -> bool {
+    let header = json!({ "alg": algorithm, "kid": "a" }).to_string();
+    let message = [header.as_str(), "{}"]
+        .map(|part| BASE64URL.encode(part.as_bytes()))
+        .join(".");
+    let token = format!("{message}.{}", BASE64URL.encode(&sign(message.as_bytes())));
+
+    Keys::parse(&json!({ "keys": keys }).to_string())
+        .unwrap()
+        .verified(&token)
+        .is_some()
+}
+
+#[test]
+fn an_rsa_key_counts_as_issuers_write_it() {
+    let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+    let modulus = pair
+        .public_key()
+        .modulus()
+        .big_endian_without_leading_zero()
+        .to_vec();
+    let key = |n: String, algorithm: Option<&str>| json!({ "kty": "RSA", "kid": "a", "n": n, "e": "AQAB", "alg": algorithm });
+    let usual = |algorithm| key(BASE64URL_NOPAD.encode(&modulus), algorithm);
+
+    let rs512: (_, &'static dyn RsaEncoding) = ("RS512", &signature::RSA_PKCS1_SHA512);
+    let ps256: (_, &'static dyn RsaEncoding) = ("PS256", &signature::RSA_PSS_SHA256);
+    let table = [
+        (json!([usual(None)]), rs512, true),
+        (json!([usual(None)]), ps256, true),
+        (json!([usual(Some("RS256"))]), ps256, false),
+        (json!([usual(Some("RS256")), usual(Some("PS256"))]), ps256, true),
+        (
+            json!([key(BASE64URL.encode(&[&[0], &modulus[..]].concat()), None)]),
+            rs512,
+            true,
+        ),
+    ];
+
+    for (row, (keys, (algorithm, encoding), expected)) in table.into_iter().enumerate() {
+        let sign = |message: &[u8]| {
+            let mut signature = vec![0; modulus.len()];
+            pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
+                .unwrap();
+            signature
+        };
+        assert_eq!(accepts(&keys, algorithm, sign), expected, "row {row}");
+    }
+
+    let as_secret = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &modulus);
+    let sign = |message: &[u8]| aws_lc_rs::hmac::sign(&as_secret, message).as_ref().to_vec();
+    assert!(!accepts(&json!([usual(None)]), "HS256", sign));
+}
+
+#[test]
+fn a_key_on_p521_verifies_only_es512() {
+    let generate = || EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_FIXED_SIGNING).unwrap();
+    let pair = generate();
+    let (x, y) = pair.public_key().as_ref()[1..].split_at(66);
+    let keys = json!([{ "kty": "EC", "crv": "P-521", "x": BASE64URL_NOPAD.encode(x), "y": BASE64URL_NOPAD.encode(y) }]);
+
+    for (signer, algorithm, expected) in [
+        (&pair, "ES512", true),
+        (&pair, "ES256", false),
+        (&generate(), "ES512", false),
+    ] {
+        let sign = |message: &[u8]| {
+            signer
+                .sign(&SystemRandom::new(), message)
+                .unwrap()
+                .as_ref()
+                .to_vec()
+        };
+        assert_eq!(accepts(&keys, algorithm, sign), expected, "{algorithm}");
+    }
+}
+
+#[test]
+fn a_cookie_may_be_quoted_and_a_list_reaches_the_application_as_from_envoy() {
+    let tokens = rule(
+        &json!({ "fromCookies": ["session"], "outputClaimToHeaders": [{ "header": "x-roles", "claim": "roles" }] }),
+    );
+    let cookie = format!("session=\"{}\"", token(&claims(json!({ "roles": ["a", "bc"] }))));
+
+    let checked = tokens.check(&get("cookie", cookie), NOW).unwrap();
+    assert_eq!(
+        checked.changes.set,
+        [("x-roles".into(), "WyJhIiwiYmMiXQ==".into())]
+    );
 }

@@ -73,7 +73,7 @@ fn check(file: &str, refused: &[u32]) {
 fn signatures() {
     let refused = [
         // The key is for PS256, and the token uses PS384.
-        346, 350, // P-521 is not supported.
+        346, 350, // The key names the algorithm ES521, which does not exist.
         347, 351, // They contain a `?`, which does not occur in base64url (RFC 4648 §5).
         372, 373,
     ];
