@@ -1,24 +1,29 @@
 //! The policies of a cluster that mean something else after an upgrade. Pure.
 
+use serde_json::Value;
 use tombolo_traffic::{Kind, Object};
 
 use crate::preflight::Finding;
 use crate::versions::Release;
 
-/// The first release in which an object with a problem gets a stand-in.
+/// The first release in which an object with a problem gets a stand-in, and in which claims need not be texts.
 const SINCE: Release = Release::new(0, 4, 0);
 
 /// The kinds whose objects can change their meaning in an upgrade from the release `from`.
 pub(crate) fn kinds(from: Release, istio_kinds: bool) -> impl Iterator<Item = Kind> {
+    let changes = move |kind: &Kind| *kind == Kind::AccessPolicy || istio_kinds && kind.has_stand_in();
     Kind::ALL
         .into_iter()
-        .filter(move |kind| from < SINCE && istio_kinds && kind.has_stand_in())
+        .filter(move |kind| from < SINCE && changes(kind))
 }
 
 /// A warning if `object` changes its meaning. `problem` is what the agent says against it.
 pub(crate) fn change(object: &Object, problem: Option<&str>) -> Option<Finding> {
-    let problem = problem.filter(|_| object.is_stand_in())?;
+    if object.name.kind == Kind::AccessPolicy {
+        return wider_rules(object);
+    }
 
+    let problem = problem.filter(|_| object.is_stand_in())?;
     Some(Finding::warn(
         "refuses-calls",
         format!(
@@ -29,9 +34,59 @@ pub(crate) fn change(object: &Object, problem: Option<&str>) -> Option<Finding> 
     ))
 }
 
+/// The rules of an AccessPolicy that can match further tokens.
+fn wider_rules(policy: &Object) -> Option<Finding> {
+    let rules = items(&policy.spec["rules"]).enumerate();
+    let wider = rules.filter(|(_, rule)| items(&rule["claims"]).any(can_match_more));
+    let places: Vec<String> = wider.map(|(at, _)| format!("spec.rules[{at}]")).collect();
+    if places.is_empty() {
+        return None;
+    }
+
+    let effect = match policy.spec["action"].as_str() {
+        Some("Deny") => "deny",
+        Some("Ask") => "ask about",
+        _ => "allow",
+    };
+    Some(Finding::warn(
+        "matches-more",
+        format!(
+            "{} may {effect} further calls in {}: claims that are booleans, numbers or nested now match",
+            policy.name,
+            places.join(", ")
+        ),
+        "to keep comparing only texts, write the rule in an AuthorizationPolicy",
+    ))
+}
+
+/// Whether a condition can name a nested claim, or match the text of a boolean or a number.
+fn can_match_more(condition: &Value) -> bool {
+    let name = condition["name"].as_str().unwrap_or_default();
+    let is_scalar = |value: &str| {
+        let fixed = value.trim_matches('*');
+        let is_word = |word: &str| word == value || fixed != value && word.contains(fixed);
+        is_word("true")
+            || is_word("false")
+            || fixed
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || b"-.".contains(&byte))
+    };
+
+    // RFC 7519 §4.1 defines these as texts.
+    !["iss", "sub", "aud", "jti"].contains(&name)
+        && (name.contains('.') && !name.contains("://")
+            || items(&condition["values"])
+                .filter_map(Value::as_str)
+                .any(is_scalar))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
     use tombolo_kubernetes::observe;
 
     use super::*;
@@ -64,6 +119,28 @@ mod tests {
         }
         assert_eq!(rule(json!({ "tls": tls })), None);
         assert_eq!(rule(json!({ "connectionPool": pool })), None);
+    }
+
+    #[test]
+    fn a_rule_that_could_begin_to_allow_is_named() {
+        let table = [
+            ("verified", "true", true),
+            ("level", "3", true),
+            ("admin", "*", true),
+            ("realm.roles", "admin", true),
+            ("groups", "staff", false),
+            ("sub", "*", false),
+        ];
+
+        for (name, value, is_named) in table {
+            let rules = json!([{ "paths": ["/"] }, { "claims": [{ "name": name, "values": [value] }] }]);
+            let text = warning(Kind::AccessPolicy, &json!({ "rules": rules })).unwrap_or_default();
+            assert_eq!(
+                text.contains("may allow further calls in spec.rules[1]:"),
+                is_named,
+                "{name}: {text}"
+            );
+        }
     }
 
     #[test]

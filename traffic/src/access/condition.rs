@@ -51,6 +51,8 @@ pub(crate) enum On {
     TokenSubject(Vec<(Pattern, Pattern)>),
     /// A claim of the token, by the names that lead to it.
     Claim(Vec<Box<str>>, Vec<Pattern>),
+    /// A claim as an AccessPolicy means it. Dots in its name can lead into objects, and booleans and numbers count as their text.
+    ClaimAsText(Box<str>, Vec<Pattern>),
 }
 
 /// Workloads of a rule. None: any.
@@ -100,6 +102,7 @@ impl On {
                 | Self::Header(..)
                 | Self::TokenSubject(_)
                 | Self::Claim(..)
+                | Self::ClaimAsText(..)
         )
     }
 
@@ -112,7 +115,7 @@ impl On {
             Self::Host(_) => Some("host"),
             Self::Path(_) => Some("path"),
             Self::Header(..) => Some("header"),
-            Self::TokenSubject(_) | Self::Claim(..) => Some("token"),
+            Self::TokenSubject(_) | Self::Claim(..) | Self::ClaimAsText(..) => Some("token"),
             Self::Workload(_)
             | Self::Principal { .. }
             | Self::Namespace(_)
@@ -195,6 +198,14 @@ impl On {
                     .is_some_and(|claims| has_claim(claims, names, patterns))
                     .into()
             }),
+            Self::ClaimAsText(name, patterns) => of_request(&|_| {
+                let claim = facts
+                    .caller
+                    .token
+                    .as_deref()
+                    .and_then(|claims| nested_claim(claims, name));
+                claim.is_some_and(|claim| matches_as_text(claim, patterns)).into()
+            }),
         }
     }
 }
@@ -233,5 +244,27 @@ fn has_claim(claims: &Claims, names: &[Box<str>], patterns: &[Pattern]) -> bool 
         Some(Value::Array(items)) => items.iter().any(matches),
         Some(value) => matches(value),
         None => false,
+    }
+}
+
+/// The claim with exactly this name, which may be a URL. Without one, dots lead into objects.
+fn nested_claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
+    claims.get(name).or_else(|| {
+        let (first, rest) = name.split_once('.')?;
+        rest.split('.')
+            .try_fold(claims.get(first)?, |claim, name| claim.get(name))
+    })
+}
+
+fn matches_as_text(claim: &Value, patterns: &[Pattern]) -> bool {
+    let matches = |value: &Value| match value {
+        Value::String(text) => any(patterns, text.as_bytes()),
+        Value::Bool(_) | Value::Number(_) => any(patterns, value.to_string().as_bytes()),
+        _ => false,
+    };
+
+    match claim {
+        Value::Array(items) => items.iter().any(matches),
+        single => matches(single),
     }
 }

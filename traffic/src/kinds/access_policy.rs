@@ -359,7 +359,7 @@ fn rule(value: &Value, action: Action, path: &str, findings: &mut Findings) -> R
             let values = patterns(values);
             add(match field {
                 "headers" => On::Header(name.to_ascii_lowercase().into(), values),
-                _ => On::Claim(vec![name.into()], values),
+                _ => On::ClaimAsText(name.into(), values),
             });
         }
     }

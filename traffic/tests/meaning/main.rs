@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod balancing;
+mod claims;
 mod connections;
 mod edge;
 mod edge_policies;
