@@ -6,8 +6,8 @@
 //! ```
 
 mod admission;
-mod any_client;
 mod backends;
+pub(crate) mod client_verifier;
 mod egress;
 mod forwarding;
 mod own_policies;
@@ -19,6 +19,7 @@ mod steps;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -249,7 +250,7 @@ impl Edge {
         let mut version = None;
         if listener.protocol.ends_tls() {
             let accepted = Box::pin(served.certificates.accept(listener, stream)).await;
-            let accepted = accepted.map_err(|error| FlowError::new(ErrorKind::NoRoute, error))?;
+            let accepted = accepted.map_err(|error| self.failed_handshake(&connection, error))?;
             (stream, version) = (accepted.0, Some(accepted.1));
         }
         if !matches!(listener.protocol, Protocol::Http | Protocol::Https) {
@@ -272,6 +273,18 @@ impl Edge {
             End::ResetByLocal(reason) => Err(FlowError::new(ErrorKind::NoRoute, reason)),
             _ => Ok(()),
         }
+    }
+
+    /// Logs a handshake that the settings of a listener or the TLS library refuse. The client learns little about the cause.
+    fn failed_handshake(&self, connection: &Connection, error: io::Error) -> FlowError {
+        if let Some(reason) = tls::refusal(&error) {
+            let gateway = &connection.gateway.service;
+            self.outbound.upstream.process.warn(|suppressed| {
+                tracing::warn!(%gateway, client = %connection.client, reason, suppressed, "a TLS handshake was refused");
+            });
+        }
+
+        FlowError::new(ErrorKind::NoRoute, error)
     }
 
     fn is_proxy(&self, address: SocketAddr) -> bool {

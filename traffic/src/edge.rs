@@ -21,6 +21,7 @@ mod route;
 mod secret;
 mod settings;
 mod strays;
+mod tls_offer;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,6 +43,7 @@ use self::review::{Fault, Review};
 pub use self::secret::{Authorities, KeyPair};
 pub use self::settings::Settings;
 pub use self::strays::strays;
+pub use self::tls_offer::TlsOffer;
 use crate::decide::{Availability, drawn};
 use crate::kinds::Entry;
 pub use crate::kinds::selection::GATEWAY_LABEL;
@@ -89,6 +91,8 @@ pub struct ListenerTls {
     pub keys: Vec<KeyPair>,
     /// None: it asks clients for no certificate.
     pub clients: Option<ClientCheck>,
+    /// Its versions and ciphers.
+    pub offer: TlsOffer,
 }
 
 /// Which certificates clients need.

@@ -5,12 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// A certificate with its issuers and its key. An expired one is served, because its clients can tell the cause better than a closed port does.
 #[derive(Clone)]
@@ -59,6 +61,39 @@ impl Authorities {
             .allow_unknown_revocation_status()
             .build()
     }
+
+    /// Whether `error` is only that `certificate` is marked as an authority, although it is itself one of these, valid at `now` and not
+    /// revoked. `openssl req -x509` makes such certificates, and the TLS library accepts none of a peer.
+    #[must_use]
+    pub fn excuse(&self, error: &rustls::Error, certificate: &[u8], now: UnixTime) -> bool {
+        let rustls::Error::InvalidCertificate(CertificateError::Other(cause)) = error else {
+            return false;
+        };
+
+        matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+            && self.certificates.iter().any(|own| own == certificate)
+            && parse_x509_certificate(certificate)
+                .is_ok_and(|(_, parsed)| is_current(&parsed, now) && !self.has_revoked(&parsed))
+    }
+
+    fn has_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
+        self.revocation_lists.iter().any(|der| {
+            let Ok((_, list)) = parse_x509_crl(der) else {
+                return true;
+            };
+
+            let mut revoked = list.iter_revoked_certificates();
+            list.issuer().as_raw() == certificate.issuer().as_raw()
+                && revoked.any(|one| *one.serial() == certificate.serial)
+        })
+    }
+}
+
+fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    let validity = certificate.validity();
+    let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+
+    i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
 }
 
 /// The key belongs to the certificate, so the certificates decide.

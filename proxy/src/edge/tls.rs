@@ -10,16 +10,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
     ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{Error, ServerConfig};
+use tokio_rustls::rustls::{ALL_VERSIONS, CertificateError, Error, ServerConfig};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::edge::{Listener, ListenerTls, Protocol};
 use tombolo_tunnel::ReadAhead;
 
-use super::any_client::AnyClient;
+use super::client_verifier::ClientVerifier;
 use crate::codec::Version;
 use crate::stream::of_tls;
 
@@ -66,27 +67,56 @@ impl Certificates {
     }
 }
 
+/// Why a handshake was refused. None if the client has ended it, or speaks no TLS.
+pub(super) fn refusal(error: &io::Error) -> Option<String> {
+    let error: &Error = error.get_ref()?.downcast_ref()?;
+    let advice = match error {
+        Error::InvalidCertificate(CertificateError::Other(cause)) => match cause.0.downcast_ref() {
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "; the certificate has an X.509 version before 3, so issue it again with an extension such as subjectAltName"
+            }
+            Some(webpki::Error::CaUsedAsEndEntity) => "; a certificate with CA:TRUE must itself be in ca.crt",
+            _ => "",
+        },
+        Error::InvalidCertificate(_) => "",
+        Error::PeerIncompatible(_) => {
+            "; a client needs a version and a cipher of the listener, which has no TLS before 1.2 and no CBC"
+        }
+        _ => return None,
+    };
+
+    Some(format!("{error}{advice}"))
+}
+
 fn index(listener: &Listener) -> usize {
     usize::from(listener.protocol != Protocol::Https)
 }
 
 fn config(listener: &Listener) -> Result<Arc<ServerConfig>, Error> {
-    let provider = Arc::new(default_provider());
-    let clients = match &listener.tls.clients {
-        Some(check) => {
-            let strict = check.authorities.client_verifier();
-            let strict = strict.map_err(|error| Error::General(error.to_string()))?;
-            if check.accepts_any {
-                Arc::new(AnyClient(strict))
-            } else {
-                strict
-            }
-        }
+    let clients: Arc<dyn ClientCertVerifier> = match &listener.tls.clients {
+        Some(check) => ClientVerifier::new(check)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
+
+    let mut provider = default_provider();
+    provider.cipher_suites.retain(|suite| {
+        listener
+            .tls
+            .offer
+            .includes(suite.version().version, suite.suite())
+    });
+
+    let mut versions = ALL_VERSIONS.to_vec();
+    versions.retain(|version| {
+        provider
+            .cipher_suites
+            .iter()
+            .any(|suite| suite.version() == *version)
+    });
+
     let keys = listener.tls.keys.iter().map(|pair| Arc::clone(&pair.certified));
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
+    let mut config = ServerConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&versions)?
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(Keys(keys.collect())));
     if listener.protocol == Protocol::Https {

@@ -16,6 +16,8 @@ use webpki::EndEntityCert;
 #[derive(Debug)]
 pub(super) struct Verifier {
     usual: Arc<WebPkiServerVerifier>,
+    /// Those that a policy names. A server may show one of their certificates itself.
+    own: Option<Authorities>,
     /// The certificate needs one of them. Empty: the name in the handshake.
     names: Vec<AltName>,
 }
@@ -37,7 +39,11 @@ impl Verifier {
             .build()
             .map_err(io::Error::other)?;
 
-        Ok(Arc::new(Self { usual, names }))
+        Ok(Arc::new(Self {
+            usual,
+            own: own.cloned(),
+            names,
+        }))
     }
 }
 
@@ -76,6 +82,11 @@ impl ServerCertVerifier for Verifier {
             | Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => {}
+            Err(error)
+                if self
+                    .own
+                    .as_ref()
+                    .is_some_and(|own| own.excuse(&error, end_entity, now)) => {}
             Err(error) => return Err(error),
         }
 

@@ -12,7 +12,9 @@ use super::document::{Document, ISTIO};
 use super::references::{Index, References};
 use super::review::Review;
 use super::route::{table, translate};
-use super::{Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol};
+use super::{
+    Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol, TlsOffer,
+};
 use crate::kinds::{Entry, Routes};
 use crate::model::TextMatch;
 use crate::object::Kind;
@@ -56,6 +58,9 @@ struct Tls {
     https_redirect: bool,
     mode: Option<String>,
     credential_name: Option<String>,
+    min_protocol_version: Option<String>,
+    max_protocol_version: Option<String>,
+    cipher_suites: Option<Vec<String>>,
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
 }
@@ -250,16 +255,16 @@ impl Server {
     }
 
     fn tls(&self, references: &References<'_>) -> Result<ListenerTls, String> {
-        // These can only be as strict as the edge is anyway.
-        let is_harmless = |name: &str, value: &Value| name == "minProtocolVersion" && value != "TLSV1_3";
-        if let Some((name, _)) = self
-            .tls
-            .others
-            .iter()
-            .find(|(name, value)| !is_harmless(name, value))
-        {
+        if let Some(name) = self.tls.others.keys().next() {
             return Err(format!("the edge cannot apply tls.{name}"));
         }
+
+        let offer = TlsOffer::read(
+            self.tls.min_protocol_version.as_deref(),
+            self.tls.max_protocol_version.as_deref(),
+            self.tls.cipher_suites.as_deref().unwrap_or_default(),
+        )?;
+
         let is_mutual = match self.tls.mode.as_deref() {
             Some("SIMPLE") => false,
             Some("MUTUAL") => true,
@@ -279,6 +284,7 @@ impl Server {
                 authorities,
                 accepts_any: false,
             }),
+            offer,
         })
     }
 }

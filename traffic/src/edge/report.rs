@@ -84,7 +84,7 @@ impl GatewayReport {
             name: gateway.name.name.to_string(),
             listeners: listeners.collect(),
             problems: gateway.problems.clone(),
-            warnings: expired(gateway, now).collect(),
+            warnings: expired(gateway, now).chain(missing_ciphers(gateway)).collect(),
         }
     }
 }
@@ -101,5 +101,19 @@ fn expired(gateway: &Gateway, now: SystemTime) -> impl Iterator<Item = String> {
     all.filter_map(move |(owner, end)| {
         let end = end.filter(|end| SystemTime::from(*end) < now)?;
         Some(format!("{owner} has a certificate that expired at {end}"))
+    })
+}
+
+/// A sentence for each listener that names ciphers which it cannot offer.
+fn missing_ciphers(gateway: &Gateway) -> impl Iterator<Item = String> {
+    gateway.listeners.iter().filter_map(|listener| {
+        let missing = listener.tls.offer.missing_ciphers();
+        (!missing.is_empty()).then(|| {
+            format!(
+                "the listener {} does not offer {}, because the TLS library has only ciphers with ECDHE and without CBC",
+                listener.name,
+                missing.join(", ").escape_debug()
+            )
+        })
     })
 }

@@ -127,7 +127,7 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
             findings.warning(
                 described(folder),
                 format!("Gateway {}: {warning}", gateway.name),
-                "renew it",
+                "correct it, or some clients cannot connect",
             );
         }
         for problem in report.all_problems() {

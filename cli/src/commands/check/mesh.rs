@@ -127,7 +127,7 @@ async fn check_gateways(
     {
         let place = format!("Gateway {}/{} in {context}", gateway.namespace, gateway.name);
         for warning in &gateway.warnings {
-            findings.warning(&place, warning, "renew it");
+            findings.warning(&place, warning, "correct it, or some clients cannot connect");
         }
         for problem in gateway.all_problems() {
             findings.problem(

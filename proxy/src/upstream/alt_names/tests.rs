@@ -5,9 +5,11 @@ use rcgen::{
     DnType, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use serde_json::{Value, json};
-use tombolo_traffic::edge::{Document, gateways};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tombolo_traffic::edge::{ClientCheck, Document, gateways};
 
 use super::*;
+use crate::edge::client_verifier::ClientVerifier;
 
 const HOST: &str = "app.example";
 
@@ -88,8 +90,11 @@ fn accepted(authorities: &Authorities, certificate: &CertificateDer<'_>) -> [boo
     let listed = AltName::Hostname {
         hostname: HOST.to_owned(),
     };
-    let of_client = authorities
-        .client_verifier()
+    let check = ClientCheck {
+        authorities: authorities.clone(),
+        accepts_any: false,
+    };
+    let of_client = ClientVerifier::new(&check)
         .unwrap()
         .verify_client_cert(certificate, &[], now);
 
@@ -140,5 +145,29 @@ fn a_list_that_cannot_be_applied_stops_its_listener() {
     for (text, expected) in table {
         let problem = read(json!({ "ca.crt": authority("a").pem(), "ca.crl": text })).unwrap_err();
         assert!(problem.contains(expected), "{problem}");
+    }
+}
+
+#[test]
+fn a_peer_may_show_the_very_certificate_that_is_trusted() {
+    let own = authority("own");
+    let trusted = read(json!({ "ca.crt": own.pem() })).unwrap();
+    assert_eq!(accepted(&trusted, own.der()), [true; 3]);
+    assert_eq!(accepted(&trusted, authority("own").der()), [false; 3]);
+
+    let revoked = read(json!({ "ca.crt": own.pem(), "ca.crl": list(&own, 2020, &[100]) })).unwrap();
+    assert_eq!(accepted(&revoked, own.der()), [false; 3]);
+
+    for (name, last_year, expected) in [
+        ("wrong.example", 2040, [true, false, false]),
+        (HOST, 2020, [false; 3]),
+    ] {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(last_year, 1, 1);
+
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let trusted = read(json!({ "ca.crt": certificate.pem() })).unwrap();
+        assert_eq!(accepted(&trusted, certificate.der()), expected, "{name}");
     }
 }
