@@ -44,9 +44,8 @@ use self::policy::{Limiters, Policies};
 use self::requests::Requests;
 use self::tls::Certificates;
 use crate::callee::{Callee, PortId};
-use crate::codec::Version;
 use crate::codec::gzip::Compressor;
-use crate::flow::detect::{self, Expectation};
+use crate::flow::detect::known;
 use crate::flow::{self, Client, Limit, Permit};
 use crate::http::{self, Public};
 use crate::listen::Listeners;
@@ -232,6 +231,10 @@ impl Edge {
             drop(served);
             return Box::pin(egress::serve(self, stream, &connection)).await;
         }
+        if listener.protocol != Protocol::Tcp {
+            stall::keep_queue_short(&stream);
+        }
+
         let _permit_of_client;
         if self.settings.proxy_protocol && self.is_proxy(connection.client) {
             (stream, _permit_of_client) =
@@ -239,7 +242,7 @@ impl Edge {
         }
         if listener.protocol.is_tls() {
             let named;
-            (stream, named) = Box::pin(detect::server_name(stream)).await?;
+            (stream, named) = Box::pin(known::tls_name(stream)).await?;
             let name = requested_host(named.as_deref().unwrap_or_default()).into_owned();
             listener = served.gateway.listener(port, &name).ok_or_else(no_listener)?;
             connection.server_name = Some(name);
@@ -267,7 +270,7 @@ impl Edge {
         drop(served);
         let (stream, version) = match version {
             Some(version) => (stream, version),
-            None => Box::pin(self.version(stream)).await?,
+            None => Box::pin(known::http_version(stream, http::HEAD_TIMEOUT)).await?,
         };
         match Box::pin(http::serve(Requests::new(self, connection, version), stream)).await {
             End::ResetByLocal(reason) => Err(FlowError::new(ErrorKind::NoRoute, reason)),
@@ -311,20 +314,6 @@ impl Edge {
         let permit =
             (!self.is_proxy(connection.client)).then(|| Permit::new(process, &self.of_clients, source));
         Ok((stream, permit.transpose()?))
-    }
-
-    /// The version that a plain client speaks. Anything but HTTP/2 is answered in HTTP/1.
-    async fn version(&self, stream: Stream) -> Result<(Stream, Version), FlowError> {
-        let expectation = Expectation {
-            expects_http: true,
-            ..Expectation::default()
-        };
-        let process = &self.outbound.upstream.process;
-        match detect::protocol(process, stream, expectation, Some(http::HEAD_TIMEOUT)).await? {
-            (_, detect::Protocol::Silent) => Err(FlowError::abandoned()),
-            (stream, detect::Protocol::Http(version)) => Ok((stream, version)),
-            (stream, _) => Ok((stream, Version::Http1)),
-        }
     }
 
     /// Forwards a flow without HTTP.

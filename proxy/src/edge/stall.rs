@@ -5,11 +5,25 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tombolo_daemon::seam::net::Stream;
 
 use crate::stream::layer;
+
+/// Most bytes that wait in a socket before they are sent. Those on their way do not count, so it limits no rate.
+const UNSENT_MAX: u32 = 128 * 1024;
+
+/// Makes `stream` accept data as soon as a little has been sent. Otherwise Linux waits until a third of a buffer of several megabytes is
+/// free, and a slow client looks like one that does not read.
+pub(super) fn keep_queue_short(stream: &Stream) {
+    if let Stream::Tcp(socket) = stream
+        && let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX)
+    {
+        tracing::debug!(%error, "cannot limit the unsent data of a socket");
+    }
+}
 
 /// The socket `stream`, whose writes fail if it accepts nothing for `limit`. A stream with nothing to send has no limit.
 pub(super) fn limited(stream: Stream, limit: Duration) -> Stream {

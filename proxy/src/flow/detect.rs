@@ -6,6 +6,7 @@
 mod first_bytes;
 mod guess;
 mod hosts;
+pub(crate) mod known;
 
 use std::time::Duration;
 

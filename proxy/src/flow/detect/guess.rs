@@ -7,7 +7,7 @@ use tokio_rustls::rustls::server::Acceptor;
 use crate::mtls::is_own;
 
 /// HTTP/2 begins with these bytes (RFC 9113 §3.4).
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// TLS begins with a record of this type (RFC 8446 §5.1).
 pub(super) const HANDSHAKE: u8 = 22;
