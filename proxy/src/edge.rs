@@ -45,6 +45,7 @@ use self::requests::Requests;
 use self::tls::Certificates;
 use crate::callee::{Callee, PortId};
 use crate::codec::gzip::Compressor;
+use crate::codec::h2::windows::WindowBudget;
 use crate::flow::detect::known;
 use crate::flow::{self, Client, Limit, Permit};
 use crate::http::{self, Public};
@@ -109,6 +110,7 @@ impl Edge {
             public: Public {
                 stall_max: settings.send_timeout(),
                 compressor: settings.gzip.then(Compressor::new),
+                windows: WindowBudget::default(),
             },
             settings,
             limiters: Limiters::default(),

@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod settings;
+pub(crate) mod windows;
 
 use std::io;
 

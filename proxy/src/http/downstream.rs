@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
+use crate::codec::h2::windows::WindowBudget;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::upstream::connection::Http1;
 use crate::upstream::endpoints::Endpoint;
@@ -48,12 +49,13 @@ pub(crate) struct Downstream {
     pinned: Mutex<Vec<PinnedConnection>>,
 }
 
-/// How responses go to a client of the edge.
+/// How a client of the edge is treated.
 #[derive(Debug, Clone)]
 pub(crate) struct Public {
     /// For so long, the client may accept no data.
     pub(crate) stall_max: Duration,
     pub(crate) compressor: Option<Compressor>,
+    pub(crate) windows: WindowBudget,
 }
 
 /// An HTTP/1 connection that no other client may use: one to the application, or one with a login.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
+use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
@@ -20,6 +22,7 @@ use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h1::head::{Malformed, TOO_LARGE};
 use crate::codec::h2::body::Receiver;
+use crate::codec::h2::windows::{Sizes, Windows};
 use crate::codec::h2::{self as convert, of_h2, settings};
 use crate::telemetry::End;
 
@@ -178,6 +181,7 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     };
     let handshake = gathered.drive(settings.handshake::<_, Bytes>(gathered.clone()));
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
+    let mut uploads = Uploads::of(session);
     let accept = async {
         let mut drain = pin!(session.upstream.process.shutdown.drain());
         let mut going_away = pin!(session.downstream.going_away.notified());
@@ -190,8 +194,10 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
                     let (request, respond) = accepted.map_err(of_h2)?;
                     let handler = Arc::clone(&handler);
                     used = session.upstream.process.now();
+                    let has_body = !request.body().is_end_stream();
+                    let upload = uploads.as_mut().filter(|_| has_body).map(|uploads| uploads.begin(&mut connection));
                     // The runtime moves the future of a task several times.
-                    tokio::spawn(boxed(|| stream_of(handler, request, respond)));
+                    tokio::spawn(boxed(|| stream_of(handler, request, respond, upload)));
                     continue;
                 }
                 () = &mut drain, if !drains => {}
@@ -222,11 +228,55 @@ async fn http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     gathered.drive(accept).await
 }
 
+/// The running requests with a body on the connection of a client of the edge.
+#[derive(Debug)]
+struct Uploads {
+    /// Each holds a clone.
+    running: Arc<()>,
+    windows: Windows,
+    announced: Sizes,
+}
+
+impl Uploads {
+    /// None for other clients. Their connections have room for all streams.
+    fn of(session: &Session) -> Option<Self> {
+        let budget = session.downstream.public.as_ref()?.windows.clone();
+
+        Some(Self {
+            running: Arc::default(),
+            windows: Windows::new(budget, source_of(session.client.ip())),
+            announced: Sizes::FIRST,
+        })
+    }
+
+    /// Makes room for a further one, which counts until the result is dropped.
+    fn begin(
+        &mut self,
+        connection: &mut h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+    ) -> Arc<()> {
+        let sizes = self.windows.for_uploads(Arc::strong_count(&self.running));
+        if sizes.of_connection != self.announced.of_connection {
+            connection.set_target_window_size(sizes.of_connection);
+            self.announced.of_connection = sizes.of_connection;
+        }
+
+        // This fails until the client has confirmed the last settings. The next upload tries again.
+        if sizes.of_stream != self.announced.of_stream
+            && connection.set_initial_window_size(sizes.of_stream).is_ok()
+        {
+            self.announced.of_stream = sizes.of_stream;
+        }
+
+        Arc::clone(&self.running)
+    }
+}
+
 /// Serves one HTTP/2 request.
 async fn stream_of(
     handler: Arc<impl Handler>,
     request: http::Request<h2::RecvStream>,
     respond: h2::server::SendResponse<Bytes>,
+    _upload: Option<Arc<()>>,
 ) {
     let stall_max = handler
         .session()

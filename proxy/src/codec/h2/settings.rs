@@ -1,5 +1,6 @@
 //! The limits of HTTP/2 connections.
 
+use super::windows;
 use crate::codec::h1::head::HEAD_MAX;
 
 /// Most requests at once on one connection of a client.
@@ -34,11 +35,10 @@ pub(crate) fn server() -> h2::server::Builder {
 /// For clients of the edge. One connection takes little memory, and browsers open WebSockets in HTTP/1.
 pub(crate) fn public_server() -> h2::server::Builder {
     const STREAMS_MAX: u32 = 128;
-    const WINDOW: u32 = 1 << 20;
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(WINDOW / 4)
-        .initial_connection_window_size(WINDOW)
+        .initial_window_size(windows::WINDOW_OF_STREAM)
+        .initial_connection_window_size(windows::WINDOW_OF_CONNECTION)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_MAX as u32)
         .max_pending_accept_reset_streams(STREAMS_MAX as usize);
