@@ -196,6 +196,8 @@ pub struct Details {
     pub port: u16,
     /// Method, authority and path of a request, as the client sent them.
     pub head: [Bytes; 3],
+    /// Whether a client of the edge has used TLS.
+    pub is_secure: bool,
     /// The endpoint that answered.
     pub endpoint: Option<SocketAddr>,
     /// How often the request was sent.

@@ -64,6 +64,7 @@ pub(crate) fn details(target: &'static str) -> Details {
         client: "10.0.0.1:4000".parse().unwrap(),
         port: 8080,
         head: ["GET".into(), "cart:8080".into(), target.into()],
+        is_secure: false,
         endpoint: Some("10.1.0.7:80".parse().unwrap()),
         tries: 2,
         failed_tries: vec!["10.1.0.6:80: the backend answered 503".to_owned()],

@@ -168,7 +168,7 @@ impl Observer {
             self.taps.offer(&entry);
             if let Some(span) = span {
                 self.spans
-                    .add(span, details.began, labels.is_failure(), entry.into_owned());
+                    .add(span, &details, labels.is_failure(), entry.into_owned());
             }
         }
         if let Some(AccessLog { is_text, .. }) = log.filter(|log| !log.only_errors || labels.is_error()) {

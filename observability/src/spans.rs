@@ -15,6 +15,7 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use crate::Observer;
+use crate::call::Details;
 use crate::entry::Entry;
 use crate::trace::Span;
 
@@ -42,12 +43,13 @@ pub struct Spans {
 struct SpanRecord {
     span: Span,
     began: SystemTime,
+    is_secure: bool,
     is_failure: bool,
     entry: Entry<'static>,
 }
 
 impl Spans {
-    pub(crate) fn add(&self, span: Span, began: SystemTime, is_failure: bool, entry: Entry<'static>) {
+    pub(crate) fn add(&self, span: Span, details: &Details, is_failure: bool, entry: Entry<'static>) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= WAITING_MAX {
             self.dropped.inc();
@@ -55,7 +57,8 @@ impl Spans {
         }
         waiting.push_back(SpanRecord {
             span,
-            began,
+            began: details.began,
+            is_secure: details.is_secure,
             is_failure,
             entry,
         });
@@ -123,6 +126,7 @@ fn encode(
     SpanRecord {
         span,
         began,
+        is_secure,
         is_failure,
         entry,
     }: SpanRecord,
@@ -145,7 +149,7 @@ fn encode(
     .filter(|list| !list.values.is_empty());
     let known = [
         ("http.request.method", text(&entry.method)),
-        ("url.scheme", text("http")),
+        ("url.scheme", text(if is_secure { "https" } else { "http" })),
         ("url.path", text(&entry.path)),
         (
             "server.address",

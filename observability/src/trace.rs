@@ -36,6 +36,14 @@ struct Context {
     is_sampled: Option<bool>,
 }
 
+/// Whether `request` has a header that says something about its trace.
+#[must_use]
+pub fn has_context(request: &dyn Request) -> bool {
+    [TRACEPARENT, B3, B3_TRACE, B3_SAMPLED]
+        .iter()
+        .any(|name| request.header(name).is_some())
+}
+
 /// Begins the span of `request`, if it is sampled. Returns it, and the headers to set.
 pub fn begin(
     request: &dyn Request,

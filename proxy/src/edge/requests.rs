@@ -7,6 +7,7 @@ use super::steps::{Steps, not_found};
 use super::{Connection, Edge};
 use crate::callee::Callee;
 use crate::codec::Version;
+use crate::codec::h1::head::Malformed;
 use crate::codec::message::RequestHead;
 use crate::http::answer;
 use crate::http::{Downstream, Exchange, Handler, NextStep, Session};
@@ -42,6 +43,14 @@ impl Requests {
         }
     }
 
+    fn record(&self) -> Record<'_> {
+        let mut record = self.forwarder.record();
+        record.is_public = true;
+        // Requests that get no backend count for the Gateway.
+        record.labels.service = Some(self.connection.gateway.service.clone());
+        record
+    }
+
     async fn target(&self, head: &mut RequestHead, record: &mut Record<'_>) -> routing::Routing {
         let (connection, session) = (&self.connection, self.session());
         let router = Router::new(session, &self.callee);
@@ -71,13 +80,14 @@ impl Handler for Requests {
     }
 
     async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
-        let mut record = self.forwarder.record();
-        record.is_public = true;
-        // Requests that get no backend count for the Gateway.
-        record.labels.service = Some(self.connection.gateway.service.clone());
+        let mut record = self.record();
         match self.target(&mut exchange.head, &mut record).await {
             Ok(target) => self.forwarder.forward(exchange, &target, &mut record).await,
             Err(answer) => exchange.answer(*answer, &mut record).await,
         }
+    }
+
+    fn note_unreadable(&self, malformed: &Malformed) {
+        self.record().count_unreadable(malformed.status, malformed.reason);
     }
 }

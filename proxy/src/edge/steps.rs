@@ -88,6 +88,7 @@ impl<'s> Steps<'s> {
         record: &mut Record<'_>,
     ) -> Step<Target<'static>> {
         record.client = self.client;
+        record.is_secure = head.is_secure;
 
         if let Err(mut answer) = self.admit(head).await {
             self.rule

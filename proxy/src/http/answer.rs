@@ -82,7 +82,7 @@ fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
             504 => grpc::DEADLINE_EXCEEDED,
             _ => grpc::UNAVAILABLE,
         };
-        return grpc_status(code, reason);
+        return grpc_status(request, code, reason);
     }
     let body = format!("{reason}\n");
     let mut answer = plain(status, body.into());
@@ -91,9 +91,15 @@ fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
 }
 
 /// A call that has failed with a gRPC status: a response without a body, whose headers are also its trailers.
-pub(crate) fn grpc_status(code: u16, reason: &str) -> LocalResponse {
+fn grpc_status(request: &RequestHead, code: u16, reason: &str) -> LocalResponse {
+    // A client of gRPC-Web accepts only its own type.
+    let of_web = request
+        .headers
+        .get("content-type")
+        .filter(|kind| kind.starts_with(b"application/grpc-web"));
+
     let mut headers = Headers::default();
-    headers.set("content-type", "application/grpc");
+    headers.set("content-type", of_web.unwrap_or(b"application/grpc"));
     headers.set("grpc-status", code.to_string());
     headers.set("grpc-message", percent_encoded(reason));
     headers.set(REASON_HEADER, reason);
@@ -146,12 +152,12 @@ pub(crate) fn aborted(abort: Abort, request: &RequestHead) -> LocalResponse {
     const REASON: &str = "a rule injects this error";
     let answer = match abort {
         // A gRPC client derives these statuses from an HTTP status by itself.
-        Abort::Http(429 | 502..=504) if request.is_grpc() => grpc_status(grpc::UNAVAILABLE, REASON),
+        Abort::Http(429 | 502..=504) if request.is_grpc() => grpc_status(request, grpc::UNAVAILABLE, REASON),
         Abort::Http(status) if request.is_grpc() && !matches!(status, 400 | 401 | 403 | 404) => {
-            grpc_status(grpc::UNKNOWN, REASON)
+            grpc_status(request, grpc::UNKNOWN, REASON)
         }
         Abort::Http(status) => error_of(request, status, REASON),
-        Abort::Grpc(code) if request.is_grpc() => grpc_status(code, REASON),
+        Abort::Grpc(code) if request.is_grpc() => grpc_status(request, code, REASON),
         // As in Istio, other clients get no gRPC status.
         Abort::Grpc(_) => error_of(request, 200, REASON),
     };

@@ -48,6 +48,9 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// Serves one request. An error means that the client's connection has failed.
     fn serve(&self, exchange: &mut Exchange<'_>) -> impl Future<Output = io::Result<NextStep>> + Send;
 
+    /// A request was refused because its head cannot be read.
+    fn note_unreadable(&self, _malformed: &Malformed) {}
+
     /// Whether a policy decides about single requests, which a client must not avoid by a CONNECT.
     fn checks_requests(&self) -> bool {
         false
@@ -110,10 +113,12 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
             Ok(Ok(Some(read))) => read,
             Ok(Ok(None)) => return end(reader, writer).await,
             Ok(Err(HeadError::Connection(error))) => return Err(error),
-            Ok(Err(HeadError::Malformed(malformed))) => return refuse(reader, writer, malformed).await,
+            Ok(Err(HeadError::Malformed(malformed))) => {
+                return refuse(handler, reader, writer, malformed).await;
+            }
             Err(_) => {
                 let reason = "the request did not arrive within 60 s";
-                return refuse(reader, writer, Malformed { status: 408, reason }).await;
+                return refuse(handler, reader, writer, Malformed { status: 408, reason }).await;
             }
         };
         connection.keeps_alive &= !shutdown.is_draining();
@@ -151,7 +156,13 @@ fn idle_max(session: &Session) -> Duration {
 }
 
 /// Answers a request that cannot be read, and ends the connection.
-async fn refuse(reader: Reader, mut writer: Writer, malformed: Malformed) -> io::Result<()> {
+async fn refuse(
+    handler: &impl Handler,
+    reader: Reader,
+    mut writer: Writer,
+    malformed: Malformed,
+) -> io::Result<()> {
+    handler.note_unreadable(&malformed);
     tracing::debug!(%malformed, "refused a request");
     writer.refuse(malformed.status, malformed.reason);
     end(reader, writer).await
@@ -286,6 +297,7 @@ async fn stream_of(
         .map(|public| public.stall_max);
     let (head, mut reply) = (convert::request_head(&request), Reply::Http2(respond, stall_max));
     let served = if convert::has_too_many_fields(request.headers()) {
+        handler.note_unreadable(&TOO_LARGE);
         let answer = answer::error(&head, TOO_LARGE.status, TOO_LARGE.reason);
         reply.answer(answer, head.is("HEAD")).await
     } else {

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_observability::call::Protocol;
-use tombolo_observability::trace::NOT_SAMPLED;
+use tombolo_observability::trace::{self, NOT_SAMPLED};
 use tombolo_traffic::server::Server;
 use tombolo_wire::local::Need;
 
@@ -105,7 +105,10 @@ pub(crate) async fn fetch(
     mut head: RequestHead,
     limit: Duration,
 ) -> Result<(ResponseHead, Bytes), String> {
-    head.headers.set(NOT_SAMPLED.0, NOT_SAMPLED.1);
+    if !trace::has_context(&head) {
+        head.headers.set(NOT_SAMPLED.0, NOT_SAMPLED.1);
+    }
+
     let fetching = async {
         let callee = callee(&outbound.upstream.process, server).await?;
         let mut requests = requests(outbound, callee, Version::Http1);

@@ -47,6 +47,8 @@ pub(crate) struct Record<'t> {
     is_counted: bool,
     /// Whether the client is outside the clusterset. Only the record gets the reason for an error then.
     pub(crate) is_public: bool,
+    /// Whether such a client has used TLS.
+    pub(crate) is_secure: bool,
     /// None unless the log, a trace or a tap may show the call.
     sample: Option<Sample>,
     /// The fault of a drill, if one concerned the service when the request began.
@@ -119,6 +121,20 @@ impl<'t> Record<'t> {
         });
     }
 
+    /// Counts the record as that of a request whose head is refused with `status`.
+    pub(crate) fn count_unreadable(&mut self, status: u16, reason: &str) {
+        self.is_counted = true;
+        self.labels.status = status;
+        reason.clone_into(&mut self.reason);
+
+        let policies = self.telemetry.process.policies();
+        self.sample(
+            policies.as_ref().map(|compiled| &compiled.telemetry),
+            None,
+            Default::default,
+        );
+    }
+
     /// A call of `client` to `port`. Copies, and calls to authorizers and collectors, are never counted.
     pub(crate) fn begin(telemetry: &'t Telemetry, labels: Labels, client: SocketAddr, port: u16) -> Self {
         Self {
@@ -135,6 +151,7 @@ impl<'t> Record<'t> {
             reason: String::new(),
             is_counted: false,
             is_public: false,
+            is_secure: false,
             sample: None,
             fault: None,
             faulted: FaultedRequest::default(),
@@ -276,6 +293,7 @@ impl<'t> Record<'t> {
             by_address: self.by_address.take(),
             port: self.port,
             head: sample.head,
+            is_secure: self.is_secure,
             endpoint: self.endpoint,
             tries: self.tries,
             failed_tries: sample.failed_tries,

@@ -29,6 +29,7 @@ fn a_request_takes_the_steps_in_their_order() {
     wait_for(403, site.edge, "/", &[]);
 
     each_token_is_checked(site.edge);
+    refusals_suit_their_client_and_are_logged(&site);
     a_route_that_spells_its_path_is_an_exception(site.edge);
     a_page_of_another_origin_can_read_refusals(site.edge);
     rules_see_the_token_of_a_login(site.edge);
@@ -54,6 +55,24 @@ fn each_token_is_checked(edge: SocketAddr) {
 
     assert_eq!(curl(edge, &path, &[]).status, 200);
     assert_eq!(curl(edge, &path, &["-H", &bearer(&forged())]).status, 401);
+}
+
+fn refusals_suit_their_client_and_are_logged(site: &Site) {
+    let web = curl(
+        site.edge,
+        "/shop.Cart/Get",
+        &["-H", "Content-Type: application/grpc-web-text", "-d", ""],
+    );
+    assert_answer(&web, 200, "content-type: application/grpc-web-text");
+    assert_answer(&web, 200, "grpc-status: 7");
+
+    eventually(LIMIT, "a head that cannot be read is logged", || {
+        assert_eq!(
+            curl(site.edge, "/", &["--interface", "127.11.8.2", "-H", "A b: c"]).status,
+            400
+        );
+        site.clusterset.logs().contains("127.11.8.2:")
+    });
 }
 
 fn a_route_that_spells_its_path_is_an_exception(edge: SocketAddr) {

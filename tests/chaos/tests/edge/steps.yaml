@@ -116,3 +116,9 @@ spec:
   action: CUSTOM
   provider: {name: sso}
   rules: [{to: [{operation: {paths: [/sso]}}]}]
+---
+apiVersion: mesh.tombolo.io/v1alpha1
+kind: TelemetryPolicy
+metadata: {name: log, namespace: tombolo-system}
+spec:
+  accessLog: {calls: All}
