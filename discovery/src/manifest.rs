@@ -86,6 +86,8 @@ pub struct Manifests {
     pub ignored: Vec<(String, u32, String)>,
     /// What is lost with those of `ignored` that belong to another mesh, by their position there.
     pub losses: BTreeMap<usize, Loss>,
+    /// The positions in `ignored` of the documents that an edge would read.
+    pub ignored_of_edge: BTreeSet<usize>,
     /// Files and folders in the manifest directory that are not read, with the reason.
     pub skipped: Vec<ManifestError>,
 }
@@ -179,6 +181,23 @@ impl Manifests {
                 "{objects}: missing in this version of the file; the previous version stays in use while the file has errors or is empty; to withdraw the objects, delete the file"
             ),
         });
+    }
+
+    /// Removes what only the edge reads from the policies of sidecars, and from the ignored documents. [`read`] does so if a Gateway has
+    /// one of Tombolo's classes. Istio's Gateway does not tell who serves it.
+    pub fn leave_to_edge(&mut self) {
+        self.policies
+            .retain(|_, policy| !is_only_for_gateways(policy.object.name.kind, &policy.object.spec));
+
+        let positions = std::mem::take(&mut self.ignored_of_edge);
+        let mut losses = std::mem::take(&mut self.losses);
+        for (at, ignored) in std::mem::take(&mut self.ignored).into_iter().enumerate() {
+            if !positions.contains(&at) {
+                let loss = losses.remove(&at).map(|loss| (self.ignored.len(), loss));
+                self.losses.extend(loss);
+                self.ignored.push(ignored);
+            }
+        }
     }
 
     /// The addresses by which the gateway names its clients.
@@ -324,8 +343,6 @@ fn letters(text: &str) -> String {
 struct Parser {
     out: Manifests,
     documents: usize,
-    /// The positions in `out.ignored` of the documents that only the edge reads.
-    of_edge: BTreeSet<usize>,
     /// Slices that mirror Endpoints.
     mirrored: BTreeMap<ServiceKey, Vec<SliceManifest>>,
     /// Where each object was first described. Used in the error for a duplicate.
@@ -460,7 +477,7 @@ impl Parser {
                     return Err((document.first_line(), reason));
                 }
                 if let Some(read) = EdgeDocument::read(version, kind, || document.parse().ok()) {
-                    self.of_edge.insert(self.out.ignored.len());
+                    self.out.ignored_of_edge.insert(self.out.ignored.len());
                     self.out.edge.entry(read.key()).or_insert(read);
                 }
                 let loss = policy::loss(document, version, kind);
@@ -486,7 +503,7 @@ impl Parser {
             }
         }
         if self.out.edge.values().any(EdgeDocument::is_own_gateway) {
-            leave_to_edge(&mut self.out, &self.of_edge);
+            self.out.leave_to_edge();
         }
         self.out
     }
@@ -516,21 +533,6 @@ impl Parser {
                     format!("{object} is already defined at {other}:{at}; remove one of the two"),
                 ))
             }
-        }
-    }
-}
-
-/// Removes what only the edge reads from the policies of sidecars, and from the ignored documents, where it is at `positions`.
-fn leave_to_edge(manifests: &mut Manifests, positions: &BTreeSet<usize>) {
-    manifests
-        .policies
-        .retain(|_, policy| !is_only_for_gateways(policy.object.name.kind, &policy.object.spec));
-    let mut losses = std::mem::take(&mut manifests.losses);
-    for (at, ignored) in std::mem::take(&mut manifests.ignored).into_iter().enumerate() {
-        if !positions.contains(&at) {
-            let loss = losses.remove(&at).map(|loss| (manifests.ignored.len(), loss));
-            manifests.losses.extend(loss);
-            manifests.ignored.push(ignored);
         }
     }
 }

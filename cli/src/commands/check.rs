@@ -62,7 +62,12 @@ pub(crate) async fn run(target: &Target, config: Option<PathBuf>) -> Result<Exit
     for site in &sites {
         addresses(site, &mut findings);
         if let Some(directory) = site.agent.directory() {
-            manifests::check(&site.site.cluster, &directory.manifests, &mut findings);
+            manifests::check(
+                &site.site.cluster,
+                &directory.manifests,
+                site.edge.is_some(),
+                &mut findings,
+            );
         }
         identity::check(site, &mut findings);
         reach::roles(site, &mut findings).await;

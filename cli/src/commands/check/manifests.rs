@@ -15,10 +15,15 @@ use tombolo_traffic::edge::{Document, gateways, strays};
 
 use super::{Findings, policies};
 
-pub(super) fn check(cluster: &ClusterId, folder: &Path, findings: &mut Findings) {
+pub(super) fn check(cluster: &ClusterId, folder: &Path, has_edge: bool, findings: &mut Findings) {
     findings.record_check(format!("manifests of {cluster}"));
     match read_once(folder) {
-        Ok(manifests) => check_documents(folder, &manifests, findings),
+        Ok(mut manifests) => {
+            if has_edge {
+                manifests.leave_to_edge();
+            }
+            check_documents(folder, &manifests, findings);
+        }
         Err(error) => findings.problem(
             folder.display().to_string(),
             format!("cannot be read ({error})"),
@@ -108,12 +113,14 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
     }
 }
 
-/// Mistakes in the Gateways of Tombolo's class and in their routes. The edge checks backends when it runs.
+/// Mistakes in the Gateways that the edge serves and in their routes. The edge checks backends when it runs.
 fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
     let documents: Vec<Document> = manifests.edge.values().cloned().collect();
-    if !documents.iter().any(Document::is_own_gateway) {
+    let is_served = manifests.ignored_of_edge.is_empty() && documents.iter().any(|one| one.kind == "Gateway");
+    if !is_served {
         return;
     }
+
     for stray in strays(&documents) {
         findings.warning(
             described(folder),
@@ -191,6 +198,7 @@ mod tests {
         check(
             &ClusterId::parse("west").expect("an id"),
             folder.path(),
+            false,
             &mut findings,
         );
         let lines: Vec<String> = findings.found.iter().map(|finding| finding.line()).collect();
@@ -234,6 +242,7 @@ mod tests {
             check(
                 &ClusterId::parse("west").expect("an id"),
                 folder.path(),
+                false,
                 &mut findings,
             );
             let lines: Vec<String> = findings.found.iter().map(|finding| finding.line()).collect();
@@ -250,6 +259,7 @@ mod tests {
         check(
             &ClusterId::parse("west").expect("an id"),
             Path::new("/nowhere/manifests"),
+            false,
             &mut findings,
         );
         assert!(

@@ -46,6 +46,9 @@ pub(super) fn check_ignored(manifests: &Manifests, location: Location<'_>, findi
         let Some(loss) = loss else {
             let advice = match what.as_str() {
                 "v1 Pod" => "only a running pod with its own `status.podIP` names a caller",
+                "v1 ServiceProfile" => {
+                    "its apiVersion is wrong; write linkerd.io/v1alpha2, and `tombolo convert` translates it"
+                }
                 _ => "",
             };
             findings.warning(about, message, advice);
@@ -183,6 +186,32 @@ mod tests {
     }
 
     #[test]
+    fn the_gateway_of_istio_is_checked_where_an_edge_serves_it() {
+        let server = "{port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: SIMPLE, credentialName: absent}}";
+        let gateway = document(
+            "networking.istio.io/v1",
+            "Gateway",
+            &format!("{{servers: [{server}]}}"),
+        );
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("a.yaml"), gateway).unwrap();
+
+        for (has_edge, expected) in [
+            (true, "the Secret istio-system/absent does not exist"),
+            (false, "is not used by Tombolo"),
+        ] {
+            let mut findings = Findings::default();
+            super::super::manifests::check(&"east".parse().unwrap(), folder.path(), has_edge, &mut findings);
+
+            let messages: Vec<_> = findings.found.iter().map(|one| one.message.as_str()).collect();
+            assert!(
+                matches!(messages[..], [only] if only.contains(expected)),
+                "{messages:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_lost_restriction_is_a_problem_and_advice_fits() {
         let istio = |kind: &str, spec: &str| document("networking.istio.io/v1", kind, spec);
         let route = |parent: &str| {
@@ -227,6 +256,11 @@ mod tests {
                 document("linkerd.io/v1alpha2", "ServiceProfile", "{}"),
                 false,
                 "`tombolo convert` translates it",
+            ),
+            (
+                document("v1", "ServiceProfile", "{}"),
+                false,
+                "write linkerd.io/v1alpha2, and `tombolo convert` translates it",
             ),
             (document("v1", "ConfigMap", "{}"), false, "is not used by Tombolo"),
             (
