@@ -249,7 +249,8 @@ impl Gateway {
         matching.min_by_key(|one| Reverse(one.hostname.exactness()))
     }
 
-    /// Finds the routes for a request to `port`. `server_name` is the name in the TLS handshake, and None without TLS.
+    /// Finds the routes for a request to `port`. `server_name` is the name in the TLS handshake, and None without TLS. A client
+    /// that has named no server has the certificate of the listener without a host name, and may call the other hosts too.
     pub fn routing(&self, port: u16, server_name: Option<&str>, request: &impl Request) -> Routing<'_> {
         /// Where a certificate authority checks a domain, without TLS (RFC 8555 §8.3).
         const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -258,9 +259,9 @@ impl Gateway {
             return Routing::NotFound;
         };
         if let Some(name) = server_name
-            && self
-                .listener(port, name)
-                .is_none_or(|own| own.hostname != best.hostname)
+            && self.listener(port, name).is_none_or(|own| {
+                own.hostname != best.hostname && !(name.is_empty() && own.can_stand_for(best))
+            })
         {
             return Routing::Misdirected;
         }
@@ -369,6 +370,13 @@ impl Listener {
             requests: OrdMap::new(),
             flows: OrdMap::new(),
         }
+    }
+
+    /// Whether a connection to this listener has passed all that one to `other` must pass.
+    fn can_stand_for(&self, other: &Self) -> bool {
+        self.protocol == other.protocol
+            && self.tls.clients == other.tls.clients
+            && self.tls.offer == other.tls.offer
     }
 
     /// Draws the backend of a flow without HTTP. `server_name` is empty without TLS.

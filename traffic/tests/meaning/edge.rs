@@ -254,3 +254,52 @@ fn istio_redirects_to_https_except_for_a_challenge() {
         assert_eq!(served(&all[0], None, host, path), expected, "{host}{path}");
     }
 }
+
+#[test]
+fn a_client_without_a_server_name_reaches_the_hosts_that_need_no_other_handshake() {
+    let made = rcgen::generate_simple_self_signed(["any".to_owned()]).expect("a certificate");
+    let data = serde_json::json!({ "tls.crt": made.cert.pem(), "tls.key": made.signing_key.serialize_pem(), "ca.crt": made.cert.pem() });
+    let secret =
+        serde_json::json!({ "metadata": { "namespace": "istio-system", "name": "tls" }, "stringData": data });
+    let servers = [
+        ("*", "mode: SIMPLE, credentialName: tls"),
+        ("open.test", "mode: SIMPLE, credentialName: tls"),
+        ("mutual.test", "mode: MUTUAL, credentialName: tls"),
+        (
+            "modern.test",
+            "mode: SIMPLE, credentialName: tls, minProtocolVersion: TLSV1_3",
+        ),
+        ("through.test", "mode: PASSTHROUGH"),
+    ]
+    .map(|(host, tls)| {
+        format!("{{port: {{number: 80, protocol: HTTPS}}, hosts: ['{host}'], tls: {{{tls}}}}}")
+    });
+    let documents = [
+        Document::read("v1", "Secret", || Some(secret)).expect("a known kind"),
+        object(
+            "istio Gateway",
+            "shop/door",
+            &format!("{{servers: [{}]}}", servers.join(", ")),
+        ),
+        object(
+            "istio VirtualService",
+            "shop/all",
+            "{hosts: ['*'], gateways: [door], http: [{route: [{destination: {host: web}}]}]}",
+        ),
+    ];
+
+    let gateway = gateways(&documents).remove(0);
+    for (server_name, host, expected) in [
+        ("", "open.test", "web"),
+        ("", "mutual.test", "421"),
+        ("", "modern.test", "421"),
+        ("", "through.test", "421"),
+        ("other.test", "open.test", "421"),
+    ] {
+        assert_eq!(
+            served(&gateway, Some(server_name), host, "/"),
+            expected,
+            "{server_name} {host}"
+        );
+    }
+}
