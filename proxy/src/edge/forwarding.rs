@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use ipnet::IpNet;
+use rand::Rng;
 use tombolo_traffic::Request;
 use tombolo_traffic::edge::{client_address, is_trusted};
 use tombolo_traffic::path::normalized;
@@ -16,6 +17,7 @@ const PROTO: &str = "x-forwarded-proto";
 const HOST: &str = "x-forwarded-host";
 const PORT: &str = "x-forwarded-port";
 const PREFIX: &str = "x-forwarded-prefix";
+const REQUEST_ID: &str = "x-request-id";
 
 /// What a request says about its way to the edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,24 @@ pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxi
     Forwarded { client, port: called }
 }
 
+/// Gives a request without an id a random UUID (RFC 9562 §5.4), by which the logs of its backends can be joined.
+pub(super) fn identify(head: &mut RequestHead, rng: &mut impl Rng) {
+    const VERSION_AND_VARIANT: u128 = 0x4000_8000 << 48;
+    const THEIR_BITS: u128 = 0xf000_c000 << 48;
+    if head.headers.get(REQUEST_ID).is_some() {
+        return;
+    }
+
+    let mut id = format!(
+        "{:032x}",
+        rng.random::<u128>() & !THEIR_BITS | VERSION_AND_VARIANT
+    );
+    for at in [20, 16, 12, 8] {
+        id.insert(at, '-');
+    }
+    head.headers.set_owned(REQUEST_ID, id.into());
+}
+
 /// Of a list, the first entry is that of the proxy which the client has called.
 fn first_entry(list: &[u8]) -> &[u8] {
     list.split(|byte| *byte == b',')
@@ -115,6 +135,8 @@ fn is_claim(name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
 
     use super::*;
     use crate::codec::h1::head::{Search, take_request};
@@ -122,12 +144,31 @@ mod tests {
     const PROXY: [u8; 4] = [10, 0, 0, 1];
     const STRANGER: [u8; 4] = [192, 0, 2, 1];
 
-    /// The port for redirects, and the scheme, port and prefix that the backend gets.
-    fn prepared(peer: [u8; 4], lines: &str) -> (Option<u16>, String) {
+    fn request(lines: &str) -> RequestHead {
         let text = format!("GET / HTTP/1.1\r\n{}\r\n\r\n", lines.replace("; ", "\r\n"));
         let taken = take_request(&mut BytesMut::from(text.as_bytes()), &mut Search::default());
-        let (mut head, _) = taken.unwrap().unwrap();
+        taken.unwrap().unwrap().0
+    }
 
+    #[test]
+    fn a_request_keeps_its_id_or_gets_a_uuid() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut id_of = |lines| {
+            let mut head = request(lines);
+            identify(&mut head, &mut rng);
+            String::from_utf8(head.headers.merged(REQUEST_ID).unwrap().into()).unwrap()
+        };
+        assert_eq!(id_of("Host: a; X-Request-Id: own"), "own");
+
+        let id = id_of("Host: a");
+        assert_eq!(id.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
+        assert!(&id[14..15] == "4" && "89ab".contains(&id[19..20]), "{id}");
+        assert_ne!(id_of("Host: a"), id);
+    }
+
+    /// The port for redirects, and the scheme, port and prefix that the backend gets.
+    fn prepared(peer: [u8; 4], lines: &str) -> (Option<u16>, String) {
+        let mut head = request(lines);
         let forwarded = prepare(&mut head, peer.into(), false, &[IpAddr::from(PROXY).into()]);
         let values =
             [PROTO, PORT, PREFIX].map(|name| String::from_utf8_lossy(head.headers.get(name).unwrap_or(b"-")));

@@ -67,6 +67,7 @@ impl<'s> Steps<'s> {
             &edge.settings.trusted_proxies,
         );
         let client = SocketAddr::new(forwarded.client, connection.client.port());
+        forwarding::identify(head, &mut session.upstream.process.rng());
 
         Self {
             served,
