@@ -111,9 +111,12 @@ pub(crate) async fn gateway(config: &Path) -> Result<()> {
         own_ports: agent.directory().is_none(),
         layout: file_layout(),
     };
-    run("gateway", &cluster, |seams, shutdown| {
-        tombolo_gateway::run(config, seams, shutdown)
-    })
+    run_with_grace(
+        "gateway",
+        &cluster,
+        config.section.drain_time(),
+        |seams, shutdown| tombolo_gateway::run(config, seams, shutdown),
+    )
     .await
 }
 
@@ -338,11 +341,29 @@ where
     E: Into<anyhow::Error>,
     Running: Future<Output = Result<(), E>>,
 {
+    run_with_grace(role, cluster, DRAIN_GRACE, start).await
+}
+
+/// Like [`run`], for a role that may drain for `grace`.
+async fn run_with_grace<E, Running>(
+    role: &str,
+    cluster: &str,
+    grace: Duration,
+    start: impl FnOnce(Seams, Shutdown) -> Running,
+) -> Result<()>
+where
+    E: Into<anyhow::Error>,
+    Running: Future<Output = Result<(), E>>,
+{
     let signals = Signals::install().context("cannot catch signals")?;
     let under_up = exit_with_parent()?;
     telemetry::init(&Identity::new(role, cluster))?;
     let seams = Seams::host();
-    let shutdown = Shutdown::new(if under_up { LOCAL_DRAIN_GRACE } else { DRAIN_GRACE });
+    let shutdown = Shutdown::new(if under_up {
+        LOCAL_DRAIN_GRACE
+    } else {
+        grace.max(DRAIN_GRACE)
+    });
     let signal_task = tokio::spawn(signals.run(shutdown.clone(), seams.clock.clone()));
     let result = start(seams, shutdown).await.map_err(Into::into);
     signal_task.abort();

@@ -3,7 +3,7 @@
 //! Until an attempt is connected, no backend has received data from the client, so the flow can try another one. After that,
 //! it never moves. Gateway and sidecar make different attempts, but follow the same schedule.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// The next attempt starts if the last one has not answered for this time. Connecting within a region takes less, and clients
@@ -20,6 +20,9 @@ pub const PENDING_MAX: usize = 6;
 
 /// Time limit for connecting a flow. Longer than the detection of any failure, and shorter than the timeouts of most clients.
 pub const OPEN_LIMIT: Duration = Duration::from_secs(10);
+
+/// The limit while an attempt waits for another cluster, whose path may be silent for a while. TCP waits about as long.
+pub const REMOTE_OPEN_LIMIT: Duration = Duration::from_secs(120);
 
 /// The delay before the next attempt starts, while this one is pending.
 #[must_use]
@@ -48,7 +51,9 @@ pub struct Dispatch {
     next: usize,
     /// For each pending attempt, when the next one may start.
     pending: BTreeMap<usize, Instant>,
-    deadline: Instant,
+    /// The pending attempts in other clusters.
+    remote: BTreeSet<usize>,
+    began: Instant,
     is_final: bool,
 }
 
@@ -60,7 +65,8 @@ impl Dispatch {
             tries,
             next: 0,
             pending: BTreeMap::new(),
-            deadline: now + OPEN_LIMIT,
+            remote: BTreeSet::new(),
+            began: now,
             is_final: false,
         }
     }
@@ -68,7 +74,13 @@ impl Dispatch {
     /// The next step.
     pub fn poll(&mut self, now: Instant) -> Step {
         let left = self.next < self.tries && !self.is_final;
-        if now >= self.deadline || (self.pending.is_empty() && !left) {
+        let deadline = self.began
+            + if self.remote.is_empty() {
+                OPEN_LIMIT
+            } else {
+                REMOTE_OPEN_LIMIT
+            };
+        if now >= deadline || (self.pending.is_empty() && !left) {
             return Step::GiveUp;
         }
         let may_add = left && self.pending.len() < PENDING_MAX;
@@ -77,14 +89,19 @@ impl Dispatch {
         match due {
             None => self.start(),
             Some(due) if may_add && due <= now => self.start(),
-            Some(due) if may_add => Step::Wait(due.min(self.deadline)),
-            Some(_) => Step::Wait(self.deadline),
+            Some(due) if may_add => Step::Wait(due.min(deadline)),
+            Some(_) => Step::Wait(deadline),
         }
     }
 
     /// Attempt `number` started at `now`. `rtt` is the round-trip time of its path.
     pub fn on_begun(&mut self, number: usize, rtt: Option<Duration>, now: Instant) {
         self.pending.insert(number, now + hedge_after(rtt));
+    }
+
+    /// The pending attempt `number` leads to another cluster. Its gateway limits the time itself, once it is reached.
+    pub fn on_remote(&mut self, number: usize) {
+        self.remote.insert(number);
     }
 
     /// The link of attempt `number` is no longer up. The next attempt starts immediately.
@@ -97,6 +114,7 @@ impl Dispatch {
     /// Attempt `number` failed. If `may_move` is false, no other attempt starts.
     pub fn on_failed(&mut self, number: usize, may_move: bool) {
         self.pending.remove(&number);
+        self.remote.remove(&number);
         self.is_final |= !may_move;
     }
 
@@ -113,6 +131,21 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn a_flow_waits_for_a_silent_path_as_tcp_would() {
+        let start = Instant::now();
+        let mut dispatch = Dispatch::new(1, start);
+        assert_eq!(dispatch.poll(start), Step::Try(0));
+        dispatch.on_begun(0, None, start);
+        dispatch.on_remote(0);
+
+        assert_eq!(
+            dispatch.poll(start + OPEN_LIMIT),
+            Step::Wait(start + REMOTE_OPEN_LIMIT)
+        );
+        assert_eq!(dispatch.poll(start + REMOTE_OPEN_LIMIT), Step::GiveUp);
+    }
 
     #[test]
     fn silence_gets_company_and_failure_a_successor() {

@@ -6,12 +6,15 @@
 //!      │                        │ answer overdue (suspect_after)  │ REJOIN_ANSWERS answers in a row,
 //!      │ overdue                ▼                                 │ and the penalty is below reuse
 //!      ├───────────────────▶ Suspect ────────────────────────────┤
-//!      │                        │ overdue (down_after)    ▲       │
+//!      │                        │ silent (down_after)     ▲       │
 //!      │ closed, refused        ▼ or closed, refused      │ REJOIN_ANSWERS in a row, damped
 //!      └───────────────────▶  Down ──────────────────────┴───────┘
 //! ```
 //!
-//! While a path is Suspect, new flows go elsewhere. When it is Down, existing flows are reset, too. Flapping is damped as in RFC
+//! While a path is Suspect or Down, new flows go elsewhere. The state decides nothing about open flows. Both times grow with the
+//! round trip and its variation.
+//!
+//! Flapping is damped as in RFC
 //! 2439: each time the path leaves Up, a penalty is added, which halves with time. If the penalty exceeds a threshold, the path
 //! cannot return to Up until the penalty has decayed below a second threshold. This takes at most [`SUPPRESSED_MAX`] after the
 //! last flap. A damped path that answers is Suspect and not Down, so that it can be used as last resort.
@@ -30,7 +33,10 @@ pub const SUPPRESSED_MAX: Duration = Duration::from_secs(30);
 /// Length of a window for the minimum round trip time. It must be long enough to contain a moment without queueing.
 const RTT_WINDOW: Duration = Duration::from_secs(10);
 
-/// Maximum number of unanswered pings to store. Both profiles reach Down after ten.
+/// The variation of the round trip delays a suspicion by at most this. A path that has become much slower loses its new flows.
+const VARIATION_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum number of unanswered pings to store.
 const OUTSTANDING_MAX: usize = 64;
 
 /// Penalty of one flap, in the unit of RFC 2439 §4.8.1.
@@ -51,22 +57,21 @@ const HALF_LIFE: Duration = Duration::from_secs(8);
 pub struct LinkProfile {
     /// Interval between pings.
     pub ping_interval: Duration,
-    /// Time without an answer after which the path is Suspect.
+    /// Shortest time without an answer after which the path is Suspect.
     pub suspect_after: Duration,
-    /// Time without an answer after which the path is Down.
+    /// Shortest silence after which the path is Down.
     pub down_after: Duration,
 }
 
 impl LinkProfile {
-    /// For paths with an RTT up to 100 ms. New flows fail over 300 to 400 ms after a failure, and existing flows are reset within
-    /// 1.1 s.
+    /// For any path. With an RTT up to 100 ms, new flows fail over 300 to 400 ms after a failure.
     pub const LAN: Self = Self {
         ping_interval: Duration::from_millis(100),
         suspect_after: Duration::from_millis(300),
         down_after: Duration::from_secs(1),
     };
 
-    /// For paths with an RTT up to 500 ms or with packet loss. New flows fail over within 2 s.
+    /// Sends a fifth of the pings. New flows fail over within 2 s.
     pub const WAN: Self = Self {
         ping_interval: Duration::from_millis(500),
         suspect_after: Duration::from_millis(1500),
@@ -76,9 +81,8 @@ impl LinkProfile {
 
 /// Tracks one path.
 ///
-/// Call an `on_*` method for each event, and `poll` after each event and when [`Self::deadline`] is reached. Pass all answers
-/// that are already in the socket before calling `poll`: otherwise, after a pause of this process, `poll` takes the pause for
-/// silence of the peer.
+/// Call an `on_*` method for each event, and `poll` after each event and when [`Self::deadline`] is reached. Before
+/// `poll`, call [`Self::skip_pause`].
 #[derive(Debug, Clone)]
 pub struct LinkTracker {
     profile: LinkProfile,
@@ -86,6 +90,8 @@ pub struct LinkTracker {
     /// Send times of the unanswered pings, oldest first.
     outstanding: VecDeque<Instant>,
     last_sent: Option<Instant>,
+    /// When anything last arrived.
+    last_heard: Option<Instant>,
     /// Whether the tunnel was closed since the last `poll`.
     closed: bool,
     /// Number of consecutive answers in time.
@@ -103,19 +109,11 @@ impl LinkTracker {
             state: LinkState::Unknown,
             outstanding: VecDeque::new(),
             last_sent: None,
+            last_heard: None,
             closed: false,
             answers_in_a_row: 0,
             rtt: Rtt::default(),
             damping: Damping::default(),
-        }
-    }
-
-    /// The tracker for a new tunnel on the same path. Only the penalty for flaps is kept.
-    #[must_use]
-    pub fn for_new_tunnel(&self) -> Self {
-        Self {
-            damping: self.damping,
-            ..Self::new(self.profile)
         }
     }
 
@@ -141,6 +139,45 @@ impl LinkTracker {
         self.damping.suppressed
     }
 
+    /// The time without an answer after which the path is Suspect. HTTP/2 has one ping at a time, so an answer can take two
+    /// round trips.
+    #[must_use]
+    pub fn suspect_after(&self) -> Duration {
+        let rtt = self.rtt.current().unwrap_or_default();
+        let measured = self.profile.ping_interval + 2 * rtt + (4 * self.rtt.variation).min(VARIATION_MAX);
+        self.profile.suspect_after.max(measured)
+    }
+
+    /// The silence after which the path is Down.
+    #[must_use]
+    pub fn down_after(&self) -> Duration {
+        self.suspect_after() - self.profile.suspect_after + self.profile.down_after
+    }
+
+    /// Whether anything has arrived lately.
+    #[must_use]
+    pub fn is_heard(&self, now: Instant) -> bool {
+        self.last_heard.is_some_and(|at| now < at + self.suspect_after())
+    }
+
+    /// Something has arrived. The path may be slow, but it is not Down.
+    pub fn on_heard(&mut self, now: Instant) {
+        self.last_heard = Some(now);
+    }
+
+    /// Discounts the time by which the next ping is late: this process did not run then, and could receive no answer.
+    pub fn skip_pause(&mut self, now: Instant) {
+        let late = now.saturating_duration_since(self.ping_due(now));
+        if late > self.profile.ping_interval {
+            let times = self
+                .outstanding
+                .iter_mut()
+                .chain(&mut self.last_sent)
+                .chain(&mut self.last_heard);
+            times.for_each(|time| *time = now.min(*time + late));
+        }
+    }
+
     /// A ping was sent at `now`.
     pub fn on_ping_sent(&mut self, now: Instant) {
         self.last_sent = Some(now);
@@ -158,13 +195,9 @@ impl LinkTracker {
         while self.outstanding.front().is_some_and(|oldest| *oldest <= sent) {
             self.outstanding.pop_front();
         }
+        self.on_heard(now);
         self.rtt.measure(rtt, now);
         self.answers_in_a_row = self.answers_in_a_row.saturating_add(1);
-    }
-
-    /// Another tunnel replaced the previous one. Unanswered pings of the previous tunnel no longer count.
-    pub fn on_tunnel_replaced(&mut self) {
-        self.outstanding.clear();
     }
 
     /// The tunnel was closed by the peer or lost, or a connection attempt was refused. Do not call this for a tunnel that was
@@ -201,8 +234,8 @@ impl LinkTracker {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let overdue = self.outstanding.front().and_then(|oldest| match self.state {
-            LinkState::Unknown | LinkState::Up => Some(*oldest + self.profile.suspect_after),
-            LinkState::Suspect => Some(*oldest + self.profile.down_after),
+            LinkState::Unknown | LinkState::Up => Some(*oldest + self.suspect_after()),
+            LinkState::Suspect => Some(self.silent_since(*oldest) + self.down_after()),
             LinkState::Down => None,
         });
         let is_answering = self.answers_in_a_row >= REJOIN_ANSWERS && self.state != LinkState::Up;
@@ -210,17 +243,19 @@ impl LinkTracker {
         overdue.into_iter().chain(released).min()
     }
 
+    /// Since when nothing has arrived, if the `oldest` ping has no answer.
+    fn silent_since(&self, oldest: Instant) -> Instant {
+        self.last_heard.map_or(oldest, |heard| heard.max(oldest))
+    }
+
     fn next(&mut self, now: Instant) -> LinkState {
-        let silent = self
-            .outstanding
-            .front()
-            .map_or(Duration::ZERO, |sent| now.saturating_duration_since(*sent));
+        let oldest = self.outstanding.front().copied().unwrap_or(now);
         let closed = std::mem::take(&mut self.closed);
-        if closed || silent >= self.profile.down_after {
+        if closed || now >= self.silent_since(oldest) + self.down_after() {
             self.answers_in_a_row = 0;
             return LinkState::Down;
         }
-        if silent >= self.profile.suspect_after {
+        if now >= oldest + self.suspect_after() {
             self.answers_in_a_row = 0;
             // A path that is Down stays Down without answers.
             return if self.state == LinkState::Down {
@@ -250,6 +285,9 @@ struct Rtt {
     window_started: Option<Instant>,
     minimum: Option<Duration>,
     previous_minimum: Option<Duration>,
+    last: Option<Duration>,
+    /// The smoothed difference between consecutive round trips.
+    variation: Duration,
 }
 
 impl Rtt {
@@ -262,6 +300,9 @@ impl Rtt {
             self.previous_minimum = self.minimum.take();
         }
         self.minimum = Some(self.minimum.map_or(rtt, |minimum| minimum.min(rtt)));
+
+        let difference = self.last.replace(rtt).unwrap_or(rtt).abs_diff(rtt);
+        self.variation = (7 * self.variation + difference) / 8;
     }
 
     fn current(&self) -> Option<Duration> {
@@ -271,20 +312,28 @@ impl Rtt {
 
 /// The penalty for flaps.
 #[derive(Debug, Clone, Copy, Default)]
-struct Damping {
+pub struct Damping {
     penalty: f64,
     as_of: Option<Instant>,
     suppressed: bool,
 }
 
 impl Damping {
-    fn flap(&mut self, now: Instant) {
+    /// Whether the last call of [`Self::suppresses`] or [`Self::flap`] has left the path suppressed.
+    #[must_use]
+    pub fn is_suppressed(&self) -> bool {
+        self.suppressed
+    }
+
+    /// The path has left Up.
+    pub fn flap(&mut self, now: Instant) {
         self.decay(now);
         self.penalty = (self.penalty + FLAP_PENALTY).min(penalty_max());
         self.suppressed |= self.penalty >= SUPPRESS_AT;
     }
 
-    fn suppresses(&mut self, now: Instant) -> bool {
+    /// Whether the path must not return to Up yet.
+    pub fn suppresses(&mut self, now: Instant) -> bool {
         self.decay(now);
         if self.penalty < REUSE_BELOW {
             self.suppressed = false;

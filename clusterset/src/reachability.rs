@@ -39,7 +39,7 @@ pub enum LinkState {
     Up,
     /// Answers are overdue. New flows go elsewhere.
     Suspect,
-    /// The link is lost. Existing flows are reset.
+    /// Nothing arrives. New flows go elsewhere.
     Down,
     /// No gateway has tried the path yet, or none reports its state.
     #[default]

@@ -14,10 +14,13 @@
 )]
 
 pub mod admission;
+mod config;
 #[cfg(test)]
 mod fixtures;
 pub mod links;
 pub mod listeners;
+pub mod pool;
 mod shell;
 
-pub use shell::{Config, Error, LinkProfileName, Section, Transport, run};
+pub use config::{LinkProfileName, Section, Transport};
+pub use shell::{Config, Error, run};

@@ -1,16 +1,16 @@
-//! The paths to other clusters: when to dial them, which tunnel to keep if both sides dialled, and the state of each
-//! link.
+//! The links to other clusters: which tunnels to dial and to retire, and the state of each link.
 //!
-//! - A gateway dials every gateway address of every other cluster. Within a shared network it dials the addresses of
-//!   that network. A cluster without an address (behind NAT) dials out, and its peers use that tunnel in the other
-//!   direction.
-//! - If both sides dial, the tunnel of the lower `ClusterId` stays. The higher one delays its first dial, so that this
-//!   is rare.
-//! - New flows avoid a Suspect link. A Down link closes its tunnel, which resets its flows, and is dialled again.
+//! - A gateway dials for its own flows. It keeps a tunnel to every gateway address of every other cluster; within a shared
+//!   network, to the addresses of that network.
+//! - A link in use gets more tunnels ([`crate::pool`]), and seeks one to each replica behind its addresses.
+//! - A gateway that cannot dial a cluster uses the tunnels of that cluster, and asks it for more.
+//! - New flows avoid a link that is Suspect or Down. Its tunnels stay open, and further dials look for a way around them.
 //!
-//! The tunnel sends the pings and reports the answers to [`Links::on_pong`]. This module detects missing answers.
+//! Each tunnel sends its pings, and decides itself when silence ends its flows ([`tombolo_tunnel::liveness`]).
 
-mod path;
+mod address;
+mod demand;
+mod member;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -21,13 +21,11 @@ use tombolo_clusterset::link::LinkProfile;
 use tombolo_clusterset::{ClusterId, Lease, Link, Snapshot};
 use tombolo_wire::convert::LinkReport;
 
-use peer::Peer;
+use self::peer::Peer;
+use crate::pool::PoolLimit;
 
 /// Number of a tunnel, unique in this process.
 pub type TunnelId = u64;
-
-/// How long the higher `ClusterId` delays its first dial.
-pub const FIRST_DIAL_DELAY: Duration = Duration::from_millis(300);
 
 /// First delay before a lost or refused path is dialled again.
 pub const REDIAL_BASE: Duration = Duration::from_millis(100);
@@ -49,6 +47,21 @@ pub struct TunnelInfo {
     pub transport: &'static str,
     /// Address of the peer.
     pub remote: SocketAddr,
+    /// The peer's process. None for an earlier release.
+    pub replica: Option<u64>,
+}
+
+/// The tunnels that new flows to one cluster can take.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offer {
+    /// Best first. Equally good ones are ordered by age.
+    pub tunnels: Vec<TunnelId>,
+    /// So many of the first are equally good.
+    pub preferred: usize,
+    /// What limits their number.
+    pub limit: PoolLimit,
+    /// Whether more of them come on demand.
+    pub can_grow: bool,
 }
 
 /// What the caller has to do.
@@ -68,43 +81,61 @@ pub enum Action {
         /// Reason for the peer's log.
         reason: &'static str,
     },
+    /// Ask the peer, which has dialled the tunnel, to keep so many open.
+    Demand {
+        /// The tunnel.
+        tunnel: TunnelId,
+        /// The number of tunnels.
+        tunnels: usize,
+    },
     /// Close the tunnel and reset its flows.
     Close {
         /// The tunnel.
         tunnel: TunnelId,
-        /// Reason for both logs.
+        /// Reason for the logs of both sides.
         reason: &'static str,
     },
 }
 
-/// All paths to all other clusters.
+/// The links to all other clusters.
 ///
 /// Call `set_members` with each snapshot and `on_*` for each event. Call `poll` after each of them and at
 /// [`Self::deadline`].
 #[derive(Debug)]
 pub struct Links {
+    here: ClusterId,
     settings: LinkSettings,
     peers: BTreeMap<ClusterId, Peer>,
 }
 
 /// Settings for all peers.
-#[derive(Debug, Clone)]
-struct LinkSettings {
-    here: ClusterId,
-    outbound_only: bool,
-    profile: LinkProfile,
+#[derive(Debug, Clone, Copy)]
+pub struct LinkSettings {
+    /// Other clusters cannot dial this one.
+    pub outbound_only: bool,
+    /// The timing of pings.
+    pub profile: LinkProfile,
+    /// The most tunnels that this gateway keeps for new flows to one cluster. Each address gets one in any case.
+    pub tunnels_max: usize,
+}
+
+impl Default for LinkSettings {
+    fn default() -> Self {
+        Self {
+            outbound_only: false,
+            profile: LinkProfile::LAN,
+            tunnels_max: crate::pool::TUNNELS_DEFAULT,
+        }
+    }
 }
 
 impl Links {
-    /// No peers yet. `outbound_only`: other clusters cannot dial this one.
+    /// No peers yet.
     #[must_use]
-    pub fn new(here: ClusterId, outbound_only: bool, profile: LinkProfile) -> Self {
+    pub fn new(here: ClusterId, settings: LinkSettings) -> Self {
         Self {
-            settings: LinkSettings {
-                here,
-                outbound_only,
-                profile,
-            },
+            here,
+            settings,
             peers: BTreeMap::new(),
         }
     }
@@ -112,8 +143,7 @@ impl Links {
     /// Updates the members, their gateway addresses and their leases.
     pub fn set_members(&mut self, snapshot: &Snapshot, now: Instant) -> Vec<Action> {
         let mut actions = Vec::new();
-        let settings = &self.settings;
-        let own = snapshot.clusters.get(&settings.here);
+        let own = snapshot.clusters.get(&self.here);
         self.peers.retain(|id, peer| {
             let stays = snapshot.clusters.contains_key(id);
             if !stays {
@@ -121,17 +151,17 @@ impl Links {
             }
             stays
         });
-        for (id, view) in snapshot.clusters.iter().filter(|(id, _)| **id != settings.here) {
+        for (id, view) in snapshot.clusters.iter().filter(|(id, _)| **id != self.here) {
             let peer = self
                 .peers
                 .entry(id.clone())
-                .or_insert_with(|| Peer::new(id.clone(), settings, now));
+                .or_insert_with(|| Peer::new(id.clone(), self.settings));
             let lease = snapshot.lease(id).unwrap_or(Lease::Unknown);
             let gateways = match own {
                 Some(own) => view.gateways_for(&own.network),
                 None => &view.gateways,
             };
-            actions.extend(peer.set_view(gateways, lease, settings, now));
+            actions.extend(peer.set_view(gateways, lease, now));
         }
         actions
     }
@@ -145,7 +175,7 @@ impl Links {
         now: Instant,
     ) -> Vec<Action> {
         match self.peers.get_mut(cluster) {
-            Some(peer) => peer.on_dialled(address, tunnel, &self.settings, now),
+            Some(peer) => peer.on_dialled(address, tunnel, now),
             None => vec![Action::Close {
                 tunnel: tunnel.id,
                 reason: "the cluster is no longer a member",
@@ -171,8 +201,8 @@ impl Links {
     pub fn on_inbound(&mut self, cluster: &ClusterId, tunnel: TunnelInfo, now: Instant) {
         // The peer may be trusted before the snapshot contains it, so its tunnel is kept.
         let peer = self.peers.entry(cluster.clone());
-        let peer = peer.or_insert_with(|| Peer::new(cluster.clone(), &self.settings, now));
-        peer.on_inbound(tunnel, &self.settings, now);
+        let peer = peer.or_insert_with(|| Peer::new(cluster.clone(), self.settings));
+        peer.on_inbound(tunnel, now);
     }
 
     /// A ping was answered.
@@ -182,17 +212,48 @@ impl Links {
         }
     }
 
-    /// The peer accepts no new flows in this tunnel, so it is replaced.
-    pub fn on_going_away(&mut self, cluster: &ClusterId, tunnel: TunnelId, now: Instant) {
-        if let Some(peer) = self.peers.get_mut(cluster) {
-            peer.on_going_away(tunnel, now);
+    /// Something else than an answer has arrived.
+    pub fn on_heard(&mut self, cluster: &ClusterId, tunnel: TunnelId, now: Instant) {
+        if let Some(member) = self.member(cluster, tunnel) {
+            member.tracker.on_heard(now);
         }
     }
 
-    /// The tunnel uses an old certificate, so it is dialled again.
-    pub fn on_outdated(&mut self, cluster: &ClusterId, tunnel: TunnelId, now: Instant) {
+    /// This gateway has so many flows to `cluster`, open or waiting.
+    pub fn on_flows(&mut self, cluster: &ClusterId, flows: usize, now: Instant) {
         if let Some(peer) = self.peers.get_mut(cluster) {
-            peer.on_outdated(tunnel, now);
+            peer.on_flows(flows, now);
+        }
+    }
+
+    /// The tunnel has so many flows of both sides.
+    pub fn on_tunnel_flows(&mut self, cluster: &ClusterId, tunnel: TunnelId, flows: usize) {
+        if let Some(member) = self.member(cluster, tunnel) {
+            member.flows = flows;
+        }
+    }
+
+    /// The peer cannot dial, and needs so many tunnels.
+    pub fn on_demand(&mut self, cluster: &ClusterId, tunnel: TunnelId, tunnels: usize) {
+        if let Some(member) = self
+            .member(cluster, tunnel)
+            .filter(|member| member.dialled.is_some())
+        {
+            member.demanded = tunnels;
+        }
+    }
+
+    /// The peer accepts no new flows in this tunnel, so it is replaced.
+    pub fn on_going_away(&mut self, cluster: &ClusterId, tunnel: TunnelId) {
+        if let Some(peer) = self.peers.get_mut(cluster) {
+            peer.on_going_away(tunnel);
+        }
+    }
+
+    /// The tunnel has an old certificate or the worse transport. If this side has dialled it, it is replaced.
+    pub fn on_outdated(&mut self, cluster: &ClusterId, tunnel: TunnelId) {
+        if let Some(member) = self.member(cluster, tunnel) {
+            member.is_outdated = member.dialled.is_some();
         }
     }
 
@@ -212,19 +273,13 @@ impl Links {
 
     /// Checks timeouts and returns what is due.
     pub fn poll(&mut self, now: Instant) -> Vec<Action> {
-        self.peers
-            .values_mut()
-            .flat_map(|peer| peer.poll(&self.settings, now))
-            .collect()
+        self.peers.values_mut().flat_map(|peer| peer.poll(now)).collect()
     }
 
     /// When to call [`Self::poll`] next.
     #[must_use]
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
-        self.peers
-            .values()
-            .filter_map(|peer| peer.deadline(&self.settings, now))
-            .min()
+        self.peers.values().filter_map(|peer| peer.deadline(now)).min()
     }
 
     /// All links, as DNS, the agent and the sidecars get them.
@@ -232,7 +287,7 @@ impl Links {
     pub fn reports(&self) -> BTreeMap<ClusterId, LinkReport> {
         self.peers
             .iter()
-            .map(|(id, peer)| (id.clone(), peer.report(&self.settings)))
+            .map(|(id, peer)| (id.clone(), peer.report()))
             .collect()
     }
 
@@ -245,15 +300,14 @@ impl Links {
             .collect()
     }
 
-    /// The tunnels to `cluster` that accept new flows, best first.
+    /// The tunnels to `cluster` that accept new flows. None if it is no member.
     #[must_use]
-    pub fn tunnels(&self, cluster: &ClusterId) -> Vec<TunnelId> {
-        self.peers.get(cluster).map(Peer::tunnels).unwrap_or_default()
+    pub fn offer(&self, cluster: &ClusterId) -> Option<Offer> {
+        self.peers.get(cluster).map(Peer::offer)
     }
 
-    /// All clusters with a link.
-    pub fn clusters(&self) -> impl Iterator<Item = &ClusterId> {
-        self.peers.keys()
+    fn member(&mut self, cluster: &ClusterId, tunnel: TunnelId) -> Option<&mut member::Member> {
+        self.peers.get_mut(cluster)?.member(tunnel)
     }
 }
 

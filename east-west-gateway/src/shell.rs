@@ -4,6 +4,7 @@ mod context;
 mod drill;
 mod inbound;
 mod listeners;
+mod load;
 mod local_server;
 mod metrics;
 mod peers;
@@ -11,4 +12,4 @@ mod run;
 mod state;
 mod tunnels;
 
-pub use run::{Config, Error, LinkProfileName, Section, Transport, run};
+pub use run::{Config, Error, run};

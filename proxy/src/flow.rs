@@ -10,17 +10,17 @@ pub(crate) mod detect;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
-use tombolo_tunnel::{Flow, ForwardEnd, forward_telling};
+use tombolo_tunnel::{ForwardEnd, forward_counting};
 
 use self::client::Channel;
 pub(crate) use self::client::Client;
 use self::datagrams::Relay;
 use crate::process::Process;
-use crate::stream::of_flow;
 use crate::telemetry::{End, FlowError, FlowRecord};
 use crate::upstream::{Attempt, Backend, BackendConnection, Route, Upstream};
 
@@ -63,6 +63,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             backend,
             is_nested,
             attempts,
+            ..
         } = match connected {
             Ok(connected) => connected,
             Err(error) => return Err(Box::pin(client.refuse(error)).await),
@@ -121,13 +122,15 @@ fn copy<'r>(client: Channel, backend: Backend, record: &'r FlowRecord<'_>) -> Bo
             let _while_open = own;
             between_connections(client, backend, count).await
         }),
-        (Channel::Connection(client), Backend::Flow(flow)) => Box::pin(through_tunnel(client, flow, count)),
+        (Channel::Connection(client), Backend::Flow(flow)) => {
+            Box::pin(forward_counting(client, flow, count).map(end_of))
+        }
         (Channel::Flow(flow), Backend::Connection(backend, _)) => {
-            Box::pin(through_tunnel(backend, flow, move |back, out| count(out, back)))
+            Box::pin(forward_counting(backend, flow, move |back, out| count(out, back)).map(end_of))
         }
         // A gateway forwards a sidecar's flow to another cluster.
         (Channel::Flow(client), Backend::Flow(flow)) => {
-            Box::pin(through_tunnel(of_flow(client), flow, count))
+            Box::pin(tombolo_tunnel::relay(client, flow, count).map(end_of))
         }
         (Channel::Datagrams(_), _) | (_, Backend::Datagrams(_)) => {
             Box::pin(async { End::ResetByLocal("a route cannot change the protocol".to_owned()) })
@@ -148,8 +151,8 @@ async fn between_connections(mut client: Stream, mut backend: Stream, count: imp
     End::Completed
 }
 
-async fn through_tunnel(local: Stream, flow: Box<Flow>, count: impl Fn(u64, u64) + Send + Sync) -> End {
-    match forward_telling(local, flow, count).await.ended {
+fn end_of(end: ForwardEnd) -> End {
+    match end {
         ForwardEnd::Normally => End::Completed,
         ForwardEnd::ByLocal(reason) => End::ResetByLocal(reason),
         ForwardEnd::ByFlow(reason) => End::ResetByTunnel(reason),

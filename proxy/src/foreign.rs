@@ -108,5 +108,5 @@ fn proven(
         tracing::info!(peer = %proof.id, "connection closed, because the root of the peer is no longer trusted");
     };
     let reason = "the peer is no longer trusted; see `tombolo trust list`";
-    Ok((revocable(stream, reason, revoked), id))
+    Ok((revocable(stream, reason, |_| revoked), id))
 }

@@ -14,7 +14,7 @@ use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 use tombolo_tunnel::{Flow, ReadAhead};
 
-pub(crate) use self::revocable::revocable;
+pub(crate) use self::revocable::{Reads, revocable};
 
 pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {
     layer(session.into(), |tls| Some(tls.get_ref().0.get_ref()))
@@ -77,6 +77,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Duplex for Layer<T> {
 
     fn reset_on_drop(&self, resets: bool) -> io::Result<()> {
         (self.below)(&self.io).map_or(Ok(()), |socket| socket.reset_on_drop(resets))
+    }
+
+    fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        (self.below)(&self.io).map_or(Ok(()), |socket| socket.limit_unsent(bytes))
     }
 }
 

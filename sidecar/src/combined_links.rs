@@ -81,6 +81,7 @@ mod tests {
 
     fn table(state: LinkState, rtt_ms: u64) -> LinkTable {
         let report = LinkReport {
+            load: Default::default(),
             relay: None,
             cluster: cluster("gke"),
             state,

@@ -196,13 +196,7 @@ impl Pools {
         self.profile.ping_interval
     }
 
-    /// How long an open tunnel may be silent before it is closed.
-    #[must_use]
-    pub fn silence_timeout(&self) -> Duration {
-        self.profile.ping_interval + self.profile.down_after
-    }
-
-    /// Sets the gateways. Returns the removed ones, whose tunnels must be closed.
+    /// Sets the gateways. Returns the removed ones, whose tunnels must be retired.
     pub fn set_gateways(&mut self, named: impl IntoIterator<Item = Gateway>) -> Vec<Gateway> {
         let mut old = std::mem::take(&mut self.paths);
         for gateway in named {
@@ -272,6 +266,29 @@ impl Pools {
         is_due
     }
 
+    /// Marks another gateway of the cluster of `silent` as dialling, unless one of them is up. Its answer shows that the flows of
+    /// `silent` have another place.
+    pub fn begin_probe(&mut self, silent: &Gateway, now: Instant) -> Option<Gateway> {
+        if self
+            .of(&silent.cluster)
+            .any(|(_, path)| path.tracker.state() == LinkState::Up)
+        {
+            return None;
+        }
+
+        let (idle, _) = self
+            .of(&silent.cluster)
+            .find(|(_, path)| path.phase == Phase::Idle)?;
+        let idle = idle.clone();
+        self.begin_dial(&idle, now).then_some(idle)
+    }
+
+    /// Whether nothing has arrived from `gateway` for a while.
+    #[must_use]
+    pub fn is_down(&self, gateway: &Gateway) -> bool {
+        (self.paths.get(gateway)).is_some_and(|path| path.tracker.state() == LinkState::Down)
+    }
+
     /// The dial succeeded. Returns false if the gateway was removed meanwhile; the tunnel must then be closed.
     pub fn on_opened(&mut self, gateway: &Gateway, now: Instant) -> bool {
         let Some(path) = self.paths.get_mut(gateway) else {
@@ -298,7 +315,15 @@ impl Pools {
     /// A ping was sent.
     pub fn on_pinged(&mut self, gateway: &Gateway, now: Instant) {
         if let Some(path) = self.paths.get_mut(gateway) {
+            path.tracker.skip_pause(now);
             path.tracker.on_ping_sent(now);
+        }
+    }
+
+    /// Something else than an answer has arrived.
+    pub fn on_heard(&mut self, gateway: &Gateway, now: Instant) {
+        if let Some(path) = self.paths.get_mut(gateway) {
+            path.tracker.on_heard(now);
         }
     }
 

@@ -5,6 +5,7 @@
 //!   ── Hello{versions, cluster, role} ──▶
 //!   ◀── Hello{versions, cluster, role} ──            both know the common version: the tunnel is open
 //!   ◀── Ping{n} / Pong{n} ──▶                        both ping, outside the stream (`shell::pings`)
+//!   ◀── FlowUpdates, Demand ──▶                      credit of flows, and requests for more tunnels
 //!   ◀── GoAway{reason, deadline} ──▶                 no new flows; running flows may continue until the deadline
 //!   ◀── GoAway{reason, 0} ──▶                        the answer: none of your flows is left, you may close
 //! ```
@@ -27,7 +28,7 @@ pub const PINGS_OUTSTANDING_MAX: usize = 64;
 /// Longest stored reason of a go-away, bytes: one log line.
 pub const REASON_MAX: usize = 256;
 
-/// Longest grace period that a peer may request, because a tunnel is used for a day at most.
+/// Longest grace period that a go-away names. Flows may continue beyond it, if the sender does not close the tunnel.
 pub const GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Kind of a peer.
@@ -79,12 +80,14 @@ pub struct Hello {
     /// Whether it accepts flows from the other side. The dialler of a tunnel may refuse them; the listener always
     /// accepts them.
     pub reversible: bool,
-    /// Identifies the tunnel on direct connections. 0: the side accepts none.
-    pub direct: u64,
+    /// Identifies the side's process among those with its identity. 0: an earlier release, which does not say.
+    pub replica: u64,
+    /// The silence after which the side resets flows that have another place. None: an earlier release.
+    pub reset_after: Option<Duration>,
 }
 
 /// What the caller has to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Send this on the control stream.
     Send(v1::Control),
@@ -109,6 +112,13 @@ pub enum Action {
     },
     /// The peer has no flows left after our go-away.
     PeerIdle,
+    /// Apply these to the flows.
+    Flows(v1::FlowUpdates),
+    /// The peer cannot dial, and needs so many tunnels.
+    Demand {
+        /// The number of tunnels.
+        tunnels: usize,
+    },
 }
 
 /// A protocol error on the control stream. The tunnel must be closed.
@@ -177,7 +187,8 @@ impl Control {
             cluster: own.cluster.to_string(),
             role: own.kind.as_str().to_owned(),
             reversible: own.reversible,
-            direct: own.direct,
+            replica: own.replica,
+            reset_after_ms: own.reset_after.map_or(0, milliseconds),
         };
         let control = Self {
             peer_cluster,
@@ -207,6 +218,10 @@ impl Control {
             }
             v1::control::Message::Pong(pong) => Ok(self.pong(now, pong.sequence)),
             v1::control::Message::GoAway(go_away) => Ok(Some(self.on_go_away(go_away))),
+            v1::control::Message::Flows(updates) => Ok(Some(Action::Flows(updates))),
+            v1::control::Message::Demand(demand) => Ok(Some(Action::Demand {
+                tunnels: demand.tunnels as usize,
+            })),
         }
     }
 
@@ -225,10 +240,9 @@ impl Control {
     /// flows is left.
     pub fn go_away(&mut self, reason: &str, grace: Duration) -> v1::Control {
         self.is_going_away |= !grace.is_zero();
-        let deadline_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         message(v1::control::Message::GoAway(v1::GoAway {
             reason: cut(reason),
-            deadline_ms,
+            deadline_ms: milliseconds(grace),
         }))
     }
 
@@ -257,7 +271,8 @@ impl Control {
                 cluster,
                 kind,
                 reversible: hello.reversible,
-                direct: hello.direct,
+                replica: hello.replica,
+                reset_after: (hello.reset_after_ms > 0).then(|| Duration::from_millis(hello.reset_after_ms)),
             },
         })
     }
@@ -283,7 +298,11 @@ impl Control {
     }
 }
 
-fn message(message: v1::control::Message) -> v1::Control {
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn message(message: v1::control::Message) -> v1::Control {
     v1::Control {
         message: Some(message),
     }
@@ -306,7 +325,8 @@ mod tests {
             cluster: ClusterId::parse(cluster).unwrap(),
             kind: Kind::Gateway,
             reversible: true,
-            direct: 7,
+            replica: 7,
+            reset_after: Some(Duration::from_secs(5)),
         }
     }
 
@@ -334,7 +354,8 @@ mod tests {
             cluster: "east".into(),
             role: "gateway".into(),
             reversible: true,
-            direct: 7,
+            replica: 7,
+            reset_after_ms: 5_000,
         };
         type Break = fn(&mut v1::Hello);
         let table: [(Break, &str); 5] = [
@@ -372,7 +393,8 @@ mod tests {
                 cluster: cluster.clone(),
                 kind,
                 reversible,
-                direct: 0,
+                replica: 0,
+                reset_after: None,
             };
             let (_, hello) = Control::new(&claimed, own("west").cluster, Gateway);
             let (mut control, _) = Control::new(&own("west"), cluster, certified);

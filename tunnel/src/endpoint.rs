@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::Semaphore;
@@ -21,19 +21,23 @@ use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::{Permit, Role, SpiffeId, Subject};
 
+use crate::compat::stalls::Stalls;
 use crate::control::{Hello, Kind};
 use crate::flow::IncomingFlow;
 use crate::identity::LocalIdentity;
-use crate::limits::{CLOSE_TIMEOUT, Limits, PING_INTERVAL, TUNNELS_PER_CLUSTER, UNVALIDATED_PER_SOURCE};
-use crate::metrics::Metrics;
+use crate::limits::{
+    CLOSE_TIMEOUT, FlowControl, Limits, PING_INTERVAL, TUNNELS_PER_CLUSTER, UDP_BUFFER_MIN,
+    UNVALIDATED_PER_SOURCE,
+};
+use crate::liveness::RESET_AFTER;
+use crate::metrics::{Metrics, ResetReason, Transport};
 use crate::shell::cut::CutSet;
-use crate::shell::quic;
-use crate::shell::stalls::Stalls;
-use crate::tunnel::{Tunnel, TunnelContext};
+use crate::tunnel::{Heartbeats, Tunnel, TunnelContext};
+use crate::window::Budget;
 
 mod admit;
 mod dial;
-mod direct;
+mod fallback;
 mod listen;
 
 pub use dial::DialError;
@@ -64,6 +68,10 @@ pub struct EndpointConfig {
     pub reversible: bool,
     /// Interval of pings. Default: [`PING_INTERVAL`].
     pub ping_every: Duration,
+    /// Default: [`RESET_AFTER`].
+    pub reset_after: Duration,
+    /// The best flow control to offer. Default: credit. Tests choose the other one to stand in for an earlier release.
+    pub flow_control: FlowControl,
     /// Default: [`Limits::default`].
     pub limits: Limits,
     /// Default: metrics that are not exported.
@@ -80,6 +88,8 @@ impl EndpointConfig {
             listen,
             reversible: true,
             ping_every: PING_INTERVAL,
+            reset_after: RESET_AFTER,
+            flow_control: FlowControl::Credit,
             limits: Limits::default(),
             metrics: Metrics::default(),
         }
@@ -92,7 +102,7 @@ impl EndpointConfig {
             kind: Kind::Sidecar,
             reversible: false,
             limits: Limits {
-                window: crate::limits::SIDECAR_WINDOW,
+                fixed_window: crate::compat::SIDECAR_WINDOW,
                 ..Limits::default()
             },
             ..Self::gateway(cluster, None)
@@ -127,9 +137,6 @@ impl Accept for NoFlows {
         })
     }
 }
-
-/// With port 0: how many ports are tried. One that is free for TCP may be in use for UDP.
-const PORTS_TRIED: u32 = 16;
 
 /// Why an endpoint could not start.
 #[derive(Debug, thiserror::Error)]
@@ -167,7 +174,14 @@ struct Shared {
     identity: LocalIdentity,
     seams: Seams,
     handler: Arc<dyn Accept>,
-    quic: quinn::Endpoint,
+    flow_control: FlowControl,
+    reset_after: Duration,
+    /// None if the endpoint only dials.
+    quic: Option<quinn::Endpoint>,
+    /// The transport that `auto` tries first.
+    preferred: Transport,
+    budget: Arc<Budget>,
+    heartbeats: Arc<Heartbeats>,
     local_addr: Option<SocketAddr>,
     cut: Arc<CutSet>,
     /// All tunnels by id.
@@ -188,7 +202,7 @@ struct Shared {
     /// The part of `handshakes` from addresses that may be forged.
     unvalidated: ConnectionLimit<IpAddr>,
     /// Addresses that answered over HTTP/2 but not over QUIC.
-    silent: Mutex<BTreeMap<SocketAddr, dial::QuicFailures>>,
+    fallbacks: fallback::Fallbacks,
     stalls: Arc<Stalls<SpiffeId>>,
     tasks: TaskTracker,
     /// Cancelled when a drain begins. It closes the listening sockets, so that peers fail over at once.
@@ -222,48 +236,30 @@ impl Endpoint {
             listen,
             reversible,
             ping_every,
+            reset_after,
+            flow_control,
             limits,
             metrics,
         } = config;
         let cut = Arc::new(CutSet::default());
-        let server = match listen {
-            Some(_) => Some(
-                quic::server_config(identity.server_tls(dialler_permit(), &[quic::ALPN]), &limits)
-                    .map_err(BindError::Udp)?,
-            ),
+        let sockets = match listen {
+            Some(address) => {
+                let quic =
+                    listen::QuicConfigs::new(&identity, flow_control, &limits).map_err(BindError::Udp)?;
+                Some(listen::Sockets::bind(address, quic, &seams, &cut).await?)
+            }
             None => None,
         };
-        let mut ports_left = PORTS_TRIED;
-        let (listener, local_addr, quic) = loop {
-            // TCP first: with port 0, UDP then uses the port that TCP got.
-            let listener = match listen {
-                Some(address) => Some(seams.network.listen(address).await.map_err(BindError::Tcp)?),
-                None => None,
-            };
-            let local_addr = listener
-                .as_ref()
-                .map(|listener| listener.local_addr())
-                .transpose()
-                .map_err(BindError::Tcp)?;
-            ports_left -= 1;
-            let may_choose = listen.is_some_and(|address| address.port() == 0) && ports_left > 0;
-            match quic::bind(
-                local_addr,
-                seams.network.as_ref(),
-                server.clone(),
-                Arc::clone(&cut),
-            ) {
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_choose => {}
-                quic => break (listener, local_addr, quic.map_err(BindError::Udp)?),
-            }
-        };
+        let preferred = preferred_transport(sockets.as_ref().map(|sockets| sockets.udp_buffer));
+
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
             own: Hello {
                 cluster,
                 kind,
                 reversible,
-                direct: 0,
+                replica: seams.entropy.rng().random_range(1..=u64::MAX),
+                reset_after: Some(reset_after),
             },
             limits,
             ping_every,
@@ -271,8 +267,13 @@ impl Endpoint {
             identity,
             seams,
             handler,
-            quic,
-            local_addr,
+            flow_control,
+            reset_after,
+            quic: sockets.as_ref().map(|sockets| sockets.quic.clone()),
+            preferred,
+            budget: Budget::new(limits.budget),
+            heartbeats: Arc::default(),
+            local_addr: sockets.as_ref().map(|sockets| sockets.address),
             cut,
             tunnels: Mutex::default(),
             by_identity: ConnectionLimit::new(config.limits.tunnels, config.limits.tunnels_per_identity),
@@ -283,17 +284,19 @@ impl Endpoint {
             handshakes: Arc::new(Semaphore::new(limits.handshakes)),
             validated: ConnectionLimit::new(limits.handshakes, limits.handshakes_per_source),
             unvalidated: ConnectionLimit::new(limits.handshakes, UNVALIDATED_PER_SOURCE),
-            silent: Mutex::default(),
+            fallbacks: fallback::Fallbacks::default(),
             stalls: Arc::new(Stalls::new(limits.stall_after, limits.stalled)),
             tasks: TaskTracker::new(),
             accepting: stop.child_token(),
             stop: stop.clone(),
         });
-        if let Some(listener) = listener {
-            shared.spawn_until(&shared.accepting, listen::quic);
-            shared.spawn_until(&shared.accepting, |shared| listen::h2(shared, listener));
+        if let Some(sockets) = sockets {
+            shared.spawn_until(&shared.accepting, |shared| {
+                listen::quic(shared, sockets.quic, sockets.configs)
+            });
+            shared.spawn_until(&shared.accepting, |shared| listen::h2(shared, sockets.tcp));
         }
-        shared.spawn(admit::close_evicted);
+        shared.spawn(admit::close_untrusted);
         shared.tasks.spawn({
             let shared = Arc::clone(&shared);
             async move {
@@ -344,6 +347,12 @@ impl Endpoint {
         self.shared.limits.handshakes - self.shared.handshakes.available_permits()
     }
 
+    /// The sum of all windows.
+    #[cfg(test)]
+    pub(crate) fn budget_used(&self) -> usize {
+        self.shared.budget.used()
+    }
+
     /// Number of failed inbound connections.
     #[cfg(test)]
     pub(crate) fn failed_handshakes(&self) -> u64 {
@@ -355,7 +364,9 @@ impl Endpoint {
     pub async fn drain(&self, deadline: Instant) -> DrainSummary {
         self.shared.draining.store(true, Ordering::Release);
         self.shared.accepting.cancel();
-        self.shared.quic.set_server_config(None);
+        if let Some(quic) = &self.shared.quic {
+            quic.set_server_config(None);
+        }
         let tunnels = self.tunnels();
         let before: usize = tunnels.iter().map(Tunnel::open_flows).sum();
         let grace = deadline.saturating_duration_since(Instant::now());
@@ -373,17 +384,15 @@ impl Endpoint {
         if reset > 0 {
             self.shared.metrics.reset_at_drain(reset);
         } else {
-            // The last bytes have arrived once the peers report that they have no flows left.
-            let gone = async {
-                for tunnel in &tunnels {
-                    tunnel.closed().await;
-                }
-            };
+            // The last bytes have arrived once the peers report that they have no flows left. A silent one cannot say so.
+            let gone = join_all(tunnels.iter().map(until_closed_or_lost));
             drop(tokio::time::timeout_at(deadline, gone).await);
         }
         self.close("the gateway has shut down");
-        // Wait briefly until the peers have received the close.
-        drop(tokio::time::timeout(CLOSE_TIMEOUT, self.shared.quic.wait_idle()).await);
+        if tunnels.iter().any(|tunnel| tunnel.transport() == Transport::Quic) {
+            // The process may end next, and QUIC sends its close from a task.
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
+        }
         DrainSummary {
             ended: before.saturating_sub(reset),
             reset,
@@ -404,6 +413,37 @@ impl fmt::Debug for Endpoint {
             .field("local_addr", &self.shared.local_addr)
             .finish_non_exhaustive()
     }
+}
+
+/// Resolves when `tunnel` is closed, or has been silent for a second.
+async fn until_closed_or_lost(tunnel: &Tunnel) {
+    let lost = async {
+        loop {
+            tunnel.until_silent().await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if tunnel.is_silent() {
+                return;
+            }
+        }
+    };
+
+    tokio::select! {
+        _ = tunnel.closed() => {}
+        () = lost => {}
+    }
+}
+
+/// QUIC, unless the listening socket has too small a receive buffer for it.
+fn preferred_transport(udp_buffer: Option<usize>) -> Transport {
+    let Some(bytes) = udp_buffer.filter(|bytes| *bytes < UDP_BUFFER_MIN) else {
+        return Transport::Quic;
+    };
+
+    tracing::warn!(
+        bytes,
+        "the UDP receive buffer is too small for fast QUIC, so `transport = \"auto\"` prefers TCP; set net.core.rmem_max and net.core.wmem_max to 4194304 on the node"
+    );
+    Transport::H2
 }
 
 /// The identities that may dial a gateway: other gateways, sidecars and workloads.
@@ -441,20 +481,6 @@ impl Shared {
         });
     }
 
-    /// The hello for a new tunnel. A gateway that listens accepts direct connections for it.
-    fn hello(&self) -> Hello {
-        let listens = self.own.kind == Kind::Gateway && self.local_addr.is_some();
-        let direct = if listens {
-            self.seams.entropy.rng().random_range(1..=u64::MAX)
-        } else {
-            0
-        };
-        Hello {
-            direct,
-            ..self.own.clone()
-        }
-    }
-
     fn tunnels(&self) -> Vec<Tunnel> {
         self.tunnels.lock().values().cloned().collect()
     }
@@ -462,14 +488,20 @@ impl Shared {
     fn close(&self, reason: &str) {
         self.draining.store(true, Ordering::Release);
         for tunnel in self.tunnels() {
-            tunnel.close(reason);
+            tunnel.close_as(ResetReason::Drain, reason);
         }
-        self.quic.close(quinn::VarInt::from_u32(0), reason.as_bytes());
+        if let Some(quic) = &self.quic {
+            quic.close(quinn::VarInt::from_u32(0), reason.as_bytes());
+        }
     }
 
     fn surroundings(&self) -> TunnelContext {
         TunnelContext {
             reversible: self.own.reversible,
+            cluster: self.own.cluster.clone(),
+            reset_after: self.reset_after,
+            budget: Arc::clone(&self.budget),
+            heartbeats: Arc::clone(&self.heartbeats),
             limits: self.limits,
             ping_every: self.ping_every,
             metrics: self.metrics.clone(),

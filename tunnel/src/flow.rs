@@ -1,21 +1,30 @@
 //! One flow of a tunnel: a forwarded TCP connection.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 use tombolo_trust::SpiffeId;
 
+use crate::flow_table::{FlowState, Side};
 use crate::header::FlowHeader;
 use crate::limits::HEADER_TIMEOUT;
-use crate::metrics::Direction;
+use crate::metrics::{Direction, ResetReason};
 use crate::reply::{Refusal, Reply};
-use crate::shell::flow_stream::FlowStream;
+use crate::shell::carrier::Stream;
+use crate::shell::halves::{RecvHalf, SendHalf};
 use crate::tunnel::{Inner, Tunnel};
 use crate::udp::UdpFlow;
+use crate::window::ReceiveWindow;
+
+/// Bytes that are read and dropped at once after a refusal.
+const DISCARD: usize = 4 * 1024;
 
 /// Why a flow failed.
 #[derive(Debug, thiserror::Error)]
@@ -35,16 +44,34 @@ pub enum FlowError {
 /// (RST). Dropping the flow before both directions have ended resets it.
 #[derive(Debug)]
 pub struct Flow {
-    pub(crate) stream: FlowStream,
-    pub(crate) running: FlowGuard,
-    /// The client's address from the header; unspecified before the header has arrived.
-    pub(crate) client: IpAddr,
+    pub(crate) send: SendHalf,
+    pub(crate) recv: RecvHalf,
+    pub(crate) guard: FlowGuard,
 }
 
 impl Flow {
+    pub(crate) fn new(stream: Stream, count: FlowCount) -> Self {
+        let (send, recv) = stream;
+        let state = count.tunnel.table.insert(send.id());
+        let guard = FlowGuard {
+            count,
+            state,
+            client: Ipv4Addr::UNSPECIFIED.into(),
+        };
+
+        Self { send, recv, guard }
+    }
+
     /// Ends both directions at once. The peer sees a reset.
     pub fn reset(mut self) {
-        self.stream.reset();
+        self.send.reset();
+        self.recv.stop();
+    }
+
+    /// The way of the flow.
+    #[must_use]
+    pub fn path(&self) -> FlowPath {
+        self.guard.path()
     }
 }
 
@@ -54,43 +81,164 @@ impl AsyncRead for Flow {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        let room = buffer.remaining();
+        if self.recv.poll_read(cx, buffer)?.is_pending() {
+            return self.guard.state.poll_reset(Side::Reader, cx).map(Err);
+        }
+
+        match room - buffer.remaining() {
+            0 if room > 0 => self.guard.state.on_end(),
+            read => self.guard.on_read(read),
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Flow {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        if bytes.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+        let Self { send, guard, .. } = &mut *self;
+        let allowed = ready!(guard.state.poll_take(cx, bytes.len()))?;
+
+        let Poll::Ready(written) = send.poll_write(cx, &bytes[..allowed])? else {
+            guard.state.put_back(allowed);
+            return guard.state.poll_reset(Side::Writer, cx).map(Err);
+        };
+        if written < allowed {
+            guard.state.put_back(allowed - written);
+        }
+        guard.on_sent(written);
+        Poll::Ready(Ok(written))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    /// A stream of a tunnel holds nothing back.
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.send.finish())
+    }
+}
+
+/// The way of a flow to its backend. It can be kept apart from the flow.
+#[derive(Debug, Clone)]
+pub struct FlowPath {
+    tunnel: Arc<Inner>,
+    state: Arc<FlowState>,
+}
+
+impl FlowPath {
+    /// Whether the flow's tunnel is silent, or the one into which the peer forwards it. New requests should avoid the flow.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.tunnel.is_silent() || self.state.is_path_silent()
+    }
+
+    /// Lets the flow be reset early if the peer is silent while `has_alternative` returns true ([`crate::liveness`]).
+    pub fn set_alternative(&self, has_alternative: impl Fn() -> bool + Send + Sync + 'static) {
+        self.state.set_alternative(Box::new(has_alternative));
     }
 }
 
 /// Counts a flow as running until it is dropped.
 #[derive(Debug)]
-pub(crate) struct FlowGuard(Arc<Inner>, Direction);
+pub(crate) struct FlowCount {
+    tunnel: Arc<Inner>,
+    direction: Direction,
+    /// The stream of a flow that this side has opened.
+    pub(crate) stream: Option<OwnedSemaphorePermit>,
+}
 
-impl FlowGuard {
+impl FlowCount {
     pub(crate) fn new(tunnel: Arc<Inner>, direction: Direction) -> Self {
         tunnel.flow_began(direction);
-        Self(tunnel, direction)
+        Self {
+            tunnel,
+            direction,
+            stream: None,
+        }
+    }
+}
+
+impl Drop for FlowCount {
+    fn drop(&mut self) {
+        self.tunnel.flow_ended(self.direction);
+    }
+}
+
+/// Keeps a flow in the table of its tunnel until it is dropped.
+#[derive(Debug)]
+pub(crate) struct FlowGuard {
+    count: FlowCount,
+    state: Arc<FlowState>,
+    /// The client's address from the header; unspecified before the header has arrived.
+    pub(crate) client: IpAddr,
+}
+
+impl FlowGuard {
+    pub(crate) fn tunnel(&self) -> &Arc<Inner> {
+        &self.count.tunnel
     }
 
-    /// The tunnel of the flow.
-    pub(crate) fn tunnel(&self) -> &Arc<Inner> {
-        &self.0
+    pub(crate) fn state(&self) -> &FlowState {
+        &self.state
+    }
+
+    pub(crate) fn path(&self) -> FlowPath {
+        FlowPath {
+            tunnel: Arc::clone(self.tunnel()),
+            state: Arc::clone(&self.state),
+        }
+    }
+
+    /// The reader has taken `bytes`, so the peer may get credit.
+    pub(crate) fn on_read(&self, bytes: usize) {
+        let tunnel = self.tunnel();
+        tunnel.traffic.received.fetch_add(bytes as u64, Ordering::Relaxed);
+
+        let credit = self.state.on_read(bytes, tunnel.rtt_min(), Instant::now());
+        if credit > 0 {
+            (tunnel.table).send(self.state.id, |update| {
+                update.credit = update.credit.saturating_add(credit)
+            });
+        }
+    }
+
+    pub(crate) fn on_sent(&self, bytes: usize) {
+        self.tunnel()
+            .traffic
+            .sent
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts a reset by this side, and returns its error.
+    pub(crate) fn reset(&self, reason: ResetReason) -> io::Error {
+        self.tunnel().reset_flow(&self.state, reason);
+        reason.into()
+    }
+
+    /// Tells the opener of `client` whenever the tunnel of this flow falls silent or answers again.
+    pub(crate) fn report_silence_to(&self, client: &Self) {
+        let tunnel = Arc::clone(client.tunnel());
+        let id = client.state.id;
+
+        if tunnel.has_credit() {
+            let report = move |is_silent| {
+                tunnel
+                    .table
+                    .send(id, |update| update.path_silent = Some(is_silent))
+            };
+            self.state.set_on_silence(report);
+        }
     }
 }
 
 impl Drop for FlowGuard {
     fn drop(&mut self) {
-        self.0.flow_ended(self.1);
+        self.count.tunnel.table.remove(&self.state);
     }
 }
 
@@ -101,15 +249,24 @@ pub struct IncomingFlow {
     tunnel: Tunnel,
     header: FlowHeader,
     flow: Flow,
+    /// None for UDP, and without credit.
+    window: Option<ReceiveWindow>,
 }
 
 impl IncomingFlow {
-    pub(crate) fn new(tunnel: Tunnel, header: FlowHeader, flow: Flow) -> Self {
-        let flow = Flow {
-            client: header.client.ip(),
-            ..flow
-        };
-        Self { tunnel, header, flow }
+    pub(crate) fn new(
+        tunnel: Tunnel,
+        header: FlowHeader,
+        mut flow: Flow,
+        window: Option<ReceiveWindow>,
+    ) -> Self {
+        flow.guard.client = header.client.ip();
+        Self {
+            tunnel,
+            header,
+            flow,
+            window,
+        }
     }
 
     /// The identity of the tunnel's peer. The client's identity is in the header.
@@ -130,9 +287,13 @@ impl IncomingFlow {
         &self.tunnel
     }
 
-    /// Resolves when the opener cancels the flow before it was answered. Cancel-safe.
+    /// Resolves when the opener cancels the flow before it was answered, or sends payload too early. Cancel-safe.
     pub async fn abandoned(&mut self) {
-        self.flow.stream.abandoned().await;
+        let Flow { send, recv, .. } = &mut self.flow;
+
+        if recv.fetch_ahead(1).await.is_ok() && recv.unread() == 0 {
+            send.stopped().await;
+        }
     }
 
     /// Accepts a TCP flow.
@@ -151,9 +312,16 @@ impl IncomingFlow {
         if self.header.protocol != tombolo_clusterset::endpoint::Protocol::Tcp {
             return Err(FlowError::OtherProtocol);
         }
+
+        let window = self.window.as_ref().map_or(0, ReceiveWindow::outstanding);
+        if let Some(window) = self.window.take() {
+            self.flow.guard.state.set_window(window);
+        }
+
         self.answer(&Reply::Connected {
             datagram_flow: 0,
             is_nested,
+            window,
         })
         .await?;
         Ok(self.flow)
@@ -171,9 +339,10 @@ impl IncomingFlow {
         self.answer(&Reply::Connected {
             datagram_flow: queue.id(),
             is_nested: false,
+            window: 0,
         })
         .await?;
-        UdpFlow::new(self.tunnel, self.flow, queue, None).ok_or(FlowError::OtherProtocol)
+        Ok(UdpFlow::new(self.tunnel, self.flow, queue, None))
     }
 
     /// Refuses the flow with a reason and one line of detail for the opener's log. Returns when the opener has received
@@ -186,7 +355,7 @@ impl IncomingFlow {
 
     async fn answer(&mut self, reply: &Reply) -> io::Result<()> {
         let frame = tombolo_wire::frame::encode(&reply.to_wire()).map_err(io::Error::other)?;
-        self.flow.stream.send(frame).await
+        self.flow.send.write(frame).await
     }
 }
 
@@ -196,12 +365,14 @@ impl IncomingFlow {
 /// sent.
 pub(crate) async fn refuse(flow: &mut Flow, refusal: Refusal, detail: &str) {
     let sent = match tombolo_wire::frame::encode(&Reply::refused(refusal, detail).to_wire()) {
-        Ok(frame) => flow.stream.send(frame).await,
+        Ok(frame) => flow.send.write(frame).await,
         Err(error) => Err(io::Error::other(error)),
     };
-    if let Err(error) = sent.and_then(|()| flow.stream.finish()) {
+    if let Err(error) = sent.and_then(|()| flow.send.finish()) {
         return tracing::debug!(%error, %refusal, "refusal could not be sent");
     }
+
+    let ended = async { while let Ok(Some(_)) = flow.recv.next(DISCARD).await {} };
     // If the opener does not end the stream in time, it is reset.
-    drop(tokio::time::timeout(HEADER_TIMEOUT, flow.stream.drain()).await);
+    drop(tokio::time::timeout(HEADER_TIMEOUT, ended).await);
 }

@@ -1,26 +1,35 @@
-//! Forwards bytes between a local connection and a flow, until both directions have ended.
+//! Forwards bytes between a flow and a local connection or another flow, until both directions have ended.
 //!
 //! The end of one direction (FIN) is forwarded and leaves the other direction open. An error or reset on either side
 //! resets both, so that truncated data never looks complete.
 
+use std::future::{pending, poll_fn};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::SetOnce;
+use tokio::time::{Instant, sleep_until};
 use tombolo_daemon::seam::net::Stream;
 
-use crate::flow::Flow;
-use crate::metrics::Transport;
+use crate::compat::FIXED_WINDOW;
+use crate::compat::stalls::must_reset;
+use crate::flow::{Flow, FlowGuard};
+use crate::flow_table::Side;
+use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
-use crate::shell::direct::DirectStream;
-use crate::shell::flow_stream::FlowStream;
 use crate::shell::halves::{RecvHalf, SendHalf};
-use crate::shell::stalls::Stalling;
-use crate::tunnel::Inner;
 
-/// Reason for resetting a flow that blocks too much of its tunnel's window.
-const STALLED: &str = "its reader has stopped, and too many flows of this tunnel have stopped readers";
+/// Unsent bytes in a local socket. Without this limit, the kernel takes megabytes for a reader that has stopped, and the
+/// flow's window grows as for a fast one.
+const UNSENT_MAX: u32 = 128 * 1024;
+
+/// How often a flow whose reader is behind checks that the peer keeps to its credit. The check copies the unread bytes.
+const AUDIT_EVERY: Duration = Duration::from_secs(1);
+
+/// A reader that is behind for so long has its data fetched from the transport, which also reveals a reset. That costs a copy.
+const FETCH_AFTER: Duration = Duration::from_millis(100);
 
 /// How a forwarding ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,162 +42,104 @@ pub enum ForwardEnd {
     ByFlow(String),
 }
 
-/// Result of a forwarding.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForwardResult {
-    /// Bytes from the local side into the tunnel.
-    pub bytes_out: u64,
-    /// Bytes from the tunnel to the local side.
-    pub bytes_in: u64,
-    /// How it ended.
-    pub ended: ForwardEnd,
-}
-
 /// Forwards until both directions have ended or one has failed. Dropping the future resets both sides. A slow reader
 /// stops the sender: the only buffers are one per direction and the flow's window.
-pub async fn forward(local: Stream, flow: Flow) -> ForwardResult {
-    forward_telling(local, Box::new(flow), |_, _| ()).await
+pub async fn forward(local: Stream, flow: Flow) -> ForwardEnd {
+    forward_counting(local, Box::new(flow), |_, _| ()).await
 }
 
 /// Like [`forward`], and calls `on_read` after each read with the bytes from the local side and from the tunnel.
-pub async fn forward_telling(
+pub async fn forward_counting(
     local: Stream,
-    flow: Box<Flow>,
+    mut flow: Box<Flow>,
     on_read: impl Fn(u64, u64) + Send + Sync,
-) -> ForwardResult {
-    let stalling = Stalling::of(&flow);
-    let Flow { stream, running, .. } = *flow;
-    let (mut send, mut recv) = match stream {
-        FlowStream::Shared(send, recv) => (send, recv),
-        FlowStream::Direct(stream) => return relay(local, stream, running.tunnel(), on_read).await,
-    };
+) -> ForwardEnd {
     // Until both directions have ended, dropping the socket must send a reset.
-    resets(&local, true);
+    set_option(local.reset_on_drop(true));
+    set_option(local.limit_unsent(UNSENT_MAX));
     let (mut reader, mut writer) = tokio::io::split(local);
-    let peer_finished = SetOnce::new();
-    // On QUIC, the receiving half reports a reset until the peer has finished. On HTTP/2 it does so only while it is
-    // read, so the sending half watches from the start.
-    if send.transport() == Transport::H2 {
-        peer_finished.set(()).ok();
-    }
-    let (mut bytes_out, mut bytes_in) = (0, 0);
-    let both = async {
-        tokio::try_join!(
-            outward(&mut reader, &mut send, &peer_finished, |bytes| {
-                bytes_out += bytes;
-                on_read(bytes, 0);
-            }),
-            inward(&mut recv, &mut writer, &stalling, &peer_finished, |bytes| {
-                bytes_in += bytes;
-                on_read(0, bytes);
-            }),
-        )
-    };
-    let ended = match both.await {
-        Ok(_) => ForwardEnd::Normally,
-        Err(ended) => ended,
-    };
-    let local = reader.unsplit(writer);
-    match &ended {
-        // The data in the socket's buffer must still be delivered.
-        ForwardEnd::Normally => resets(&local, false),
-        ForwardEnd::ByLocal(_) | ForwardEnd::ByFlow(_) => {
-            send.reset();
-            recv.stop();
-            local.abort();
-        }
-    }
-    ForwardResult {
-        bytes_out,
-        bytes_in,
-        ended,
-    }
-}
 
-/// Forwards over a direct connection, until both directions have ended or the tunnel is closed.
-async fn relay(
-    mut local: Stream,
-    mut direct: Box<DirectStream>,
-    tunnel: &Inner,
-    on_read: impl Fn(u64, u64),
-) -> ForwardResult {
-    resets(&local, true);
-    let (bytes_out, bytes_in) = (AtomicU64::new(0), AtomicU64::new(0));
-    let count = |out, back| {
-        bytes_out.fetch_add(out, Ordering::Relaxed);
-        bytes_in.fetch_add(back, Ordering::Relaxed);
-        on_read(out, back);
-    };
-    let relayed = tokio::select! {
-        relayed = tombolo_daemon::relay::relay(&mut local, &mut *direct, count) => relayed.map_err(Some),
-        reason = tunnel.until_closed() => {
-            tracing::debug!(%reason, "flow reset because its tunnel closed");
-            Err(None)
-        }
-    };
-    let ended = match relayed {
-        Ok(()) => {
-            direct.end_in_order();
-            resets(&local, false);
+    let ended = SetOnce::new();
+    let (mut sender, mut receiver) = split(&mut flow, &ended, ForwardEnd::ByFlow);
+    let both = tokio::try_join!(
+        outward(&mut reader, &mut sender, |bytes| on_read(bytes, 0)),
+        inward(&mut receiver, &mut writer, |bytes| on_read(0, bytes)),
+    );
+
+    let local = reader.unsplit(writer);
+    match both {
+        Ok(_) => {
+            // The data in the socket's buffer must still be delivered.
+            set_option(local.reset_on_drop(false));
             ForwardEnd::Normally
         }
-        Err(Some(error)) if !direct.has_failed() => by_local(error),
-        Err(Some(error)) => by_flow(error),
-        Err(None) => ForwardEnd::ByFlow("its tunnel was closed".to_owned()),
-    };
-    ForwardResult {
-        bytes_out: bytes_out.into_inner(),
-        bytes_in: bytes_in.into_inner(),
-        ended,
+        Err(end) => {
+            flow.reset();
+            local.abort();
+            end
+        }
     }
 }
 
-/// Sets whether dropping the socket sends a reset or a normal end.
-fn resets(local: &Stream, resets: bool) {
-    if let Err(error) = local.reset_on_drop(resets) {
-        tracing::trace!(%error, "connection was gone already");
+/// Like [`forward_counting`], with the flow `client` as the local side. Its opener hears when `flow` is silent.
+pub async fn relay(
+    mut client: Box<Flow>,
+    mut flow: Box<Flow>,
+    on_read: impl Fn(u64, u64) + Send + Sync,
+) -> ForwardEnd {
+    flow.guard.report_silence_to(&client.guard);
+
+    let client_ended = SetOnce::new();
+    let flow_ended = SetOnce::new();
+    let (mut to_client, mut from_client) = split(&mut client, &client_ended, ForwardEnd::ByLocal);
+    let (mut to_flow, mut from_flow) = split(&mut flow, &flow_ended, ForwardEnd::ByFlow);
+    let both = tokio::try_join!(
+        onward(&mut from_client, &mut to_flow, |bytes| on_read(bytes, 0)),
+        onward(&mut from_flow, &mut to_client, |bytes| on_read(0, bytes)),
+    );
+
+    match both {
+        Ok(_) => ForwardEnd::Normally,
+        Err(end) => {
+            client.reset();
+            flow.reset();
+            end
+        }
     }
 }
 
 /// From the local side into the tunnel.
 async fn outward(
     from: &mut ReadHalf<Stream>,
-    to: &mut SendHalf,
-    peer_finished: &SetOnce<()>,
-    mut count: impl FnMut(u64),
+    to: &mut Sender<'_>,
+    count: impl Fn(u64),
 ) -> Result<(), ForwardEnd> {
     let mut pieces = Pieces::default();
     loop {
-        let stopped = async {
-            peer_finished.wait().await;
-            to.stopped().await;
-        };
+        let credit = to.guard.state().credit();
         let piece = tokio::select! {
             biased;
-            piece = pieces.next(from) => piece.map_err(by_local)?,
-            // Detect that the peer has stopped reading, even if there is nothing to send.
-            () = stopped => return Err(ForwardEnd::ByFlow("the other side stopped reading".to_owned())),
+            piece = pieces.next(from, credit) => piece.map_err(by_local)?,
+            end = to.stopped() => return Err(end),
         };
         if piece.is_empty() {
-            return to.finish().map_err(by_flow);
+            return to.finish();
         }
+
         count(piece.len() as u64);
-        to.write(piece).await.map_err(by_flow)?;
+        to.write(piece).await?;
     }
 }
 
 /// From the tunnel to the local side.
 async fn inward(
-    from: &mut RecvHalf,
+    from: &mut Receiver<'_>,
     to: &mut WriteHalf<Stream>,
-    stalling: &Stalling,
-    peer_finished: &SetOnce<()>,
-    mut count: impl FnMut(u64),
+    count: impl Fn(u64),
 ) -> Result<(), ForwardEnd> {
-    let mut pieces = Pieces::default();
-    while let Some(piece) = from.next(pieces.size()).await.map_err(by_flow)? {
+    while let Some(piece) = from.next().await? {
         count(piece.len() as u64);
-        pieces.taken(piece.len());
+
         // A TLS stream may have buffered bytes that its socket could not take yet.
         let written = async {
             to.write_all(&piece).await?;
@@ -197,16 +148,187 @@ async fn inward(
         tokio::select! {
             biased;
             written = written => written.map_err(by_local)?,
-            () = from.fetch_ahead() => return Err(ForwardEnd::ByFlow("the other side reset the flow".to_owned())),
-            () = stalling.must_reset() => return Err(ForwardEnd::ByLocal(STALLED.to_owned())),
+            end = from.failed() => return Err(end),
         }
+        from.guard.on_read(piece.len());
     }
-    peer_finished.set(()).ok();
     to.shutdown().await.map_err(by_local)
 }
 
-fn by_flow(error: io::Error) -> ForwardEnd {
-    ForwardEnd::ByFlow(error.to_string())
+/// From one tunnel into another.
+async fn onward(from: &mut Receiver<'_>, to: &mut Sender<'_>, count: impl Fn(u64)) -> Result<(), ForwardEnd> {
+    loop {
+        let piece = tokio::select! {
+            biased;
+            piece = from.next() => piece?,
+            end = to.stopped() => return Err(end),
+        };
+        let Some(piece) = piece else {
+            return to.finish();
+        };
+
+        let len = piece.len();
+        count(len as u64);
+        tokio::select! {
+            biased;
+            written = to.write(piece) => written?,
+            end = from.failed() => return Err(end),
+        }
+        from.guard.on_read(len);
+    }
+}
+
+/// The two directions of `flow`. `blame` makes the result of its failures.
+fn split<'f>(
+    flow: &'f mut Flow,
+    peer_ended: &'f SetOnce<()>,
+    blame: fn(String) -> ForwardEnd,
+) -> (Sender<'f>, Receiver<'f>) {
+    let Flow { send, recv, guard } = flow;
+    let sender = Sender {
+        send,
+        guard,
+        peer_ended,
+        blame,
+    };
+    let receiver = Receiver {
+        recv,
+        guard,
+        peer_ended,
+        blame,
+        pieces: Pieces::default(),
+        audit_at: Instant::now() + AUDIT_EVERY,
+    };
+    (sender, receiver)
+}
+
+struct Sender<'f> {
+    send: &'f mut SendHalf,
+    guard: &'f FlowGuard,
+    peer_ended: &'f SetOnce<()>,
+    blame: fn(String) -> ForwardEnd,
+}
+
+impl Sender<'_> {
+    async fn write(&mut self, mut piece: Bytes) -> Result<(), ForwardEnd> {
+        let blame = self.blame;
+        let failed = move |error: io::Error| blame(error.to_string());
+        let state = self.guard.state();
+
+        while !piece.is_empty() {
+            let allowed = poll_fn(|cx| state.poll_take(cx, piece.len()))
+                .await
+                .map_err(failed)?;
+            tokio::select! {
+                biased;
+                written = self.send.write(piece.split_to(allowed)) => written.map_err(failed)?,
+                error = poll_fn(|cx| state.poll_reset(Side::Writer, cx)) => return Err(failed(error)),
+            }
+            self.guard.on_sent(allowed);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), ForwardEnd> {
+        self.send
+            .finish()
+            .map_err(|error| (self.blame)(error.to_string()))
+    }
+
+    /// Resolves when the peer has stopped reading, even if there is nothing to send. Cancel-safe.
+    async fn stopped(&mut self) -> ForwardEnd {
+        // On QUIC, the receiving half reports a reset until the peer has ended its direction.
+        if self.send.transport() == Transport::Quic {
+            self.peer_ended.wait().await;
+        }
+
+        let state = self.guard.state();
+        tokio::select! {
+            biased;
+            () = self.send.stopped() => (self.blame)("the other side stopped reading".to_owned()),
+            error = poll_fn(|cx| state.poll_reset(Side::Writer, cx)) => (self.blame)(error.to_string()),
+        }
+    }
+}
+
+struct Receiver<'f> {
+    recv: &'f mut RecvHalf,
+    guard: &'f FlowGuard,
+    peer_ended: &'f SetOnce<()>,
+    blame: fn(String) -> ForwardEnd,
+    pieces: Pieces,
+    audit_at: Instant,
+}
+
+impl Receiver<'_> {
+    /// The next bytes. None at the end. Cancel-safe.
+    async fn next(&mut self) -> Result<Option<Bytes>, ForwardEnd> {
+        let state = self.guard.state();
+        let piece = tokio::select! {
+            biased;
+            piece = self.recv.next(self.pieces.size()) => piece,
+            error = poll_fn(|cx| state.poll_reset(Side::Reader, cx)) => Err(error),
+        };
+        let piece = piece.map_err(|error| (self.blame)(error.to_string()))?;
+
+        match &piece {
+            Some(piece) => self.pieces.taken(piece.len()),
+            None => {
+                state.on_end();
+                self.peer_ended.set(()).ok();
+            }
+        }
+        Ok(piece)
+    }
+
+    /// Resolves if the flow fails while its reader is behind. Cancel-safe.
+    async fn failed(&mut self) -> ForwardEnd {
+        let blame = self.blame;
+        let state = self.guard.state();
+
+        let error = tokio::select! {
+            biased;
+            error = poll_fn(|cx| state.poll_reset(Side::Reader, cx)) => error,
+            // The future is boxed, because most flows never wait here.
+            error = async { Box::pin(self.watch_unread()).await } => error,
+        };
+        blame(error.to_string())
+    }
+
+    /// Resolves if the peer resets the flow, or if the unread bytes exceed what is allowed.
+    async fn watch_unread(&mut self) -> io::Error {
+        let peer_reset = || io::Error::new(io::ErrorKind::ConnectionReset, "the other side reset the flow");
+        let guard = self.guard;
+
+        if !guard.tunnel().has_credit() {
+            let reset = async {
+                let is_open = !self.recv.is_reset().await;
+                if is_open && self.recv.fetch_ahead(FIXED_WINDOW as usize).await.is_ok() {
+                    pending::<()>().await;
+                }
+            };
+            return tokio::select! {
+                () = reset => peer_reset(),
+                () = must_reset(guard) => guard.reset(ResetReason::Stalled),
+            };
+        }
+
+        sleep_until(self.audit_at.min(Instant::now() + FETCH_AFTER)).await;
+        self.audit_at = Instant::now() + AUDIT_EVERY;
+
+        let allowed = guard.state().unread_max();
+        match self.recv.fetch_ahead(allowed + 1).await {
+            Ok(()) if self.recv.unread() > allowed => guard.reset(ResetReason::ProtocolError),
+            Ok(()) => pending().await,
+            Err(error) => error,
+        }
+    }
+}
+
+fn set_option(result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::trace!(%error, "connection was gone already");
+    }
 }
 
 fn by_local(error: io::Error) -> ForwardEnd {

@@ -149,6 +149,7 @@ impl FlowHeader {
             pod_pending: self.pod == ClientPod::Pending,
             client_hello: self.client_hello.clone().unwrap_or_default(),
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
+            window: 0,
         }
     }
 

@@ -2,14 +2,14 @@
 //! over TLS and HTTP/2.
 //!
 //! - Pure modules: [`header`] (the caller and the called service), [`control`] (hello, pings, go-away), [`capsule`]
-//!   (UDP payloads), [`limits`].
+//!   (UDP payloads), [`window`] (flow control), [`liveness`] (when silence ends flows), [`limits`].
 //! - Modules with I/O: [`identity`] (the certificate of this process), [`endpoint`] (listens and dials), [`tunnel`],
 //!   [`flow`], [`udp`], [`forward`], and the two transports in `shell`.
 //!
 //! # On the wire
 //!
 //! ```text
-//!  QUIC (ALPN tombolo/1)                        HTTP/2 (ALPN h2)
+//!  QUIC (ALPN tombolo/2)                        HTTP/2 (ALPN tombolo-h2/2)
 //!  first bidirectional stream                   first CONNECT                  control stream: frames of `Control`
 //!  each further one, opened by either side      each further CONNECT           one flow
 //!  datagrams: flow id, payload                  capsules on the flow's stream  UDP payloads
@@ -17,7 +17,8 @@
 //! A flow works the same on both. The opener sends one frame, the [`FlowHeader`]. The other side answers with one
 //! frame, *connected* or *refused* ([`reply`]). Then payload follows. The end or reset of a stream is the end or reset
 //! of the flow's direction. A QUIC server opens streams itself; an HTTP/2 server uses streams that its client keeps
-//! open for it (`shell::h2`).
+//! open for it (`shell::h2`). A TCP flow sends only as much as it has credit for. Earlier releases have other ALPNs and
+//! no credit (`compat`).
 //!
 //! # Usage
 //!
@@ -31,38 +32,40 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod capsule;
+mod compat;
 pub mod control;
-mod direct;
 pub mod endpoint;
 pub mod flow;
+mod flow_table;
 pub mod forward;
 pub mod header;
 pub mod identity;
 pub mod limits;
+pub mod liveness;
 pub mod metrics;
 pub mod pieces;
 pub mod reply;
 mod shell;
 mod silence;
-mod stall;
 pub mod tunnel;
 pub mod udp;
+pub mod window;
 
 pub use control::Kind;
 pub use endpoint::{
     Accept, BindError, DialError, DrainSummary, Endpoint, EndpointConfig, NoFlows, TransportChoice,
 };
-pub use flow::{Flow, FlowError, IncomingFlow};
-pub use forward::{ForwardEnd, ForwardResult, forward, forward_telling};
+pub use flow::{Flow, FlowError, FlowPath, IncomingFlow};
+pub use forward::{ForwardEnd, forward, forward_counting, relay};
 pub use header::{ClientPod, FlowHeader, HeaderError};
 pub use identity::{IdentityConfig, LocalIdentity, LocalIdentityError};
-pub use limits::Limits;
-pub use metrics::{Direction, Metrics, Transport};
+pub use limits::{FlowControl, Limits};
+pub use metrics::{Direction, Metrics, ResetReason, Transport};
 pub use reply::Refusal;
 pub use shell::gathered::Gathered;
 pub use shell::read_ahead::ReadAhead;
 pub use silence::{Silence, Speaker};
-pub use tunnel::{OpenError, Tunnel, TunnelEvent};
+pub use tunnel::{OpenError, Traffic, Tunnel, TunnelEvent};
 pub use udp::{UdpFlow, UdpReceiver, UdpSender};
 
 #[cfg(test)]

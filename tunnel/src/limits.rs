@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use crate::compat;
+use crate::window::WINDOW_MAX;
+
 /// Timeout of a TLS or QUIC handshake: ten round trips of 200 ms and some computing time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -12,22 +15,19 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a dial, including handshake and hello. After this time the caller has better candidates.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `auto`: how long to wait for QUIC before HTTP/2 is tried too: two round trips of 100 ms and a lost packet.
-pub const QUIC_HEAD_START: Duration = Duration::from_millis(300);
+/// `auto`: how long to wait for the preferred transport before the other is tried too: two round trips of 100 ms and a
+/// lost packet.
+pub const HEAD_START: Duration = Duration::from_millis(300);
 
-/// `auto`: how long an address that did not answer over QUIC is dialled only over HTTP/2. Firewalls seldom change, but
-/// QUIC is better, so it is tried again.
-pub const PREFER_H2_FOR: Duration = Duration::from_secs(600);
+/// `auto`: the first and the longest pause before QUIC is tried again at an address that answered only over TCP.
+pub const QUIC_PROBE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
-/// How often in a row QUIC must fail before HTTP/2 is preferred. One failure is no proof: the peer may have started
-/// between the first QUIC packet and its repetition a second later (RFC 9002 §6.2.2).
-pub const PREFER_H2_AFTER: u32 = 2;
+/// A gateway with a smaller UDP receive buffer prefers TCP. Linux's default of 208 KiB halves the throughput of QUIC.
+pub const UDP_BUFFER_MIN: usize = 1024 * 1024;
 
-/// Addresses with recorded QUIC failures: 250 clusters with a few gateways each.
-pub const PREFER_H2_MAX: usize = 1024;
-
-/// A tunnel without any packet for this long is closed. Failover happens long before, and dead peers do not accumulate.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// QUIC closes a tunnel without any packet for this long. It is more than twice [`crate::liveness::SILENCE_MAX`], because
+/// the backoff of retransmissions can double a gap.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Concurrent handshakes, for QUIC and TCP each. Each costs up to 100 KiB and a signature. 512 is twice the number of
 /// clusters that may reconnect at once. Over TCP, a new connection replaces one of the host with the most handshakes.
@@ -63,31 +63,29 @@ pub const FLOWS_PER_SIDECAR: usize = 1024;
 /// trip.
 pub const STREAM_WAIT: Duration = Duration::from_secs(1);
 
-/// Unread received bytes of one flow. 1 MiB allows 80 Mbit/s at a round trip time of 100 ms.
-pub const FLOW_WINDOW: u32 = 1024 * 1024;
+/// Default of the sum of the windows of all flows in a process. It has room for 32,768 flows.
+pub const WINDOW_BUDGET: usize = 512 * 1024 * 1024;
 
-/// Unread received bytes of one tunnel, which is its limit for memory. 64 flows with stopped readers use it up and
-/// block the others, which [`STALLED_MAX`] prevents.
-pub const TUNNEL_WINDOW: u32 = 64 * 1024 * 1024;
+/// How often a process whose budget is short asks for unused credit.
+pub const RECLAIM_EVERY: Duration = Duration::from_secs(1);
 
-/// The same in a sidecar. It has room for all flows of the tunnel, so that a client that stops reading never stops another one.
-pub const SIDECAR_WINDOW: u32 = FLOWS_PER_SIDECAR as u32 * FLOW_WINDOW;
+/// Flows of one tunnel with an update that waits for the control stream. A peer that reads it causes one for each open flow.
+pub const UPDATES_WAITING_MAX: usize = 8 * FLOWS_PER_TUNNEL;
 
-/// A reader that needs longer for one chunk (at most 64 KiB) counts as stopped. It is slower than 256 kbit/s.
-pub const STALL_AFTER: Duration = Duration::from_secs(2);
+/// A tunnel that carries so much payload in half a second (2 Mbit/s) may delay a new flow.
+pub const BUSY_BYTES: u64 = 128 * 1024;
 
-/// Flows with stopped readers in one tunnel: half of [`TUNNEL_WINDOW`]. Further ones are reset, so that the rest of the
-/// window remains for other flows.
-pub const STALLED_MAX: usize = TUNNEL_WINDOW as usize / FLOW_WINDOW as usize / 2;
-
-/// Flows with stopped readers in all tunnels of a process: at most 1 GiB. One identity may have many tunnels.
-pub const STALLED_PER_PROCESS: usize = 1024;
+/// How long a UDP payload that is too large for a datagram waits for its stream.
+pub const CAPSULE_WAIT: Duration = Duration::from_secs(2);
 
 /// Unacknowledged sent bytes of one tunnel: 1 Gbit/s at 100 ms.
 pub const SEND_WINDOW: u64 = 16 * 1024 * 1024;
 
 /// Unsent bytes of one flow over HTTP/2.
 pub const SEND_BUFFER: usize = 256 * 1024;
+
+/// Unsent bytes of a tunnel over HTTP/2, in the process and again in the kernel. Pings and small calls wait behind them.
+pub const UNSENT_MAX: u32 = 64 * 1024;
 
 /// Unread payloads of one UDP flow. Further ones are dropped and counted, as in a full socket buffer.
 pub const UDP_QUEUE: usize = 256;
@@ -111,11 +109,8 @@ pub const PARKED_STREAMS: usize = 32;
 /// How long to wait until the peer has received the close of a connection: one round trip of a slow path.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Age at which a tunnel is replaced, so that old certificates are not used for longer.
+/// Age at which a tunnel takes no new flows, so that old certificates are not used for longer. Its open flows stay.
 pub const TUNNEL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// How long the flows of a too old tunnel may continue.
-pub const AGE_GRACE: Duration = Duration::from_secs(300);
 
 /// How often open tunnels are checked against the trust state. An eviction must close them within 5 s, and most of that
 /// time passes until the broker's message arrives.
@@ -130,6 +125,38 @@ pub const CONTROL_QUEUE: usize = 64;
 /// Queue of tunnel events per receiver. A slow receiver loses the oldest ones.
 pub const EVENT_QUEUE: usize = 64;
 
+/// What limits the bytes that a flow sends. The ALPN of a tunnel decides it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FlowControl {
+    /// Credit from the receiver ([`crate::window`]). The windows of the transport are so large that they never limit.
+    Credit,
+    /// Fixed windows of the transport, as in releases before 0.4.
+    Fixed,
+}
+
+impl FlowControl {
+    /// The transport's window for one stream. It has room for the delay of its updates.
+    pub(crate) fn stream_window(self) -> u32 {
+        match self {
+            Self::Credit => 2 * WINDOW_MAX,
+            Self::Fixed => compat::FIXED_WINDOW,
+        }
+    }
+
+    /// The transport's window for the whole tunnel.
+    pub(crate) fn tunnel_window(self, limits: &Limits) -> u32 {
+        /// RFC 9113 §6.9.1.
+        const HTTP2_MAX: u32 = i32::MAX as u32;
+
+        match self {
+            Self::Credit => u32::try_from(2 * limits.budget)
+                .unwrap_or(u32::MAX)
+                .min(HTTP2_MAX),
+            Self::Fixed => limits.fixed_window,
+        }
+    }
+}
+
 /// The limits that an endpoint's configuration can change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -139,17 +166,19 @@ pub struct Limits {
     pub tunnels_per_identity: usize,
     /// See [`FLOWS_PER_TUNNEL`].
     pub flows_per_tunnel: usize,
-    /// See [`TUNNEL_WINDOW`].
-    pub window: u32,
+    /// See [`WINDOW_BUDGET`].
+    pub budget: usize,
+    /// With [`FlowControl::Fixed`]: unread received bytes of one tunnel.
+    pub fixed_window: u32,
     /// See [`HANDSHAKES_MAX`].
     pub handshakes: usize,
     /// See [`HANDSHAKES_PER_SOURCE`].
     pub handshakes_per_source: usize,
     /// See [`HEADER_TIMEOUT`].
     pub header_timeout: Duration,
-    /// See [`STALL_AFTER`].
+    /// With [`FlowControl::Fixed`]: the time after which a reader counts as stopped.
     pub stall_after: Duration,
-    /// See [`STALLED_PER_PROCESS`].
+    /// With [`FlowControl::Fixed`]: flows with stopped readers in all tunnels.
     pub stalled: usize,
     /// See [`IDLE_TIMEOUT`].
     pub idle_timeout: Duration,
@@ -163,12 +192,13 @@ impl Default for Limits {
             tunnels: TUNNELS_MAX,
             tunnels_per_identity: TUNNELS_PER_IDENTITY,
             flows_per_tunnel: FLOWS_PER_TUNNEL,
-            window: TUNNEL_WINDOW,
+            budget: WINDOW_BUDGET,
+            fixed_window: compat::TUNNEL_WINDOW,
             handshakes: HANDSHAKES_MAX,
             handshakes_per_source: HANDSHAKES_PER_SOURCE,
             header_timeout: HEADER_TIMEOUT,
-            stall_after: STALL_AFTER,
-            stalled: STALLED_PER_PROCESS,
+            stall_after: compat::STALL_AFTER,
+            stalled: compat::STALLED_PER_PROCESS,
             idle_timeout: IDLE_TIMEOUT,
             tunnel_age: TUNNEL_AGE_MAX,
         }

@@ -37,6 +37,50 @@ pub enum Direction {
     Outbound,
 }
 
+/// Why Tombolo has reset a flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue, thiserror::Error)]
+pub enum ResetReason {
+    /// The peer is silent, and a new connection can go elsewhere.
+    #[error("its gateway is silent, and a new connection can reach another place")]
+    Failover,
+    /// See [`crate::liveness::Loss::PathLost`].
+    #[error("its tunnel is silent, and a new connection can use another one")]
+    PathLost,
+    /// See [`crate::liveness::Loss::Silent`].
+    #[error("nothing has arrived from the peer for minutes")]
+    Silent,
+    /// See [`crate::liveness::Loss::PeerGone`].
+    #[error("the peer's process has ended")]
+    PeerGone,
+    /// The peer's certificate no longer counts.
+    #[error("the peer is no longer trusted")]
+    Untrusted,
+    /// This process is stopping, and the time for draining is over.
+    #[error("the process has stopped")]
+    Drain,
+    /// Too many readers have stopped in a tunnel to an earlier release.
+    #[error("its reader has stopped, and too many flows of this tunnel have stopped readers")]
+    Stalled,
+    /// The peer has broken the rules.
+    #[error("the peer has violated the protocol")]
+    ProtocolError,
+    /// The peer, the transport or the owner has closed the tunnel.
+    #[error("its tunnel was closed")]
+    TunnelClosed,
+}
+
+impl From<ResetReason> for std::io::Error {
+    fn from(reason: ResetReason) -> Self {
+        Self::new(std::io::ErrorKind::ConnectionReset, reason)
+    }
+}
+
+/// Labels of resets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ResetLabels {
+    reason: ResetReason,
+}
+
 /// Labels of tunnel metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct TunnelLabels {
@@ -65,6 +109,8 @@ pub struct Metrics {
     tunnels_evicted: Counter,
     flows: Family<FlowLabels, Counter>,
     flows_open: Gauge,
+    flows_reset: Family<ResetLabels, Counter>,
+    window_bytes: Gauge,
     flows_reset_at_drain: Counter,
     flows_reset_stalled: Counter,
     refusals_sent: Family<RefusalLabels, Counter>,
@@ -82,6 +128,8 @@ impl Metrics {
             tunnels_evicted,
             flows,
             flows_open,
+            flows_reset,
+            window_bytes,
             flows_reset_at_drain,
             flows_reset_stalled,
             refusals_sent,
@@ -101,6 +149,16 @@ impl Metrics {
         );
         registry.register("flows", "Flows whose header was sent or accepted", flows);
         registry.register("flows_open", "Open flows", flows_open);
+        registry.register(
+            "flows_reset",
+            "Flows that Tombolo has reset, by reason",
+            flows_reset,
+        );
+        registry.register(
+            "window_bytes",
+            "The used part of the budget for unread data",
+            window_bytes,
+        );
         registry.register(
             "flows_reset_at_drain",
             "Flows reset at the end of a drain",
@@ -157,8 +215,24 @@ impl Metrics {
         self.flows_reset_at_drain.inc_by(flows as u64);
     }
 
-    pub(crate) fn reset_stalled(&self) {
-        self.flows_reset_stalled.inc();
+    pub(crate) fn reset(&self, reason: ResetReason) {
+        self.flows_reset
+            .get_or_create_owned(&ResetLabels { reason })
+            .inc();
+        if reason == ResetReason::Stalled {
+            self.flows_reset_stalled.inc();
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn resets(&self, reason: ResetReason) -> u64 {
+        self.flows_reset
+            .get_or_create_owned(&ResetLabels { reason })
+            .get()
+    }
+
+    pub(crate) fn windows(&self, bytes: usize) {
+        self.window_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn refused(&self, refusal: Refusal) {

@@ -30,12 +30,17 @@ impl Default for Pieces {
 }
 
 impl Pieces {
-    /// Waits for data from `source` and returns it. Empty at the end. Cancel-safe.
+    /// Waits for data from `source` and returns it. Empty at the end. It reads little more than `room`. Cancel-safe.
     ///
     /// # Errors
     /// Those of `source`.
-    pub(crate) async fn next(&mut self, source: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
-        let piece = poll_fn(|cx| poll_piece(source, cx, self.size)).await?;
+    pub(crate) async fn next(
+        &mut self,
+        source: &mut (impl AsyncRead + Unpin),
+        room: usize,
+    ) -> io::Result<Bytes> {
+        let size = room.clamp(MIN, self.size);
+        let piece = poll_fn(|cx| poll_piece(source, cx, size)).await?;
         self.taken(piece.len());
         Ok(piece)
     }
@@ -86,7 +91,7 @@ mod tests {
             .collect();
         let (mut source, mut received, mut pieces) = (&whole[..], Vec::new(), Pieces::default());
         loop {
-            let piece = pieces.next(&mut source).await.unwrap();
+            let piece = pieces.next(&mut source, usize::MAX).await.unwrap();
             if piece.is_empty() {
                 break;
             }

@@ -97,6 +97,8 @@ pub enum Reply {
         datagram_flow: u64,
         /// Whether the sidecar of the endpoint has got the header's ClientHello.
         is_nested: bool,
+        /// The opener's first credit, in a tunnel with credit.
+        window: u32,
     },
     /// The flow was refused.
     Refused {
@@ -127,9 +129,11 @@ impl Reply {
             Self::Connected {
                 datagram_flow,
                 is_nested,
+                window,
             } => v1::flow_reply::Reply::Connected(v1::FlowConnected {
                 datagram_flow: *datagram_flow,
                 nested: *is_nested,
+                window: *window,
             }),
             Self::Refused { refusal, detail } => v1::flow_reply::Reply::Refused(v1::FlowRefused {
                 refusal: refusal.to_wire() as i32,
@@ -147,6 +151,7 @@ impl Reply {
             v1::flow_reply::Reply::Connected(connected) => Some(Self::Connected {
                 datagram_flow: connected.datagram_flow,
                 is_nested: connected.nested,
+                window: connected.window,
             }),
             v1::flow_reply::Reply::Refused(refused) => {
                 let refusal = Refusal::from_wire(refused.refusal()).unwrap_or(Refusal::NoEndpoint);
@@ -171,6 +176,7 @@ mod tests {
     fn replies_round_trip() {
         let refusals = Refusal::ALL.map(|refusal| Reply::refused(refusal, "because"));
         for reply in refusals.into_iter().chain([Reply::Connected {
+            window: 16_384,
             datagram_flow: 9,
             is_nested: true,
         }]) {

@@ -2,12 +2,9 @@
 
 pub(crate) mod carrier;
 pub(crate) mod cut;
-pub(crate) mod direct;
-pub(crate) mod flow_stream;
 pub(crate) mod gathered;
 pub(crate) mod h2;
 pub(crate) mod halves;
 pub(crate) mod pings;
 pub(crate) mod quic;
 pub(crate) mod read_ahead;
-pub(crate) mod stalls;

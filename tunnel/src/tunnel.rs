@@ -8,32 +8,39 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
-use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::SpiffeId;
 
+use crate::compat::STALLED_MAX;
+use crate::compat::stalls::Stalls;
 use crate::control::{Hello, Kind};
-use crate::direct::{Ready, WAITING_MAX};
 use crate::endpoint::Accept;
-use crate::limits::{CONTROL_QUEUE, EVENT_QUEUE, FLOWS_PER_SIDECAR, Limits, STALLED_MAX};
-use crate::metrics::{Direction, Metrics, Transport};
+use crate::flow_table::{FlowState, FlowTable};
+use crate::limits::{CONTROL_QUEUE, EVENT_QUEUE, FLOWS_PER_SIDECAR, FlowControl, Limits};
+use crate::liveness::SILENCE_MAX;
+use crate::metrics::{Direction, Metrics, ResetReason, Transport};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
-use crate::shell::stalls::Stalls;
 use crate::udp::{Backlog, Datagrams};
+use crate::window::Budget;
 
+mod leaving;
 mod open;
+mod supervision;
 mod work;
 
 pub use open::OpenError;
+pub(crate) use supervision::Heartbeats;
 pub(crate) use work::{ControlStream, HelloResult, greet};
 
-/// How long to wait for a ping answer of a peer that has not yet confirmed that its flows have ended.
-const IDLE_ANSWER: Duration = Duration::from_secs(1);
+/// The detail of a refusal at the budget.
+const BUDGET_USED_UP: &str = "the memory for flows is used up; see `buffer_mib` under [gateway]";
 
 /// An event of a tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +49,13 @@ pub enum TunnelEvent {
     Pong {
         /// Round trip time.
         rtt: Duration,
+    },
+    /// Something other than the answer to a ping has arrived.
+    Heard,
+    /// The peer cannot dial, and needs so many tunnels.
+    Demand {
+        /// The number of tunnels.
+        tunnels: usize,
     },
     /// The tunnel accepts no new flows. Running flows may continue.
     GoingAway {
@@ -55,6 +69,26 @@ pub enum TunnelEvent {
     },
 }
 
+/// What a tunnel has carried so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Payload to the peer.
+    pub bytes_sent: u64,
+    /// Payload from the peer.
+    pub bytes_received: u64,
+    /// QUIC packets to the peer.
+    pub packets_sent: u64,
+    /// Those of them that were lost.
+    pub packets_lost: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PayloadCounts {
+    pub(crate) sent: AtomicU64,
+    pub(crate) received: AtomicU64,
+    is_busy: AtomicBool,
+}
+
 /// A tunnel. Cheap to clone. It stays open until it is closed, even if all clones are dropped.
 #[derive(Debug, Clone)]
 pub struct Tunnel(Arc<Inner>);
@@ -64,6 +98,10 @@ pub struct Tunnel(Arc<Inner>);
 pub(crate) struct TunnelContext {
     /// Whether this side accepts flows in tunnels that it dialled.
     pub(crate) reversible: bool,
+    pub(crate) cluster: ClusterId,
+    pub(crate) reset_after: Duration,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) limits: Limits,
     pub(crate) ping_every: Duration,
     pub(crate) metrics: Metrics,
@@ -95,12 +133,8 @@ pub(crate) struct Inner {
     peer: SpiffeId,
     cluster: ClusterId,
     peer_hello: Hello,
-    /// What the peer calls this tunnel on direct connections.
-    direct: u64,
-    /// Direct connections that are ready for the flows of this side.
-    pub(crate) ready: Ready,
-    /// Direct connections of the peer that wait for a flow.
-    waiting: ConnectionLimit<()>,
+    pub(crate) table: FlowTable,
+    pub(crate) traffic: PayloadCounts,
     chain: Vec<CertificateDer<'static>>,
     generation: u64,
     current_generation: watch::Receiver<u64>,
@@ -117,15 +151,16 @@ pub(crate) struct Inner {
     is_going_away: AtomicBool,
     /// The peer accepts no new flows.
     peer_is_going_away: AtomicBool,
-    /// It uses HTTP/2, but QUIC may work.
-    provisional: AtomicBool,
+    /// It uses HTTP/2, and QUIC works again.
+    is_superseded: AtomicBool,
+    is_silent: watch::Sender<bool>,
     /// The peer has no flows left after this side's go-away.
     peer_idle: watch::Sender<bool>,
     /// Commands for the control stream.
     control: mpsc::Sender<Command>,
     rtt_micros: AtomicU64,
-    /// When the peer last answered a ping or the hello.
-    answered_at: Mutex<Instant>,
+    /// The shortest round trip so far. The dialler gets the first value from the hellos.
+    rtt_min_micros: AtomicU64,
     events: broadcast::Sender<TunnelEvent>,
     closed: watch::Sender<Option<Arc<str>>>,
     named: Mutex<NamedAddress>,
@@ -135,11 +170,14 @@ pub(crate) struct Inner {
     pub(crate) backlog: Backlog,
     /// Limits the UDP flows that this side opens.
     udp_places: ConnectionLimit<()>,
+    /// The streams that the peer allows this side. The transports would let further flows wait without a limit.
+    streams: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
 enum Command {
     GoAway { reason: String, grace: Duration },
+    Demand { tunnels: usize },
 }
 
 impl Tunnel {
@@ -165,7 +203,7 @@ impl Tunnel {
             send,
             recv,
             peer: peer_hello,
-            direct,
+            took,
         } = greeted;
         let (control_sender, commands) = mpsc::channel(CONTROL_QUEUE);
         let metrics = context.metrics.clone();
@@ -179,9 +217,8 @@ impl Tunnel {
             peer,
             cluster,
             peer_hello,
-            direct,
-            ready: Ready::default(),
-            waiting: ConnectionLimit::new(WAITING_MAX, WAITING_MAX),
+            table: FlowTable::default(),
+            traffic: PayloadCounts::default(),
             chain,
             generation,
             current_generation,
@@ -193,14 +230,19 @@ impl Tunnel {
             no_flows: Notify::new(),
             is_going_away: AtomicBool::new(false),
             peer_is_going_away: AtomicBool::new(false),
-            provisional: AtomicBool::new(false),
+            is_superseded: AtomicBool::new(false),
+            is_silent: watch::Sender::new(false),
             peer_idle: watch::Sender::new(false),
             control: control_sender,
             rtt_micros: AtomicU64::new(0),
-            answered_at: Mutex::new(context.seams.clock.now()),
+            rtt_min_micros: AtomicU64::new(match direction {
+                Direction::Outbound => micros(took),
+                Direction::Inbound => u64::MAX,
+            }),
             events: broadcast::Sender::new(EVENT_QUEUE),
             closed: watch::Sender::new(None),
             udp_places: ConnectionLimit::new(udp_share(&context), udp_share(&context)),
+            streams: Arc::new(Semaphore::new(own_flows_max(&context))),
             context,
             named: Mutex::new(named),
             stalls,
@@ -253,14 +295,62 @@ impl Tunnel {
         &self.0.cluster
     }
 
-    /// What the peer calls this tunnel on direct connections.
-    pub(crate) fn direct_id(&self) -> u64 {
-        self.0.direct
+    /// Identifies the peer's process among those with its identity. None for an earlier release.
+    #[must_use]
+    pub fn replica(&self) -> Option<u64> {
+        Some(self.0.peer_hello.replica).filter(|replica| *replica != 0)
     }
 
-    /// What to call this tunnel on direct connections to the peer. 0: it accepts none.
-    pub(crate) fn peer_direct_id(&self) -> u64 {
-        self.0.peer_hello.direct
+    /// Whether nothing has arrived for some pings. New flows should use another tunnel.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.0.is_silent()
+    }
+
+    /// Resolves when [`Tunnel::is_silent`] is true. Cancel-safe.
+    pub async fn until_silent(&self) {
+        // `self` holds the sender, so this cannot fail.
+        drop(
+            self.0
+                .is_silent
+                .subscribe()
+                .wait_for(|is_silent| *is_silent)
+                .await,
+        );
+    }
+
+    /// Whether the tunnel carries so much that a new flow may have to wait.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.0.traffic.is_busy.load(Ordering::Relaxed)
+    }
+
+    /// What the tunnel has carried so far.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        let (packets_sent, packets_lost) = self.0.carrier.packets();
+        Traffic {
+            bytes_sent: self.0.traffic.sent.load(Ordering::Relaxed),
+            bytes_received: self.0.traffic.received.load(Ordering::Relaxed),
+            packets_sent,
+            packets_lost,
+        }
+    }
+
+    /// Asks the peer, which has dialled this tunnel, to keep so many tunnels open. Earlier releases cannot be asked.
+    pub fn demand(&self, tunnels: usize) {
+        if self.0.has_credit() && self.0.control.try_send(Command::Demand { tunnels }).is_err() {
+            tracing::debug!(cluster = %self.cluster(), "cannot ask for tunnels: this one is closing");
+        }
+    }
+
+    /// The silence after which flows with another place are reset. A sidecar follows the gateways of its cluster.
+    fn reset_after(&self) -> Duration {
+        let context = &self.0.context;
+        let follows_peer = !context.reversible && *self.cluster() == context.cluster;
+        let of_peer = self.0.peer_hello.reset_after.filter(|_| follows_peer);
+
+        of_peer.unwrap_or(context.reset_after).min(SILENCE_MAX)
     }
 
     /// Whether the peer is a gateway or a sidecar.
@@ -338,14 +428,22 @@ impl Tunnel {
     }
 
     /// Whether new flows should use a new tunnel: this side's certificate has been renewed since, or the tunnel uses
-    /// HTTP/2 after a single QUIC failure.
+    /// HTTP/2 although QUIC works again.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        *self.0.current_generation.borrow() != self.0.generation || self.0.provisional.load(Ordering::Acquire)
+        *self.0.current_generation.borrow() != self.0.generation
+            || self.0.is_superseded.load(Ordering::Acquire)
     }
 
-    pub(crate) fn make_provisional(&self) {
-        self.0.provisional.store(true, Ordering::Release);
+    pub(crate) fn supersede(&self) {
+        self.0.is_superseded.store(true, Ordering::Release);
+    }
+
+    /// Number of open flows that this side has opened.
+    #[must_use]
+    pub fn own_flows(&self) -> usize {
+        self.open_flows()
+            .saturating_sub(self.0.flows_taken.load(Ordering::Acquire))
     }
 
     /// Number of open flows in both directions.
@@ -367,75 +465,12 @@ impl Tunnel {
 
     /// Closes the tunnel at once and resets all its flows.
     pub fn close(&self, reason: &str) {
-        self.0.close(reason);
+        self.0.close(ResetReason::TunnelClosed, reason);
     }
 
-    /// Stops new flows on both sides, and closes the tunnel when the running ones have ended, or after `grace`. Only
-    /// the first call has an effect.
-    pub fn go_away(&self, reason: &str, grace: Duration) {
-        // A lost tunnel must not look like a drained one.
-        if self.close_reason().is_some() || self.0.is_going_away.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        // Zero would mean that there are no flows.
-        let grace = grace.max(Duration::from_millis(1));
-        let command = Command::GoAway {
-            reason: reason.to_owned(),
-            grace,
-        };
-        if self.0.control.try_send(command).is_err() {
-            return self.close(reason);
-        }
-        self.0.send_event(TunnelEvent::GoingAway {
-            reason: Arc::from(reason),
-        });
-        let (tunnel, reason) = (self.clone(), reason.to_owned());
-        self.0.context.tasks.spawn(async move {
-            let deadline = Instant::now() + grace;
-            tokio::select! {
-                () = tunnel.both_idle() => {}
-                () = tokio::time::sleep_until(deadline) => {}
-                _ = tunnel.closed() => {}
-            }
-            tunnel.close(&reason);
-        });
-    }
-
-    /// Waits until neither side has flows. The last bytes of ended flows may be in flight, so the peer must confirm
-    /// this. It has time for as long as it answers pings.
-    async fn both_idle(&self) {
-        self.no_flows().await;
-        let mut events = self.events();
-        let mut idle = self.0.peer_idle.subscribe();
-        let idle = idle.wait_for(|idle| *idle);
-        tokio::pin!(idle);
-        let mut deadline = Instant::now() + IDLE_ANSWER;
-        loop {
-            tokio::select! {
-                // Every result ends the wait.
-                _ = &mut idle => return,
-                event = events.recv() => match event {
-                    Ok(TunnelEvent::Pong { .. }) => deadline = Instant::now() + IDLE_ANSWER,
-                    Err(broadcast::error::RecvError::Closed) => return,
-                    Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
-                },
-                () = tokio::time::sleep_until(deadline) => return,
-            }
-        }
-    }
-
-    /// Resolves when there are no flows.
-    pub(crate) async fn no_flows(&self) {
-        loop {
-            // Subscribe before the check, or the last flow could end in between.
-            let ended = self.0.no_flows.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
-            if self.open_flows() == 0 {
-                return;
-            }
-            ended.await;
-        }
+    /// Like [`Tunnel::close`], and counts the resets under `cause`.
+    pub fn close_as(&self, cause: ResetReason, reason: &str) {
+        self.0.close(cause, reason);
     }
 }
 
@@ -447,13 +482,23 @@ fn allowed_flows(limits: &Limits, kind: Kind) -> usize {
     }
 }
 
-/// Number of UDP flows that this side may open in one tunnel: half of what the peer allows.
-fn udp_share(context: &TunnelContext) -> usize {
+/// Number of flows that this side may open in one tunnel.
+fn own_flows_max(context: &TunnelContext) -> usize {
     let own = match context.reversible {
         true => Kind::Gateway,
         false => Kind::Sidecar,
     };
-    allowed_flows(&context.limits, own) / 2
+    allowed_flows(&context.limits, own)
+}
+
+/// Number of UDP flows that this side may open in one tunnel.
+fn udp_share(context: &TunnelContext) -> usize {
+    own_flows_max(context) / 2
+}
+
+/// At least 1, because 0 stands for no value.
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 impl Inner {
@@ -481,14 +526,44 @@ impl Inner {
         self.is_going_away.load(Ordering::Acquire) || self.peer_is_going_away.load(Ordering::Acquire)
     }
 
-    fn close(&self, reason: &str) {
+    pub(crate) fn is_silent(&self) -> bool {
+        *self.is_silent.borrow()
+    }
+
+    pub(crate) fn has_credit(&self) -> bool {
+        self.carrier.flow_control() == FlowControl::Credit
+    }
+
+    /// UDP flows have no window, because their readers drop what they cannot pass on.
+    fn needs_window(&self, protocol: Protocol) -> bool {
+        self.has_credit() && protocol != Protocol::Udp
+    }
+
+    /// The round trip without queues. Zero until it is known.
+    pub(crate) fn rtt_min(&self) -> Duration {
+        match self.rtt_min_micros.load(Ordering::Relaxed) {
+            u64::MAX => Duration::ZERO,
+            micros => Duration::from_micros(micros),
+        }
+    }
+
+    pub(crate) fn reset_flow(&self, flow: &FlowState, reason: ResetReason) {
+        if flow.reset(reason) {
+            self.metrics.reset(reason);
+        }
+    }
+
+    fn close(&self, cause: ResetReason, reason: &str) {
         let first = self.closed.send_if_modified(|closed| {
             let first = closed.is_none();
             closed.get_or_insert_with(|| Arc::from(reason));
             first
         });
+
         if first {
-            self.ready.clear();
+            for flow in self.table.all() {
+                self.reset_flow(&flow, cause);
+            }
             self.carrier.close(reason);
         }
     }

@@ -16,11 +16,11 @@ use tokio::time::{Instant, timeout};
 use tombolo_daemon::connection_limit::ConnectionSlot;
 
 use crate::capsule;
-use crate::flow::{Flow, FlowError, FlowGuard};
-use crate::limits::{DATAGRAM_BACKOFF, EARLY_DATAGRAMS, STALL_AFTER, UDP_QUEUE};
+use crate::flow::{Flow, FlowError, FlowGuard, FlowPath};
+use crate::flow_table::Side;
+use crate::limits::{CAPSULE_WAIT, DATAGRAM_BACKOFF, EARLY_DATAGRAMS, UDP_QUEUE};
 use crate::metrics::{Direction, Metrics};
 use crate::shell::carrier::DatagramSent;
-use crate::shell::flow_stream::FlowStream;
 use crate::shell::halves::{RecvHalf, SendHalf};
 use crate::tunnel::Tunnel;
 
@@ -35,29 +35,24 @@ pub struct UdpFlow {
 }
 
 impl UdpFlow {
-    /// `place` counts the flow if this side opened it. None for a direct connection, which carries only TCP.
+    /// `place` counts the flow if this side opened it.
     pub(crate) fn new(
         tunnel: Tunnel,
         flow: Flow,
         queue: DatagramQueue,
         place: Option<ConnectionSlot<()>>,
-    ) -> Option<Self> {
+    ) -> Self {
         let id = queue.id();
-        let Flow {
-            stream: FlowStream::Shared(send, recv),
-            running,
-            client: _,
-        } = flow
-        else {
-            return None;
-        };
-        let running = Arc::new(running);
+        let Flow { send, recv, guard } = flow;
+        guard.state().set_udp();
+
+        let guard = Arc::new(guard);
         let receiver = UdpReceiver {
             recv,
             capsules: BytesMut::new(),
             queue,
             ended: false,
-            _running: Arc::clone(&running),
+            guard: Arc::clone(&guard),
             _place: place,
         };
         let sender = UdpSender {
@@ -65,9 +60,15 @@ impl UdpFlow {
             id,
             send,
             rest: Bytes::new(),
-            _running: running,
+            guard,
         };
-        Some(Self { sender, receiver })
+        Self { sender, receiver }
+    }
+
+    /// The way of the flow.
+    #[must_use]
+    pub fn path(&self) -> FlowPath {
+        self.sender.guard.path()
     }
 
     /// See [`UdpSender::send`].
@@ -104,12 +105,12 @@ pub struct UdpSender {
     send: SendHalf,
     /// The unsent rest of a capsule.
     rest: Bytes,
-    _running: Arc<FlowGuard>,
+    guard: Arc<FlowGuard>,
 }
 
 impl UdpSender {
     /// Sends one payload of up to 65,527 bytes. A payload that fits a datagram is dropped and counted if the path is
-    /// full, as in any network. A longer one waits for room, at most for [`STALL_AFTER`], so that two blocked senders
+    /// full, as in any network. A longer one waits for room, at most for [`CAPSULE_WAIT`], so that two blocked senders
     /// do not wait for each other forever.
     ///
     /// # Errors
@@ -117,6 +118,7 @@ impl UdpSender {
     pub async fn send(&mut self, payload: Bytes) -> Result<(), FlowError> {
         // Otherwise an old payload would arrive long after newer datagrams.
         self.push_rest()?;
+        self.guard.on_sent(payload.len());
         let inner = self.tunnel.inner();
         let len = capsule::varint_len(self.id) + payload.len();
         let fits = inner.carrier.max_datagram().is_some_and(|max| len <= max);
@@ -144,7 +146,7 @@ impl UdpSender {
             self.send.write(rest).await?;
             self.send.write(capsule).await
         };
-        match timeout(STALL_AFTER, both).await {
+        match timeout(CAPSULE_WAIT, both).await {
             Ok(written) => Ok(written?),
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
         }
@@ -198,13 +200,19 @@ pub struct UdpReceiver {
     capsules: BytesMut,
     queue: DatagramQueue,
     ended: bool,
-    _running: Arc<FlowGuard>,
+    guard: Arc<FlowGuard>,
     _place: Option<ConnectionSlot<()>>,
 }
 
 impl UdpReceiver {
     /// The next payload. None if the other side ended the flow or the tunnel closed. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Bytes> {
+        let payload = self.next_payload().await?;
+        self.guard.on_read(payload.len());
+        Some(payload)
+    }
+
+    async fn next_payload(&mut self) -> Option<Bytes> {
         loop {
             match capsule::decode_capsule(&mut self.capsules) {
                 Ok(Some(payload)) => return Some(payload),
@@ -230,6 +238,7 @@ impl UdpReceiver {
                         self.ended = true;
                     }
                 },
+                _ = poll_fn(|cx| self.guard.state().poll_reset(Side::Reader, cx)) => self.ended = true,
             }
         }
     }

@@ -298,3 +298,35 @@ proptest! {
         prop_assert!(path.changes.windows(2).all(|pair| pair[0].1 != pair[1].1), "{:?}", path.changes);
     }
 }
+
+#[test]
+fn a_slow_path_is_suspect_but_not_down() {
+    let mut path = Path::new();
+    path.run(1_000, true);
+    for _ in 0..100 {
+        path.tracker.on_heard(path.at());
+        path.run(100, false);
+    }
+    path.check(&[Up, Suspect]);
+}
+
+#[test]
+fn the_times_follow_a_long_round_trip() {
+    let mut tracker = LinkTracker::new(LinkProfile::LAN);
+    tracker.on_pong(Duration::from_millis(1_200), Instant::now());
+
+    assert_eq!(tracker.suspect_after(), Duration::from_millis(2_500));
+    assert_eq!(tracker.down_after(), Duration::from_millis(3_200));
+}
+
+#[test]
+fn a_pause_of_this_process_is_no_silence() {
+    let mut path = Path::new();
+    path.run(1_010, true);
+
+    path.now += 60_000;
+    path.tracker.skip_pause(path.at());
+    path.poll();
+
+    path.check(&[Up]);
+}

@@ -49,6 +49,7 @@ async fn server_starts_without_agent_and_follows_its_snapshots() {
         ["10.1.0.1", "10.2.0.1", "10.2.0.7"]
     );
     let report = LinkReport {
+        load: Default::default(),
         relay: None,
         cluster: id(EKS),
         state: LinkState::Suspect,

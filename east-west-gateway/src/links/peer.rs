@@ -1,94 +1,98 @@
-//! The paths to one other cluster.
+//! The link to one other cluster: its tunnels and its state.
 
-use std::collections::BTreeMap;
+mod size;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::link::SUPPRESSED_MAX;
+use tombolo_clusterset::link::Damping;
 use tombolo_clusterset::reachability::{BothLost, best_path};
 use tombolo_clusterset::{ClusterId, Lease, Link, LinkState};
-use tombolo_wire::convert::LinkReport;
+use tombolo_wire::convert::{LinkLoad, LinkReport};
 
-use super::path::{ADDRESS_REMOVED, DUPLICATE, Path, PathKey};
-use super::{Action, BOTH_DIAL_OUT, FIRST_DIAL_DELAY, LinkSettings, TunnelId, TunnelInfo};
+use super::address::Address;
+use super::demand::{Demand, Search};
+use super::member::{Fitness, Member};
+use super::{Action, BOTH_DIAL_OUT, LinkSettings, Offer, TunnelId, TunnelInfo};
+use crate::pool::PoolLimit;
+
+const ADDRESS_REMOVED: &str = "the gateway's address was removed";
 
 #[derive(Debug)]
 pub(super) struct Peer {
     id: ClusterId,
+    settings: LinkSettings,
     lease: Lease,
     both_lost: BothLost,
-    both_lost_for: Option<Duration>,
-    paths: BTreeMap<PathKey, Path>,
-    /// Paths to removed addresses that still have tunnels.
-    withdrawn: Vec<Path>,
-    dialable: bool,
-    /// When the first dial is allowed.
-    deferred_until: Instant,
+    addresses: BTreeMap<SocketAddr, Address>,
+    members: BTreeMap<TunnelId, Member>,
+    /// Tunnels that take no new flows. They watch their peer themselves, and close after their last flow.
+    retired: BTreeSet<TunnelId>,
+    demand: Demand,
+    search: Search,
+    damping: Damping,
+    /// As of the last poll.
+    link: Link,
+    /// Why the last tunnel was lost, or the last dial failed.
+    failure: Option<String>,
 }
 
 impl Peer {
-    pub(super) fn new(id: ClusterId, settings: &LinkSettings, now: Instant) -> Self {
-        let deferred = !settings.outbound_only && id < settings.here;
+    pub(super) fn new(id: ClusterId, settings: LinkSettings) -> Self {
         Self {
             id,
+            settings,
             lease: Lease::Unknown,
             both_lost: BothLost::default(),
-            both_lost_for: None,
-            paths: BTreeMap::new(),
-            withdrawn: Vec::new(),
-            dialable: false,
-            deferred_until: if deferred { now + FIRST_DIAL_DELAY } else { now },
+            addresses: BTreeMap::new(),
+            members: BTreeMap::new(),
+            retired: BTreeSet::new(),
+            demand: Demand::default(),
+            search: Search::thorough(),
+            damping: Damping::default(),
+            link: Link::default(),
+            failure: None,
         }
     }
 
-    pub(super) fn set_view(
-        &mut self,
-        gateways: &[SocketAddr],
-        lease: Lease,
-        settings: &LinkSettings,
-        now: Instant,
-    ) -> Vec<Action> {
+    pub(super) fn set_view(&mut self, gateways: &[SocketAddr], lease: Lease, now: Instant) -> Vec<Action> {
         self.lease = lease;
-        self.dialable = !gateways.is_empty();
-        let mut actions = Vec::new();
-        let is_withdrawn = |key: &PathKey, _: &mut Path| matches!(key, PathKey::Dialled(address) if !gateways.contains(address));
-        for (_, mut path) in self.paths.extract_if(.., is_withdrawn) {
-            actions.extend(path.withdraw());
-            self.withdrawn.push(path);
-        }
+        self.addresses.retain(|address, _| gateways.contains(address));
         for address in gateways {
-            let key = PathKey::Dialled(*address);
-            let begin = || Path::new(key, settings, now);
-            self.paths.entry(key).or_insert_with(begin);
+            self.addresses
+                .entry(*address)
+                .or_insert_with(|| Address::new(now));
         }
-        actions
+
+        let is_removed = |member: &Member| member.dialled.is_some_and(|address| !gateways.contains(&address));
+        self.retire_where(is_removed, ADDRESS_REMOVED)
     }
 
-    pub(super) fn close_all(&mut self, reason: &'static str) -> Vec<Action> {
-        let paths = self.paths.values().chain(&self.withdrawn);
-        let tunnels = paths.flat_map(Path::tunnels);
-        tunnels.map(|tunnel| Action::Close { tunnel, reason }).collect()
+    pub(super) fn close_all(&self, reason: &'static str) -> Vec<Action> {
+        let tunnels = self.members.keys().chain(&self.retired);
+        tunnels
+            .map(|tunnel| Action::Close {
+                tunnel: *tunnel,
+                reason,
+            })
+            .collect()
     }
 
-    pub(super) fn on_dialled(
-        &mut self,
-        address: SocketAddr,
-        tunnel: TunnelInfo,
-        settings: &LinkSettings,
-        now: Instant,
-    ) -> Vec<Action> {
-        let yields = self.yields_to_inbound(settings);
-        let Some(path) = self.paths.get_mut(&PathKey::Dialled(address)) else {
-            return vec![Action::Close {
-                tunnel: tunnel.id,
-                reason: ADDRESS_REMOVED,
-            }];
+    pub(super) fn on_dialled(&mut self, address: SocketAddr, info: TunnelInfo, now: Instant) -> Vec<Action> {
+        let Some(dials) = self.addresses.get_mut(&address) else {
+            return vec![self.retire(info.id, ADDRESS_REMOVED)];
         };
-        if yields {
-            vec![path.refuse(tunnel, now)]
-        } else {
-            path.on_dialled(tunnel, now).into_iter().collect()
+        dials.on_dialled();
+
+        let is_new_replica = !self.replicas().contains(&info.replica);
+        self.search.on_dial_ended(is_new_replica);
+        if !is_new_replica && self.has_enough(address, now) {
+            return vec![self.retire(info.id, size::NOT_NEEDED)];
         }
+
+        self.add(info, Some(address), now);
+        Vec::new()
     }
 
     pub(super) fn on_dial_failed(
@@ -98,54 +102,54 @@ impl Peer {
         now: Instant,
         rng: &mut impl rand::Rng,
     ) {
-        if let Some(path) = self.paths.get_mut(&PathKey::Dialled(address)) {
-            path.on_dial_failed(reason, now, rng);
+        if let Some(dials) = self.addresses.get_mut(&address) {
+            dials.on_dial_failed(now, rng);
+            self.search.on_dial_ended(false);
+            self.failure = Some(reason);
         }
     }
 
-    pub(super) fn on_inbound(&mut self, tunnel: TunnelInfo, settings: &LinkSettings, now: Instant) {
-        let key = PathKey::Inbound(tunnel.remote);
-        let begin = || Path::new(key, settings, now);
-        let path = self.paths.entry(key).or_insert_with(begin);
-        path.on_inbound(tunnel, now);
+    pub(super) fn on_inbound(&mut self, info: TunnelInfo, now: Instant) {
+        if self
+            .members
+            .values()
+            .all(|member| member.info.replica != info.replica)
+        {
+            self.search = Search::thorough();
+        }
+        self.add(info, None, now);
     }
 
-    /// Retires our own tunnels if the peer has the lower id and both sides use its tunnel.
-    fn retire_duplicates(&mut self, settings: &LinkSettings, now: Instant) -> Vec<Action> {
-        let confirmed = |(key, path): (&PathKey, &Path)| {
-            matches!(key, PathKey::Inbound(_)) && path.is_confirmed(settings, now)
-        };
-        if self.id >= settings.here || !self.paths.iter().any(confirmed) {
-            return Vec::new();
-        }
-        let dialled = self
-            .paths
-            .iter_mut()
-            .filter(|(key, _)| matches!(key, PathKey::Dialled(_)));
-        let retired = dialled.flat_map(|(_, path)| [path.retire_previous(), path.retire(DUPLICATE)]);
-        retired.flatten().collect()
+    pub(super) fn member(&mut self, tunnel: TunnelId) -> Option<&mut Member> {
+        self.members.get_mut(&tunnel)
     }
 
     pub(super) fn on_pong(&mut self, tunnel: TunnelId, rtt: Duration, now: Instant) {
-        for path in self.all_paths() {
-            path.on_pong(tunnel, rtt, now);
+        let Some(member) = self.members.get_mut(&tunnel) else {
+            return;
+        };
+        let is_first = member.tracker.link().rtt.is_none();
+        member.tracker.on_pong(rtt, now);
+
+        if is_first
+            && let Some(dials) = member
+                .dialled
+                .and_then(|address| self.addresses.get_mut(&address))
+        {
+            dials.on_confirmed();
         }
     }
 
-    /// All paths, including those to removed addresses.
-    fn all_paths(&mut self) -> impl Iterator<Item = &mut Path> {
-        self.paths.values_mut().chain(&mut self.withdrawn)
-    }
-
-    pub(super) fn on_going_away(&mut self, tunnel: TunnelId, now: Instant) {
-        for path in self.paths.values_mut() {
-            path.on_going_away(tunnel, now);
+    pub(super) fn on_flows(&mut self, flows: usize, now: Instant) {
+        if flows > 0 {
+            self.demand.on_use(self.limit().wanted(flows), now);
         }
     }
 
-    pub(super) fn on_outdated(&mut self, tunnel: TunnelId, now: Instant) {
-        for path in self.paths.values_mut() {
-            path.on_outdated(tunnel, now);
+    pub(super) fn on_going_away(&mut self, tunnel: TunnelId) {
+        if self.members.remove(&tunnel).is_some() {
+            self.retired.insert(tunnel);
+            self.failure = Some("the gateway is going away".to_owned());
         }
     }
 
@@ -156,147 +160,165 @@ impl Peer {
         now: Instant,
         rng: &mut impl rand::Rng,
     ) {
-        for path in self.all_paths() {
-            path.on_closed(tunnel, reason, now, rng);
+        self.retired.remove(&tunnel);
+        let Some(member) = self.members.remove(&tunnel) else {
+            return;
+        };
+
+        self.failure = Some(reason.to_owned());
+        if let Some(dials) = member
+            .dialled
+            .and_then(|address| self.addresses.get_mut(&address))
+        {
+            dials.pause(now, rng);
         }
     }
 
-    pub(super) fn poll(&mut self, settings: &LinkSettings, now: Instant) -> Vec<Action> {
-        let mut actions: Vec<Action> = self
-            .all_paths()
-            .flat_map(|path| path.poll(settings, now))
-            .collect();
-        actions.extend(self.retire_duplicates(settings, now));
-        self.withdrawn.retain(Path::has_tunnels);
-        self.remove_old_inbound(now);
-        self.both_lost_for = self.both_lost.update(self.lease, self.best().state, now);
-        actions.extend(self.due_dials(settings, now));
+    pub(super) fn poll(&mut self, now: Instant) -> Vec<Action> {
+        for member in self.members.values_mut() {
+            member.poll(now);
+        }
+
+        let actions = self.resize(now);
+        self.update_link(now);
         actions
     }
 
-    pub(super) fn deadline(&self, settings: &LinkSettings, now: Instant) -> Option<Instant> {
-        // While the peer's tunnel is used, no dial is due. The end of that tunnel triggers a new check.
-        let may_dial = !self.yields_to_inbound(settings);
-        let of_path = |path: &Path| {
-            let dial = path.dial_due(now).filter(|_| may_dial);
-            let dial = dial.map(|at| at.max(self.deferred_until));
-            [dial, path.deadline(settings, now)].into_iter().flatten().min()
-        };
-        self.paths
-            .values()
-            .filter_map(of_path)
-            .chain(
-                self.withdrawn
-                    .iter()
-                    .filter_map(|path| path.deadline(settings, now)),
-            )
-            .chain(self.both_lost.deadline().filter(|at| *at > now))
-            .min()
+    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let members = self.members.values().map(|member| member.deadline(now));
+        let unserved = self
+            .addresses
+            .iter()
+            .filter(|(address, _)| !self.serves(**address));
+        let probes = unserved.filter_map(|(_, dials)| dials.probe_due());
+        let withdrawal = self.both_lost.deadline().filter(|at| *at > now);
+
+        members.chain(probes).chain(withdrawal).min()
     }
 
     pub(super) fn link(&self) -> Link {
-        Link {
-            both_lost_for: self.both_lost_for,
-            ..self.best()
+        self.link
+    }
+
+    pub(super) fn offer(&self) -> Offer {
+        let ranked = self.ranked();
+        let best = ranked.first();
+        let preferred = ranked
+            .iter()
+            .filter(|member| Some(member.rank()) == best.map(|best| best.rank()));
+
+        Offer {
+            tunnels: ranked.iter().map(|member| member.info.id).collect(),
+            preferred: preferred.count(),
+            limit: self.limit(),
+            can_grow: best.is_some_and(|best| self.can_grow(best)),
         }
     }
 
-    pub(super) fn tunnels(&self) -> Vec<TunnelId> {
-        let mut live: Vec<(Link, TunnelId)> = self
-            .paths
-            .values()
-            .filter_map(|path| Some((path.link(), path.tunnel()?.id)))
-            .collect();
-        live.sort_by_key(|(link, _)| rank(link));
-        live.into_iter().map(|(_, tunnel)| tunnel).collect()
-    }
+    pub(super) fn report(&self) -> LinkReport {
+        let ranked = self.ranked();
+        let used = ranked.first();
 
-    pub(super) fn report(&self, settings: &LinkSettings) -> LinkReport {
-        let link = self.best();
-        let used = self
-            .paths
-            .iter()
-            .filter(|(_, path)| path.tunnel().is_some())
-            .min_by_key(|(_, path)| rank(&path.link()));
-        let info = used.and_then(|(_, path)| path.tunnel());
         LinkReport {
             relay: None,
             cluster: self.id.clone(),
-            state: link.state,
-            rtt: link.rtt,
-            transport: info.map(|info| info.transport.to_owned()).unwrap_or_default(),
-            peer: info.map(|info| info.remote.to_string()).unwrap_or_default(),
-            reversed: matches!(used, Some((PathKey::Inbound(_), _))),
-            reason: self.reason(link.state, settings),
+            state: self.link.state,
+            rtt: self.link.rtt,
+            transport: used
+                .map(|used| used.info.transport.to_owned())
+                .unwrap_or_default(),
+            peer: used.map(|used| used.info.remote.to_string()).unwrap_or_default(),
+            reversed: used.is_some_and(|used| used.dialled.is_none()),
+            reason: self.reason(),
+            load: LinkLoad::default(),
         }
     }
 
-    fn reason(&self, state: LinkState, settings: &LinkSettings) -> String {
-        if state == LinkState::Up {
-            return String::new();
-        }
-        if !self.dialable && settings.outbound_only {
-            return BOTH_DIAL_OUT.to_owned();
-        }
-        if self.paths.values().any(Path::is_damped) {
-            return "answers, but was lost several times; it gets full traffic again once it is stable"
-                .to_owned();
-        }
-        if state == LinkState::Suspect {
-            return "answers are overdue".to_owned();
-        }
-        let best = self.paths.values().min_by_key(|path| rank(&path.link()));
-        best.map_or_else(
-            || "the cluster only dials out, and has not dialled yet".to_owned(),
-            |path| path.reason().to_owned(),
-        )
+    fn add(&mut self, info: TunnelInfo, dialled: Option<SocketAddr>, now: Instant) {
+        let follows_loss = matches!(self.link.state, LinkState::Suspect | LinkState::Down);
+        let member = Member::new(info, dialled, self.settings.profile, follows_loss, now);
+        self.members.insert(member.info.id, member);
     }
 
-    fn best(&self) -> Link {
-        best_path(self.paths.values().map(Path::link))
+    fn retire(&mut self, tunnel: TunnelId, reason: &'static str) -> Action {
+        self.members.remove(&tunnel);
+        self.retired.insert(tunnel);
+        Action::Retire { tunnel, reason }
     }
 
-    /// Whether the peer has the lower id and its tunnel works: then ours is not needed.
-    fn yields_to_inbound(&self, settings: &LinkSettings) -> bool {
-        let inbound = |(key, path): (&PathKey, &Path)| matches!(key, PathKey::Inbound(_)) && path.is_live();
-        self.id < settings.here && self.paths.iter().any(inbound)
+    fn retire_where(&mut self, condition: impl Fn(&Member) -> bool, reason: &'static str) -> Vec<Action> {
+        let found = self.members.values().filter(|member| condition(member));
+        let tunnels: Vec<TunnelId> = found.map(|member| member.info.id).collect();
+        tunnels
+            .into_iter()
+            .map(|tunnel| self.retire(tunnel, reason))
+            .collect()
     }
 
-    fn due_dials(&mut self, settings: &LinkSettings, now: Instant) -> Vec<Action> {
-        if now < self.deferred_until || self.yields_to_inbound(settings) {
-            return Vec::new();
+    /// The tunnels for new flows, best first. Equal ones are ordered by age.
+    fn ranked(&self) -> Vec<&Member> {
+        let mut members: Vec<&Member> = self.members.values().collect();
+        members.sort_by_key(|member| member.rank());
+        members
+    }
+
+    fn limit(&self) -> PoolLimit {
+        PoolLimit {
+            rtt: self.link.rtt,
+            tunnels_max: self.settings.tunnels_max,
         }
-        let mut actions = Vec::new();
-        for (key, path) in &mut self.paths {
-            if let PathKey::Dialled(address) = key
-                && path.dial_due(now).is_some_and(|at| at <= now)
-            {
-                path.on_dial_begun();
-                actions.push(Action::Dial {
-                    cluster: self.id.clone(),
-                    address: *address,
-                });
+    }
+
+    /// The link has the state of its best tunnel, unless it flaps.
+    fn update_link(&mut self, now: Instant) {
+        let mut link = best_path(self.members.values().map(|member| member.tracker.link()));
+        let was_up = self.link.state == LinkState::Up;
+
+        if self.members.is_empty() && (self.failure.is_some() || was_up) {
+            link.state = LinkState::Down;
+        }
+        // A new tunnel has a moment for its first answer.
+        if was_up
+            && self
+                .members
+                .values()
+                .any(|member| member.fitness == Fitness::Good)
+        {
+            link.state = LinkState::Up;
+            link.rtt = link.rtt.or(self.link.rtt);
+        }
+
+        if was_up && link.state != LinkState::Up {
+            self.damping.flap(now);
+        } else if link.state == LinkState::Up && self.damping.suppresses(now) {
+            link.state = LinkState::Suspect;
+        }
+
+        link.both_lost_for = self.both_lost.update(self.lease, link.state, now);
+        self.link = link;
+    }
+
+    fn reason(&self) -> String {
+        let best = self.members.values().min_by_key(|member| member.fitness);
+        let is_damped = |best: &Member| self.damping.is_suppressed() || best.tracker.is_damped();
+
+        let reason = match (self.link.state, best) {
+            (LinkState::Up, _) => "",
+            (_, None) if self.addresses.is_empty() && self.settings.outbound_only => BOTH_DIAL_OUT,
+            (_, None) => self
+                .failure
+                .as_deref()
+                .unwrap_or(match self.addresses.is_empty() {
+                    true => "the cluster only dials out, and has not dialled yet",
+                    false => "not dialled yet",
+                }),
+            (LinkState::Suspect, Some(best)) if best.fitness != Fitness::Silent && is_damped(best) => {
+                "answers, but was lost several times; it gets full traffic again once it is stable"
             }
-        }
-        actions
+            (LinkState::Suspect, Some(_)) => "answers are overdue",
+            (_, Some(best)) if best.fitness == Fitness::Silent => "no answer to pings",
+            (_, Some(_)) => "waiting for the first answers",
+        };
+        reason.to_owned()
     }
-
-    /// Removes inbound paths without tunnels once their damping has ended. The peer comes back from another address.
-    fn remove_old_inbound(&mut self, now: Instant) {
-        self.paths.retain(|key, path| {
-            let silent = now.saturating_duration_since(path.last_answer()) >= SUPPRESSED_MAX;
-            matches!(key, PathKey::Dialled(_)) || path.has_tunnels() || !silent
-        });
-    }
-}
-
-/// The same order as in [`best_path`].
-fn rank(link: &Link) -> (u8, bool, Option<Duration>) {
-    let state = match link.state {
-        LinkState::Up => 0,
-        LinkState::Suspect => 1,
-        LinkState::Unknown => 2,
-        LinkState::Down => 3,
-    };
-    (state, link.rtt.is_none(), link.rtt)
 }

@@ -9,11 +9,11 @@ use tombolo_clusterset::ClusterId;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::gateway::Gateway;
 use tombolo_proxy::upstream::Links;
-use tombolo_tunnel::Tunnel;
 use tombolo_wire::convert::LinkReport;
 use tombolo_wire::local::{ClusterSite, SnapshotFeed};
 
 use super::metrics::Metrics;
+use super::tunnels::Pool;
 
 /// Concurrent client flows. Each takes two descriptors and a few KiB, so a gateway at this limit takes about 1 GiB.
 pub(super) const FLOWS_MAX: usize = 65_536;
@@ -28,8 +28,8 @@ pub(super) struct LinkView {
     pub(super) reports: BTreeMap<ClusterId, LinkReport>,
     /// For the selection of endpoints.
     pub(super) links: Arc<Links>,
-    /// The tunnels that take new flows, best first.
-    pub(super) tunnels: BTreeMap<ClusterId, Vec<Tunnel>>,
+    /// The tunnels that take new flows.
+    pub(super) pools: BTreeMap<ClusterId, Pool>,
 }
 
 /// Shared by all tasks of the gateway.

@@ -12,6 +12,8 @@ use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_proxy::telemetry::{self, Bytes, End, ErrorKind, FlowError, FlowInfo};
+use tombolo_tunnel::Traffic;
+use tombolo_wire::convert::LinkLoad;
 
 /// From a connection within the cluster to a flow that needed three attempts, in seconds.
 const OPEN_BUCKETS: [f64; 12] = [
@@ -95,6 +97,12 @@ pub(super) struct Metrics {
     dial_failures: Family<ClusterLabels, Counter>,
     link_state: Family<ClusterLabels, Gauge>,
     link_rtt_seconds: Family<ClusterLabels, Gauge<f64, std::sync::atomic::AtomicU64>>,
+    link_tunnels: Family<ClusterLabels, Gauge>,
+    link_flows_open: Family<ClusterLabels, Gauge>,
+    link_sent_bytes: Family<ClusterLabels, Counter>,
+    link_received_bytes: Family<ClusterLabels, Counter>,
+    link_sent_packets: Family<ClusterLabels, Counter>,
+    link_lost_packets: Family<ClusterLabels, Counter>,
     listeners: Gauge,
     listeners_failed: Gauge,
     datagrams_dropped: Counter,
@@ -118,6 +126,12 @@ impl Metrics {
             dial_failures: Family::default(),
             link_state: Family::default(),
             link_rtt_seconds: Family::default(),
+            link_tunnels: Family::default(),
+            link_flows_open: Family::default(),
+            link_sent_bytes: Family::default(),
+            link_received_bytes: Family::default(),
+            link_sent_packets: Family::default(),
+            link_lost_packets: Family::default(),
             listeners: Gauge::default(),
             listeners_failed: Gauge::default(),
             datagrams_dropped: Counter::default(),
@@ -134,6 +148,12 @@ impl Metrics {
             dial_failures,
             link_state,
             link_rtt_seconds,
+            link_tunnels,
+            link_flows_open,
+            link_sent_bytes,
+            link_received_bytes,
+            link_sent_packets,
+            link_lost_packets,
             listeners,
             listeners_failed,
             datagrams_dropped,
@@ -160,6 +180,24 @@ impl Metrics {
             "link_rtt_seconds",
             "Smoothed round trip time to the best gateway",
             link_rtt_seconds,
+        );
+        registry.register("link_tunnels", "Open tunnels to the cluster", link_tunnels);
+        registry.register("link_flows_open", "Open flows in these tunnels", link_flows_open);
+        registry.register("link_sent_bytes", "Payload to the cluster", link_sent_bytes);
+        registry.register(
+            "link_received_bytes",
+            "Payload from the cluster",
+            link_received_bytes,
+        );
+        registry.register(
+            "link_sent_packets",
+            "QUIC packets to the cluster",
+            link_sent_packets,
+        );
+        registry.register(
+            "link_lost_packets",
+            "QUIC packets to the cluster that were lost",
+            link_lost_packets,
         );
         registry.register("listeners", "Bound listeners for clients", listeners);
         registry.register(
@@ -210,6 +248,35 @@ impl Metrics {
         }
     }
 
+    pub(super) fn link_load(&self, cluster: &ClusterId, load: LinkLoad) {
+        let labels = ClusterLabels {
+            cluster: cluster.to_string(),
+        };
+        for (gauges, value) in [
+            (&self.link_tunnels, load.tunnels),
+            (&self.link_flows_open, load.flows),
+        ] {
+            gauges
+                .get_or_create_owned(&labels)
+                .set(i64::try_from(value).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub(super) fn link_traffic(&self, cluster: &ClusterId, added: Traffic) {
+        let labels = ClusterLabels {
+            cluster: cluster.to_string(),
+        };
+        let all = [
+            (&self.link_sent_bytes, added.bytes_sent),
+            (&self.link_received_bytes, added.bytes_received),
+            (&self.link_sent_packets, added.packets_sent),
+            (&self.link_lost_packets, added.packets_lost),
+        ];
+        for (counters, value) in all {
+            counters.get_or_create_owned(&labels).inc_by(value);
+        }
+    }
+
     /// Removes the metrics of a cluster that has left the clusterset.
     pub(super) fn forget_link(&self, cluster: &ClusterId) {
         let labels = ClusterLabels {
@@ -218,6 +285,12 @@ impl Metrics {
         self.link_state.remove(&labels);
         self.link_rtt_seconds.remove(&labels);
         self.dial_failures.remove(&labels);
+        self.link_tunnels.remove(&labels);
+        self.link_flows_open.remove(&labels);
+        self.link_sent_bytes.remove(&labels);
+        self.link_received_bytes.remove(&labels);
+        self.link_sent_packets.remove(&labels);
+        self.link_lost_packets.remove(&labels);
     }
 
     pub(super) fn listeners(&self, bound: usize, failed: usize) {

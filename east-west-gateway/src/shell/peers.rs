@@ -6,26 +6,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_proxy::upstream::Links;
-use tombolo_tunnel::{Endpoint, TransportChoice, Tunnel, TunnelEvent};
+use tombolo_tunnel::{Endpoint, ResetReason, TransportChoice, Tunnel, TunnelEvent};
 use tracing::{debug, info};
 
 use super::context::{Context, LinkView};
-use crate::links::{Action, Links as LinkTable, TunnelId, TunnelInfo};
+use super::load::LoadMeter;
+use super::tunnels::{Arrivals, Pool};
+use crate::links::{Action, Links as LinkTable, Offer, TunnelId, TunnelInfo};
 
 /// Queue of tunnel events: a fifth of a second with 250 tunnels and ten answers a second each.
 const EVENT_QUEUE: usize = 512;
 
-/// Queue of tunnels that peers dialled: 250 clusters at once.
-pub(super) const INBOUND_QUEUE: usize = 256;
+/// Queue of tunnels that peers dialled: as many as handshakes can run at once over both transports.
+pub(super) const INBOUND_QUEUE: usize = 2 * tombolo_tunnel::limits::HANDSHAKES_MAX;
 
-/// How often tunnels are checked for old certificates. Certificates are renewed hours before they expire.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often tunnels are checked for old certificates and for a return of QUIC, and their load is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often changes of only the RTT are published. RTTs order the candidates for a flow. Publishing 250 links ten
 /// times a second would keep readers busy.
@@ -34,9 +36,6 @@ const RTT_PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Ping answers within this time are processed together. 250 peers send 2,500 answers a second, and each check covers
 /// all links. The delay is small compared with the 300 ms after which a link is suspect.
 const PONG_BATCH_TIME: Duration = Duration::from_millis(20);
-
-/// How long flows may continue in a tunnel that was replaced.
-const RETIRED_TUNNEL_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 enum Event {
     Dialled(ClusterId, SocketAddr, Tunnel),
@@ -49,9 +48,8 @@ pub(super) struct Peers {
     pub(super) context: Arc<Context>,
     pub(super) endpoint: Endpoint,
     pub(super) transport: TransportChoice,
-    /// Timeout of a dial. QUIC repeats its first packet at growing intervals (RFC 9002 §6.2), so a new dial finds a
-    /// restarted gateway sooner than an old handshake.
-    pub(super) dial_timeout: Duration,
+    /// Notified when new flows need more tunnels.
+    pub(super) shortage: Arc<Notify>,
     pub(super) links: LinkTable,
     pub(super) inbound: mpsc::Receiver<Tunnel>,
     /// Shared with the local server, which keeps running during a drain.
@@ -63,6 +61,8 @@ pub(super) struct Peers {
 struct Running {
     peers: Peers,
     tunnels: BTreeMap<TunnelId, Tunnel>,
+    arrivals: BTreeMap<ClusterId, Arc<Arrivals>>,
+    meter: LoadMeter,
     events: mpsc::Sender<Event>,
     tasks: JoinSet<()>,
     rng: StdRng,
@@ -82,12 +82,16 @@ impl Peers {
             published: context.now(),
             peers: self,
             tunnels: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            meter: LoadMeter::default(),
             events,
             tasks: JoinSet::new(),
             rng,
             wake: None,
         };
-        let mut renewals = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
+        let shortage = Arc::clone(&running.peers.shortage);
+        let mut measurements = tokio::time::interval(MEASURE_INTERVAL);
+        measurements.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         snapshots.mark_changed();
         loop {
             let due = at(running.wake.map(Into::into));
@@ -107,7 +111,8 @@ impl Peers {
                     ended?;
                     false
                 }
-                _ = renewals.tick() => running.renew(),
+                _ = measurements.tick() => running.measure(),
+                () = shortage.notified() => true,
                 () = due => true,
             };
             // Process all waiting events before timeouts are checked, because this process may have been paused.
@@ -131,10 +136,25 @@ impl Running {
     /// Checks the links, runs the actions that are due, and publishes the result.
     fn update(&mut self) {
         let now = self.now();
+        self.count_flows(now);
         let actions = self.peers.links.poll(now);
         self.act(actions);
         self.publish();
         self.wake = self.peers.links.deadline(now);
+    }
+
+    fn count_flows(&mut self, now: Instant) {
+        let links = &mut self.peers.links;
+        let mut own: BTreeMap<&ClusterId, usize> = BTreeMap::new();
+        for tunnel in self.tunnels.values() {
+            links.on_tunnel_flows(tunnel.cluster(), tunnel.id(), tunnel.open_flows());
+            *own.entry(tunnel.cluster()).or_default() += tunnel.own_flows();
+        }
+
+        for (cluster, arrivals) in &self.arrivals {
+            let open = own.get(cluster).copied().unwrap_or_default();
+            links.on_flows(cluster, open.max(arrivals.take_peak()), now);
+        }
     }
 
     /// Ping answers are frequent, so they are processed in batches.
@@ -163,11 +183,20 @@ impl Running {
                 self.peers.links.on_pong(&cluster, tunnel, rtt, now);
                 return false;
             }
+            Event::Tunnel(cluster, tunnel, TunnelEvent::Heard) => {
+                self.peers.links.on_heard(&cluster, tunnel, now);
+                return false;
+            }
+            Event::Tunnel(cluster, tunnel, TunnelEvent::Demand { tunnels }) => {
+                self.peers.links.on_demand(&cluster, tunnel, tunnels);
+            }
             Event::Tunnel(cluster, tunnel, TunnelEvent::GoingAway { .. }) => {
-                self.peers.links.on_going_away(&cluster, tunnel, now);
+                self.peers.links.on_going_away(&cluster, tunnel);
             }
             Event::Tunnel(cluster, tunnel, TunnelEvent::Closed { reason }) => {
-                self.tunnels.remove(&tunnel);
+                if let Some(closed) = self.tunnels.remove(&tunnel) {
+                    self.meter.on_closed(&closed, &self.peers.context.metrics);
+                }
                 self.peers
                     .links
                     .on_closed(&cluster, tunnel, &reason, now, &mut self.rng);
@@ -189,18 +218,11 @@ impl Running {
         self.tunnels.insert(tunnel.id(), tunnel.clone());
         self.tasks
             .spawn(forward_events(tunnel.clone(), self.events.clone()));
-        let snapshot = self.peers.context.snapshots.current();
-        let view = snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.clusters.get(tunnel.cluster()));
-        let gateways = view.map(|view| view.gateways_for(&self.peers.context.site.network).to_vec());
-        self.peers
-            .endpoint
-            .keep_direct(tunnel, gateways.unwrap_or_default());
         TunnelInfo {
             id: tunnel.id(),
             transport: tunnel.transport().as_str(),
             remote: canonical(tunnel.remote_addr()),
+            replica: tunnel.replica(),
         }
     }
 
@@ -208,51 +230,51 @@ impl Running {
         for action in actions {
             match action {
                 Action::Dial { cluster, address } => {
-                    let (endpoint, how) = (
-                        self.peers.endpoint.clone(),
-                        (self.peers.transport, self.peers.dial_timeout),
-                    );
+                    let endpoint = self.peers.endpoint.clone();
+                    let events = self.events.clone();
                     self.tasks
-                        .spawn(dial(endpoint, how, cluster, address, self.events.clone()));
+                        .spawn(dial(endpoint, self.peers.transport, cluster, address, events));
                 }
                 Action::Retire { tunnel, reason } => {
                     if let Some(tunnel) = self.tunnels.get(&tunnel) {
                         debug!(cluster = %tunnel.cluster(), tunnel = tunnel.id(), reason, "tunnel retired");
-                        tunnel.go_away(reason, RETIRED_TUNNEL_LIFETIME);
+                        tunnel.retire(reason);
+                    }
+                }
+                Action::Demand { tunnel, tunnels } => {
+                    if let Some(tunnel) = self.tunnels.get(&tunnel) {
+                        tunnel.demand(tunnels);
                     }
                 }
                 Action::Close { tunnel, reason } => {
                     if let Some(tunnel) = self.tunnels.remove(&tunnel) {
+                        self.meter.on_closed(&tunnel, &self.peers.context.metrics);
                         info!(cluster = %tunnel.cluster(), tunnel = tunnel.id(), flows = tunnel.open_flows(), reason, "tunnel closed");
-                        tunnel.close(reason);
+                        tunnel.close_as(ResetReason::Untrusted, reason);
                     }
                 }
             }
         }
     }
 
-    fn renew(&mut self) -> bool {
+    /// Measures the load, and looks for outdated tunnels. The links must be checked afterwards.
+    fn measure(&mut self) -> bool {
         let now = self.now();
-        let mut any = false;
-        for tunnel in self
-            .tunnels
-            .values()
-            .filter(|tunnel| tunnel.is_usable() && tunnel.is_outdated())
-        {
-            self.peers.links.on_outdated(tunnel.cluster(), tunnel.id(), now);
-            any = true;
+        self.meter
+            .measure(self.tunnels.values(), &self.peers.context.metrics, now);
+
+        for tunnel in self.tunnels.values().filter(|tunnel| tunnel.is_outdated()) {
+            self.peers.links.on_outdated(tunnel.cluster(), tunnel.id());
         }
-        any
+        true
     }
 
-    /// Publishes the links if something else than an RTT changed, or after [`RTT_PUBLISH_INTERVAL`].
+    /// Publishes the links if something else than an RTT or a load changed, or after [`RTT_PUBLISH_INTERVAL`].
     fn publish(&mut self) {
         let now = self.now();
-        let reports = self.peers.links.reports();
-        let ids: BTreeMap<ClusterId, Vec<TunnelId>> = reports
-            .keys()
-            .map(|id| (id.clone(), self.peers.links.tunnels(id)))
-            .collect();
+        let mut reports = self.peers.links.reports();
+        let offer = |id: &ClusterId| Some((id.clone(), self.peers.links.offer(id)?));
+        let offers: BTreeMap<ClusterId, Offer> = reports.keys().filter_map(offer).collect();
         let old = self.peers.view.borrow().clone();
         let without_rtt = |report: &tombolo_wire::convert::LinkReport| {
             (
@@ -269,9 +291,10 @@ impl Running {
                     .get(id)
                     .is_some_and(|old| without_rtt(old) == without_rtt(new))
             });
-        let same_tunnels = ids.iter().all(|(id, new)| {
-            let old = old.tunnels.get(id).map(Vec::as_slice).unwrap_or_default();
-            old.iter().map(Tunnel::id).eq(new.iter().copied())
+        let same_tunnels = offers.iter().all(|(id, new)| {
+            old.pools.get(id).map(|pool| &pool.offer).is_some_and(|old| {
+                old.tunnels == new.tunnels && old.preferred == new.preferred && old.can_grow == new.can_grow
+            })
         });
         let rtt_due = now.saturating_duration_since(self.published) >= RTT_PUBLISH_INTERVAL;
         if same_reports && same_tunnels && !rtt_due {
@@ -279,7 +302,8 @@ impl Running {
         }
         self.published = now;
         let metrics = &self.peers.context.metrics;
-        for (id, report) in &reports {
+        for (id, report) in &mut reports {
+            report.load = self.meter.load(id);
             let before = old.reports.get(id).map(|report| report.state);
             if before != Some(report.state) {
                 info!(cluster = %id, state = ?report.state, peer = report.peer, reason = report.reason, "link changed");
@@ -293,19 +317,30 @@ impl Running {
             .collect();
         for id in gone {
             metrics.forget_link(id);
+            self.meter.forget(id);
+            self.arrivals.remove(id);
         }
-        let tunnels = ids.into_iter().map(|(id, ids)| {
+
+        let pools = offers.into_iter().map(|(id, offer)| {
+            let tunnels = offer
+                .tunnels
+                .iter()
+                .filter_map(|id| self.tunnels.get(id).cloned())
+                .collect();
+            let arrivals = Arc::clone(self.arrivals.entry(id.clone()).or_default());
             (
                 id,
-                ids.iter()
-                    .filter_map(|id| self.tunnels.get(id).cloned())
-                    .collect(),
+                Pool {
+                    offer,
+                    tunnels,
+                    arrivals,
+                },
             )
         });
         let links = Arc::new(self.peers.links.links());
         let view = LinkView {
             links: Arc::clone(&links),
-            tunnels: tunnels.collect(),
+            pools: pools.collect(),
             reports,
         };
         // Publish the tunnels first, so that a flow that sees a link Up finds its tunnel.
@@ -321,21 +356,14 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 
 async fn dial(
     endpoint: Endpoint,
-    (transport, limit): (TransportChoice, Duration),
+    transport: TransportChoice,
     cluster: ClusterId,
     address: SocketAddr,
     events: mpsc::Sender<Event>,
 ) {
-    let event = match tokio::time::timeout(limit, endpoint.dial(address, &cluster, transport)).await {
-        Ok(Ok(tunnel)) => Event::Dialled(cluster, address, tunnel),
-        Ok(Err(error)) => Event::DialFailed(cluster, address, error.to_string()),
-        Err(_) => {
-            let reason = format!(
-                "no answer from {address} within {} ms; is it running, and does its firewall allow this?",
-                limit.as_millis()
-            );
-            Event::DialFailed(cluster, address, reason)
-        }
+    let event = match endpoint.dial(address, &cluster, transport).await {
+        Ok(tunnel) => Event::Dialled(cluster, address, tunnel),
+        Err(error) => Event::DialFailed(cluster, address, error.to_string()),
     };
     // An error means that the process is stopping.
     drop(events.send(event).await);
@@ -345,10 +373,16 @@ async fn dial(
 async fn forward_events(tunnel: Tunnel, events: mpsc::Sender<Event>) {
     let mut received = tunnel.events();
     let (cluster, id) = (tunnel.cluster().clone(), tunnel.id());
+    let mut is_offered = true;
     loop {
+        // The event can have been sent before the subscription.
+        let has_left = is_offered && !tunnel.is_usable();
+        is_offered &= !has_left;
+
         let event = tokio::select! {
             biased;
             reason = tunnel.closed() => TunnelEvent::Closed { reason },
+            () = std::future::ready(()), if has_left => TunnelEvent::GoingAway { reason: Arc::from("") },
             event = received.recv() => match event {
                 Ok(event) => event,
                 // Missed ping answers are followed by others.

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tombolo_clusterset::link::LinkProfile;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, infallible};
@@ -18,7 +17,8 @@ use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::gateway::Gateway;
 use tombolo_proxy::upstream::Settings;
 use tombolo_tunnel::{
-    BindError, Endpoint, EndpointConfig, IdentityConfig, LocalIdentity, LocalIdentityError, TransportChoice,
+    BindError, Endpoint, EndpointConfig, IdentityConfig, Limits, LocalIdentity, LocalIdentityError,
+    TransportChoice,
 };
 use tombolo_wire::local::{
     AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, PodFeed, SnapshotFeed,
@@ -32,7 +32,8 @@ use super::metrics::Metrics;
 use super::peers::{INBOUND_QUEUE, Peers};
 use super::tunnels::LinkTunnels;
 use super::{drill, local_server, state};
-use crate::links::Links;
+use crate::config::{Section, Transport};
+use crate::links::{LinkSettings, Links};
 use crate::listeners::{ListenOn, Listeners as Wanted};
 
 /// Subject of the gateway's certificate within its cluster.
@@ -41,85 +42,6 @@ const SUBJECT: &str = "role/gateway";
 /// Time between the reset of the last flows and the end of the drain, so that peers get the resets before the process
 /// exits.
 const DRAIN_MARGIN: Duration = Duration::from_millis(250);
-
-/// `[gateway]` of `cluster.toml`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Section {
-    /// Address for incoming tunnels: UDP (QUIC) and TCP (TLS and HTTP/2) on the same port. Unused with `outbound_only`.
-    pub listen: SocketAddr,
-    /// The addresses that other clusters dial; the agent publishes them. Default: `listen`. If `listen` is an
-    /// unspecified address, the agent gets the addresses from Kubernetes.
-    #[serde(default)]
-    pub advertise: Option<Vec<SocketAddr>>,
-    /// Other clusters cannot dial this one (NAT, firewall). It dials out, and its peers use those tunnels too. Default:
-    /// false.
-    #[serde(default)]
-    pub outbound_only: bool,
-    /// Transport for dialled tunnels. Default: QUIC, and HTTP/2 where UDP is blocked.
-    #[serde(default)]
-    pub transport: Transport,
-    /// Timing of pings and failover. Default: `lan`, for round trips up to 100 ms.
-    #[serde(default)]
-    pub profile: LinkProfileName,
-    /// Address of `/livez`, `/readyz`, `/metrics`, `/state`.
-    pub admin: SocketAddr,
-    /// How long running flows may continue after SIGTERM before they are reset, seconds. The process's own limit
-    /// applies too. Default: 30, the grace period of a Kubernetes pod.
-    #[serde(default = "default_drain_seconds")]
-    pub drain_seconds: u32,
-}
-
-fn default_drain_seconds() -> u32 {
-    30
-}
-
-impl Section {
-    /// The addresses that other clusters dial. Empty if they cannot dial this one, or if only Kubernetes knows the
-    /// addresses.
-    #[must_use]
-    pub fn advertised(&self) -> Vec<SocketAddr> {
-        match &self.advertise {
-            _ if self.outbound_only => Vec::new(),
-            Some(advertise) => advertise.clone(),
-            None if self.listen.ip().is_unspecified() => Vec::new(),
-            None => vec![self.listen],
-        }
-    }
-}
-
-/// How peers are dialled.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Transport {
-    /// QUIC, and HTTP/2 where QUIC does not answer.
-    #[default]
-    Auto,
-    /// QUIC only.
-    Quic,
-    /// HTTP/2 over TLS only.
-    H2,
-}
-
-/// Name of a timing profile.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LinkProfileName {
-    /// [`LinkProfile::LAN`].
-    #[default]
-    Lan,
-    /// [`LinkProfile::WAN`].
-    Wan,
-}
-
-impl From<LinkProfileName> for LinkProfile {
-    fn from(name: LinkProfileName) -> Self {
-        match name {
-            LinkProfileName::Lan => Self::LAN,
-            LinkProfileName::Wan => Self::WAN,
-        }
-    }
-}
 
 /// Configuration of [`run`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -182,7 +104,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         true => ListenOn::Own(section.listen.ip()),
         false => ListenOn::Imports,
     };
-    let drain_time = Duration::from_secs(section.drain_seconds.into());
+    let drain_time = section.drain_time();
     let mut startup = Startup::new("gateway", site.cluster.as_str());
     let [has_identity, has_snapshot, is_listening] =
         ["identity", "snapshot", "listening"].map(|name| startup.block(name));
@@ -242,6 +164,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let (view, views) = watch::channel(Arc::new(LinkView::default()));
     let (links_changed, links) = watch::channel(Arc::default());
     let view = Arc::new(view);
+    let shortage = Arc::new(Notify::new());
     let settings = Settings {
         cluster: site.cluster.clone(),
         locality: site.locality.clone(),
@@ -251,7 +174,11 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         snapshots: snapshots.clone(),
         links,
         pods: Some(pods.receiver()),
-        tunnels: Arc::new(LinkTunnels(views.clone())),
+        tunnels: Arc::new(LinkTunnels {
+            views: views.clone(),
+            shortage: Arc::clone(&shortage),
+            seams: seams.clone(),
+        }),
         metrics: Arc::new(metrics.clone()),
         observer,
         own: None,
@@ -281,12 +208,22 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let listen = (!section.outbound_only).then_some(section.listen);
     let endpoint = EndpointConfig {
         ping_every: profile.ping_interval,
+        reset_after: Duration::from_secs(section.reset_after_seconds),
+        limits: Limits {
+            budget: section.buffer_bytes(),
+            ..Limits::default()
+        },
         metrics: tunnel_metrics,
         ..EndpointConfig::gateway(context.site.cluster.clone(), listen)
     };
     let endpoint = Endpoint::bind(endpoint, identity, seams, handler).await?;
     info!(address = ?endpoint.local_addr(), section.outbound_only, "accepting tunnels");
 
+    let link_settings = LinkSettings {
+        outbound_only: section.outbound_only,
+        profile,
+        tunnels_max: usize::try_from(section.tunnels_max).unwrap_or(usize::MAX),
+    };
     let peers = Peers {
         context: Arc::clone(&context),
         endpoint: endpoint.clone(),
@@ -295,9 +232,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
             Transport::Quic => TransportChoice::Quic,
             Transport::H2 => TransportChoice::H2,
         },
-        // Twice the time after which a link is down.
-        dial_timeout: profile.down_after * 2,
-        links: Links::new(context.site.cluster.clone(), section.outbound_only, profile),
+        shortage,
+        links: Links::new(context.site.cluster.clone(), link_settings),
         inbound: inbound_tunnels,
         view: Arc::clone(&view),
         links_changed,

@@ -22,7 +22,8 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
                 "peer": report.peer,
                 "reversed": report.reversed,
                 "reason": report.reason,
-                "flows": view.tunnels.get(&report.cluster).map_or(0, |tunnels| tunnels.iter().map(|tunnel| tunnel.open_flows()).sum::<usize>()),
+                "flows": view.pools.get(&report.cluster).map_or(0, |pool| pool.tunnels.iter().map(|tunnel| tunnel.open_flows()).sum::<usize>()),
+                "tunnels": report.load.tunnels,
             })
         })
         .collect();

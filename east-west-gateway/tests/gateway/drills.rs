@@ -54,7 +54,7 @@ async fn world_of_two_servers() -> (World, Vec<Site>) {
 
 async fn run_drill(kind: DrillKind) {
     let (world, mut sites) = world_of_two_servers().await;
-    // The traffic is light. Unoptimised gateways that fall behind miss their pings, and then close healthy tunnels.
+    // A flow costs unoptimised gateways 5 ms of CPU, and several tests run at once.
     let mut update = drill(kind, PREFERRED, [1_000, 2_500, 1_500]);
     update.drill.as_mut().unwrap().rate_per_second = 40;
     for site in &sites {
@@ -71,16 +71,13 @@ async fn run_drill(kind: DrillKind) {
     }
     let mut names = Vec::new();
     for answer in answers {
-        match answer.await.unwrap().unwrap() {
-            Ok(name) => names.push(name),
-            // The flow was open when the path failed: it is reset.
-            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
-        }
+        // A flow that is open when the path fails waits for its return.
+        names.push(answer.await.unwrap().unwrap().unwrap());
     }
-    assert!(
-        names.len() >= 152,
-        "{:?}",
-        count(names.iter().map(String::as_str))
+    assert_eq!(
+        count(names.iter().map(String::as_str)).len(),
+        2,
+        "both clusters have served"
     );
 
     let report = tokio::time::timeout(TIMEOUT, sites[0].agent.reports.recv())

@@ -16,7 +16,7 @@ use tombolo_clusterset::{
     Snapshot, Version,
 };
 use tombolo_daemon::{Seams, Shutdown, telemetry};
-use tombolo_gateway::{Config, LinkProfileName, Section, Transport};
+use tombolo_gateway::{Config, Section, Transport};
 use tombolo_trust::issue::{INTERMEDIATE_TTL, LEAF_TTL};
 use tombolo_trust::{
     CertStore, Identity, Intermediate, Root, Serial, SpiffeId, TrustState, TrustStore, new_key_and_csr,
@@ -310,13 +310,9 @@ impl World {
         let listeners = ListenersFeed::start(&site.gateway_socket(), Seams::host());
         let admin = self.address(self.base(cluster), 27_422);
         let section = Section {
-            listen: self.listen(cluster),
-            advertise: None,
             outbound_only,
             transport,
-            profile: LinkProfileName::Lan,
-            admin,
-            drain_seconds: 30,
+            ..Section::new(self.listen(cluster), admin)
         };
         let shutdown = Shutdown::new(grace);
         let gateway = tokio::spawn(tombolo_gateway::run(

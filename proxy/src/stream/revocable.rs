@@ -4,7 +4,8 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -14,16 +15,18 @@ use tombolo_daemon::seam::net::{Duplex, Stream};
 const READER: usize = 0;
 const WRITER: usize = 1;
 
-/// `stream` until `revoked` resolves. It is closed at that moment, and all further operations fail with `reason`.
-pub(crate) fn revocable(
+/// `stream` until the future of `revoked` resolves. It is closed at that moment, and all further operations fail with `reason`.
+pub(crate) fn revocable<F: Future<Output = ()> + Send + 'static>(
     stream: Stream,
     reason: &'static str,
-    revoked: impl Future<Output = ()> + Send + 'static,
+    revoked: impl FnOnce(Reads) -> F,
 ) -> Stream {
     let state = Arc::new(Mutex::new(StreamState {
         stream: Some(stream),
         waiting: [None, None],
     }));
+    let reads = Reads::default();
+    let revoked = revoked(reads.clone());
     let (watched, mut watcher) = (Arc::downgrade(&state), JoinSet::new());
     watcher.spawn(async move {
         revoked.await;
@@ -39,14 +42,26 @@ pub(crate) fn revocable(
     Stream::Other(Box::new(Revocable {
         state,
         reason,
+        reads,
         _watcher: watcher,
     }))
+}
+
+/// Counts the reads of a connection that have brought something.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reads(Arc<AtomicU64>);
+
+impl Reads {
+    pub(crate) fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Debug)]
 struct Revocable {
     state: Arc<Mutex<StreamState>>,
     reason: &'static str,
+    reads: Reads,
     /// Its task ends with the connection.
     _watcher: JoinSet<()>,
 }
@@ -106,7 +121,9 @@ impl AsyncRead for Revocable {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll(READER, cx, |stream, cx| stream.poll_read(cx, buffer))
+        ready!(self.poll(READER, cx, |stream, cx| stream.poll_read(cx, buffer)))?;
+        self.reads.0.fetch_add(1, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -9,6 +9,7 @@ mod error;
 mod own;
 mod private_tls;
 mod shared;
+mod silence;
 pub(super) mod tls;
 mod tunnel;
 
@@ -26,7 +27,7 @@ use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
-use tombolo_tunnel::{Flow, UdpFlow};
+use tombolo_tunnel::{Flow, FlowPath, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
 use self::direct::Detours;
@@ -117,11 +118,41 @@ pub(crate) struct BackendConnection {
     pub(crate) backend: Backend,
     /// Whether gateways carry a TLS connection between the sidecars of caller and endpoint.
     pub(crate) is_nested: bool,
+    /// The way through a tunnel, if it takes one.
+    pub(crate) path: Option<FlowPath>,
     /// How many attempts were made.
     pub(crate) attempts: usize,
 }
 
+/// The result of one attempt.
+#[derive(Debug)]
+struct Success {
+    backend: Backend,
+    is_nested: bool,
+    path: Option<FlowPath>,
+}
+
+impl Success {
+    fn without_tunnel(backend: Backend, is_nested: bool) -> Self {
+        Self {
+            backend,
+            is_nested,
+            path: None,
+        }
+    }
+}
+
 impl BackendConnection {
+    fn new(attempt: &Attempt, success: Success, attempts: usize) -> Self {
+        Self {
+            attempt: attempt.clone(),
+            backend: success.backend,
+            is_nested: success.is_nested,
+            path: success.path,
+            attempts,
+        }
+    }
+
     /// The connection as the telemetry of a sidecar names it. `own` is the cluster of this process.
     pub(crate) fn labels(&self, own: &ClusterId) -> EndpointLabels {
         let mut labels = self.attempt.labels(own);
@@ -141,12 +172,7 @@ impl Upstream {
             // There is nothing else to try, so only the attempt limits the time.
             (Callee::Address(_) | Callee::Application(_), [attempt]) => {
                 match backend(self, route, attempt).await {
-                    Ok((backend, is_nested)) => Ok(BackendConnection {
-                        is_nested,
-                        attempt: attempt.clone(),
-                        backend,
-                        attempts: 1,
-                    }),
+                    Ok(success) => Ok(BackendConnection::new(attempt, success, 1)),
                     Err(error) => Err(vec![error]),
                 }
             }
@@ -185,6 +211,9 @@ async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<BackendConnect
                     .map(|cluster| link(&links.borrow_and_update(), cluster));
                 states.extend(link.map(|link| (number, link.state)));
                 dispatch.on_begun(number, link.and_then(|link| link.rtt), process.now());
+                if link.is_some() {
+                    dispatch.on_remote(number);
+                }
                 made += 1;
                 pending.push(async move { (number, backend(upstream, route, attempt).await) });
                 continue;
@@ -196,10 +225,7 @@ async fn first(upstream: &Arc<Upstream>, route: &Route) -> Result<BackendConnect
             Some((number, result)) = pending.next() => {
                 let Some(attempt) = attempts.get(number) else { break };
                 match result {
-                    Ok((backend, is_nested)) => {
-                        let attempt = attempt.clone();
-                        return Ok(BackendConnection { attempt, backend, is_nested, attempts: made });
-                    }
+                    Ok(success) => return Ok(BackendConnection::new(attempt, success, made)),
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
                         states.remove(&number);
@@ -235,26 +261,29 @@ fn is_worse(before: LinkState, after: LinkState) -> bool {
     works(before) && !works(after)
 }
 
-/// The backend, and whether the connection is nested.
 async fn backend(
     upstream: &Arc<Upstream>,
     route: &Route,
     attempt: &Attempt,
-) -> Result<(Backend, bool), ConnectError> {
+) -> Result<Success, ConnectError> {
     let connected = match (attempt, route.callee.protocol()) {
         (Attempt::Application { address, caller }, _) => {
-            return Ok((application::dial(upstream, *address, *caller).await?, false));
+            let backend = application::dial(upstream, *address, *caller).await?;
+            return Ok(Success::without_tunnel(backend, false));
         }
         (Attempt::Cluster { cluster, endpoint }, _) => {
             match direct::connect(upstream, route, cluster, *endpoint).await {
-                Some(backend) => Ok((backend, false)),
+                Some(backend) => Ok(Success::without_tunnel(backend, false)),
                 None => tunnel::open(upstream, route, cluster, *endpoint).await,
             }
         }
-        (Attempt::Endpoint { address, peer }, Protocol::Udp) => {
-            endpoint::udp(*address, peer).await.map(|socket| (socket, false))
+        (Attempt::Endpoint { address, peer }, Protocol::Udp) => endpoint::udp(*address, peer)
+            .await
+            .map(|socket| Success::without_tunnel(socket, false)),
+        (Attempt::Endpoint { address, peer }, _) => {
+            let connected = endpoint::tcp(upstream, route, *address, peer).await;
+            connected.map(|(backend, is_nested)| Success::without_tunnel(backend, is_nested))
         }
-        (Attempt::Endpoint { address, peer }, _) => endpoint::tcp(upstream, route, *address, peer).await,
     };
     upstream
         .telemetry

@@ -14,7 +14,7 @@ use h2::client::SendRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tombolo_traffic::retry::Outcome;
-use tombolo_tunnel::Gathered;
+use tombolo_tunnel::{FlowPath, Gathered};
 
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
@@ -36,8 +36,7 @@ pub(crate) struct Http1 {
     pub(crate) remaining: BodyDecoder,
     /// Whether another request may follow.
     pub(crate) keeps_alive: bool,
-    /// From then on, the pool gives it no further request.
-    pub(crate) retires_at: Option<Instant>,
+    pub(crate) retirement: Retirement,
     /// See [`Connection::mark_tls`].
     pub(crate) tls: u64,
     allowance: Allowance,
@@ -59,11 +58,25 @@ pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Counts the handles, and lets the connection's task see a GOAWAY.
     shared: Arc<Mutex<SendRequest<Bytes>>>,
-    /// From then on, the pool gives it no further request.
-    pub(crate) retires_at: Option<Instant>,
+    pub(crate) retirement: Retirement,
     /// See [`Connection::mark_tls`].
     pub(crate) tls: u64,
     allowance: Allowance,
+}
+
+/// When the pool gives a connection no further request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Retirement {
+    /// From this time on.
+    pub(crate) at: Option<Instant>,
+    /// While this way to another cluster is silent.
+    pub(crate) path: Option<FlowPath>,
+}
+
+impl Retirement {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.at.is_some_and(|at| at <= now) || self.path.as_ref().is_some_and(FlowPath::is_silent)
+    }
 }
 
 /// How many further requests a connection may carry. None: any number.
@@ -203,7 +216,7 @@ impl Connection {
                 writer,
                 remaining: BodyDecoder::Nothing,
                 keeps_alive: true,
-                retires_at: None,
+                retirement: Retirement::default(),
                 tls: 0,
                 allowance: Allowance::default(),
                 _own: own,
@@ -222,17 +235,17 @@ impl Connection {
         Ok(Self::Http2(Http2 {
             sender,
             shared,
-            retires_at: None,
+            retirement: Retirement::default(),
             tls: 0,
             allowance: Allowance::default(),
         }))
     }
 
-    /// Lets the pool replace the connection from `at` on. Running requests and a pinned client keep it.
-    pub(crate) fn retire_at(&mut self, at: Instant) {
+    /// Lets the pool replace the connection when that is due. Running requests and a pinned client keep it.
+    pub(crate) fn retire(&mut self, retirement: Retirement) {
         match self {
-            Self::Http1(connection) => connection.retires_at = Some(at),
-            Self::Http2(connection) => connection.retires_at = Some(at),
+            Self::Http1(connection) => connection.retirement = retirement,
+            Self::Http2(connection) => connection.retirement = retirement,
         }
     }
 

@@ -100,10 +100,6 @@ impl<C> Entry<C> {
     }
 }
 
-fn is_retired(retires_at: Option<Instant>, now: Instant) -> bool {
-    retires_at.is_some_and(|at| at <= now)
-}
-
 impl Pool {
     /// A connection that was used before.
     pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
@@ -133,7 +129,7 @@ impl Pool {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
-            if !is_retired(entry.connection.retires_at, now) && entry.connection.is_quiet() {
+            if !entry.connection.retirement.is_due(now) && entry.connection.is_quiet() {
                 return Some(entry.connection);
             }
         }
@@ -144,12 +140,12 @@ impl Pool {
         let mut all = self.http2.lock();
         all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
         // A retired connection stays while it is busy, because it may be the only one that a limit of connections allows.
-        all.retain(|entry| entry.connection.is_busy() || !is_retired(entry.connection.retires_at, now));
+        all.retain(|entry| entry.connection.is_busy() || !entry.connection.retirement.is_due(now));
         let own = || {
             all.iter()
                 .enumerate()
                 .filter(|(_, entry)| entry.belongs_to(owner) && entry.connection.tls == tls)
-                .filter(|(_, entry)| !is_retired(entry.connection.retires_at, now))
+                .filter(|(_, entry)| !entry.connection.retirement.is_due(now))
         };
         let free = own().find(|(_, entry)| entry.connection.has_room());
         // A server with few streams gets more connections, but not any number.
@@ -233,6 +229,7 @@ mod tests {
     use super::*;
     use crate::codec::Version;
     use crate::upstream::connect::Backend;
+    use crate::upstream::connection::Retirement;
 
     #[tokio::test]
     async fn a_retired_connection_gets_no_further_request() {
@@ -241,7 +238,10 @@ mod tests {
             let (near, _far) = UnixStream::pair().unwrap();
             let backend = Backend::Connection(Stream::Unix(near), None);
             let mut connection = Connection::new(backend, version, None, None).await.unwrap();
-            connection.retire_at(start + TUNNELLED_AGE_MAX);
+            connection.retire(Retirement {
+                at: Some(start + TUNNELLED_AGE_MAX),
+                path: None,
+            });
             let (pool, owner) = (Pool::default(), Owner::default());
             let demand = Demand {
                 owner: &owner,

@@ -4,7 +4,7 @@ mod follow;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use rand::Rng;
@@ -12,14 +12,10 @@ use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tombolo_clusterset::{ClusterId, Link, LinkProfile, Snapshot};
 use tombolo_daemon::Seams;
-use tombolo_tunnel::limits::TUNNEL_AGE_MAX;
-use tombolo_tunnel::{Endpoint, TransportChoice, Tunnel};
+use tombolo_tunnel::{Endpoint, ResetReason, TransportChoice, Tunnel};
 use tombolo_wire::local::LinkTable;
 
 use crate::pools::{Choice, Gateway, PathReport, Pools, Topology};
-
-/// How long flows of a tunnel may continue after its gateway was removed from the snapshot.
-const REMOVED_GRACE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Gateways {
@@ -90,7 +86,7 @@ impl Gateways {
         self.inner.lock().pools.report()
     }
 
-    /// Applies the gateways of a snapshot. Tunnels to removed gateways are closed.
+    /// Applies the gateways of a snapshot. Tunnels to removed gateways take no new flows.
     pub(super) fn set_snapshot(&self, snapshot: &Snapshot, reported: Arc<LinkTable>) {
         let gone: Vec<(Gateway, Slot)> = {
             let mut inner = self.inner.lock();
@@ -103,11 +99,9 @@ impl Gateways {
             match slot {
                 // It reports its links for as long as its process runs. QUIC would notice its end much later.
                 Slot::Open(tunnel) if self.way == Topology::Local && gateway.cluster == self.cluster => {
-                    tunnel.close("the gateway on this machine has stopped");
+                    tunnel.close_as(ResetReason::PeerGone, "the gateway on this machine has stopped");
                 }
-                Slot::Open(tunnel) => {
-                    tunnel.go_away("the gateway is no longer in the snapshot", REMOVED_GRACE)
-                }
+                Slot::Open(tunnel) => tunnel.retire("the gateway is no longer in the snapshot"),
                 Slot::Dialling(_) => {}
             }
         }
@@ -148,7 +142,7 @@ impl Gateways {
         let mut inner = self.inner.lock();
         match inner.slots.get(gateway).cloned() {
             Some(Slot::Open(tunnel)) if !tunnel.is_usable() => {
-                tunnel.go_away("replaced by a new tunnel", TUNNEL_AGE_MAX);
+                tunnel.retire("replaced by a new tunnel");
                 inner.slots.remove(gateway);
                 inner.pools.on_replaced(gateway);
             }
@@ -157,7 +151,7 @@ impl Gateways {
                     && tunnel.is_outdated()
                     && inner.pools.begin_replacement(gateway, now)
                 {
-                    tokio::spawn(Arc::clone(self).replace(gateway.clone(), tunnel.clone()));
+                    self.spawn_replacement(gateway, tunnel);
                 }
                 return Ok(slot);
             }
@@ -182,6 +176,24 @@ impl Gateways {
         }
     }
 
+    /// Looks for a way around the tunnel to `gateway`, which is down: a new tunnel to it, or one to another gateway of its cluster.
+    fn probe(self: &Arc<Self>, gateway: &Gateway, silent: &Tunnel) {
+        let now = self.now();
+        let mut inner = self.inner.lock();
+        if !inner.pools.begin_replacement(gateway, now) {
+            return;
+        }
+
+        self.spawn_replacement(gateway, silent);
+        if let Some(other) = inner.pools.begin_probe(gateway, now) {
+            self.spawn_dial(&mut inner, other);
+        }
+    }
+
+    fn spawn_replacement(self: &Arc<Self>, gateway: &Gateway, old: &Tunnel) {
+        tokio::spawn(Arc::clone(self).replace(gateway.clone(), old.clone()));
+    }
+
     /// Dials a gateway that is marked as dialling, and follows its tunnel.
     fn spawn_dial(self: &Arc<Self>, inner: &mut Inner, gateway: Gateway) -> Slot {
         let (sender, receiver) = watch::channel(None);
@@ -198,7 +210,7 @@ impl Gateways {
         slot
     }
 
-    /// Replaces a tunnel with an old certificate. The old tunnel is used until the new one answers. Running flows stay
+    /// Replaces a tunnel that is outdated or silent. The old tunnel is used until the new one answers. Running flows stay
     /// in the old tunnel.
     async fn replace(self: Arc<Self>, gateway: Gateway, outdated: Tunnel) {
         let dialled = self
@@ -211,8 +223,7 @@ impl Gateways {
                 return tracing::debug!(cluster = %gateway.cluster, %error, "cannot dial a new tunnel; the old one stays in use");
             }
         };
-        let silence_timeout = self.inner.lock().pools.silence_timeout();
-        if !follow::has_answered(&tunnel, silence_timeout).await {
+        if !follow::has_answered(&tunnel).await {
             tracing::debug!(cluster = %gateway.cluster, "the new tunnel does not answer; the old one stays in use");
             return tunnel.close("no answer");
         }
@@ -223,7 +234,7 @@ impl Gateways {
             }
             inner.slots.insert(gateway.clone(), Slot::Open(tunnel.clone()));
         }
-        outdated.go_away("replaced by a new tunnel", TUNNEL_AGE_MAX);
+        outdated.retire("replaced by a new tunnel");
         self.follow(gateway, tunnel).await;
     }
 

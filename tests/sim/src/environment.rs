@@ -27,6 +27,12 @@ pub enum Fact {
         term: u64,
         entry: Option<Bytes>,
     },
+    /// A gateway closed a tunnel in which nothing had arrived for `silence`, and in no tunnel to its cluster for `cluster_silence`.
+    TunnelGivenUp {
+        at: usize,
+        silence: Duration,
+        cluster_silence: Duration,
+    },
     /// A broker restored its state from a snapshot at this index.
     Restored { broker: u64, index: u64 },
     /// An agent changed or withdrew its export of this service.

@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use tombolo_clusterset::dispatch::Dispatch;
-use tombolo_clusterset::link::LinkProfile;
 use tombolo_clusterset::{
     ClusterId, Drill, LinkState, Locality, ServiceKey, Snapshot, VerdictTracker, Verdicts,
 };
 use tombolo_dns::zone::{Zone, ZoneBuilder};
-use tombolo_gateway::links::Links;
+use tombolo_gateway::links::{LinkSettings, Links};
 use tombolo_proxy::upstream::Attempt;
 use tombolo_wire::convert::SnapshotBatch;
 use tombolo_wire::local::{Interest, snapshot_changes, snapshot_events};
@@ -29,8 +28,6 @@ use crate::tunnels::{Packet, Tunnel};
 
 /// Time limit of a dial.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A tunnel is closed after this time without a packet.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replaced tunnel is closed after this time. In the product, it is closed after its last flow.
 const REPLACED_TUNNEL_LIFE: Duration = Duration::from_secs(1);
 /// How long a request waits for a new tunnel, as in the product.
@@ -107,7 +104,7 @@ impl Gateway {
             snapshot: None,
             batch: SnapshotBatch::new(cluster.clone()),
             base: None,
-            links: Links::new(cluster.clone(), false, LinkProfile::LAN),
+            links: Links::new(cluster.clone(), LinkSettings::default()),
             tunnels: BTreeMap::new(),
             dials: BTreeMap::new(),
             flows: BTreeMap::new(),

@@ -7,6 +7,7 @@ pub mod drills;
 pub mod grants;
 pub mod leases;
 pub mod names;
+pub mod resets;
 pub mod residency;
 pub mod shares;
 pub mod versions;
@@ -73,5 +74,6 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(shares::Shares),
         Box::new(drills::Drills::default()),
         Box::new(leases::Leases),
+        Box::new(resets::Resets),
     ]
 }

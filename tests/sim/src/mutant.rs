@@ -27,11 +27,13 @@ pub enum Mutant {
     IgnoredConfinement,
     /// A gateway never uses a drained cluster.
     DrainedIsRemoved,
+    /// A gateway closes a tunnel after one second of silence.
+    HastyReset,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::SkippedSync,
         Self::MergeByArrival,
         Self::NoLeaseExpiry,
@@ -43,5 +45,6 @@ impl Mutant {
         Self::EndlessDrill,
         Self::IgnoredConfinement,
         Self::DrainedIsRemoved,
+        Self::HastyReset,
     ];
 }

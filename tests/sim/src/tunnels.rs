@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_tunnel::liveness::Liveness;
 
 /// A packet between two gateways.
 #[derive(Debug, Clone)]
@@ -47,6 +48,8 @@ pub struct Tunnel {
     pub ping_at: Duration,
     /// When the last packet arrived.
     pub last_received: Duration,
+    /// The product's rules for silence.
+    pub liveness: Liveness,
     /// When a replaced tunnel closes. Until then, its flows can finish.
     pub ends_at: Option<Duration>,
 }

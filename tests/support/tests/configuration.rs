@@ -14,7 +14,7 @@ const TABLES: &[(&str, &str, &str)] = &[
         "discovery/src/config.rs",
         "KubernetesSection",
     ),
-    ("### [gateway]", "east-west-gateway/src/shell/run.rs", "Section"),
+    ("### [gateway]", "east-west-gateway/src/config.rs", "Section"),
     ("### [dns]", "dns/src/shell/run.rs", "Section"),
     ("### [sidecar]", "sidecar/src/config.rs", "Section"),
     ("### [[sidecar.inbound]]", "sidecar/src/config.rs", "Inbound"),

@@ -1,17 +1,20 @@
-//! Turns authenticated connections into tunnels, and closes tunnels of evicted peers.
+//! Turns authenticated connections into tunnels, and closes those of peers that are no longer trusted.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionSlot, LimitError};
-use tombolo_trust::{CertificateDer, SpiffeId, TrustError, denied_in_chain, peer_identity};
+use tombolo_trust::{
+    CertificateDer, SpiffeId, TrustError, TrustState, Usage, denied_in_chain, peer_identity, verify_chain,
+};
 
 use super::Shared;
 use crate::control::Kind;
 use crate::limits::TRUST_CHECK_EVERY;
-use crate::metrics::Direction;
+use crate::metrics::{Direction, ResetReason};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
 use crate::tunnel::{HelloResult, PeerConnection, Tunnel};
@@ -158,24 +161,79 @@ pub(super) struct PeerInfo {
     named: NamedAddress,
 }
 
-/// Closes tunnels whose peer was evicted.
-pub(super) async fn close_evicted(shared: Arc<Shared>) {
+/// Checks the open tunnels whenever the trust state changes.
+pub(super) async fn close_untrusted(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(TRUST_CHECK_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut seen = shared.identity.trust().load();
+
     loop {
         ticks.tick().await;
-        let now = shared.identity.trust().load();
-        if Arc::ptr_eq(&seen, &now) {
+        let trust = shared.identity.trust().load();
+        if Arc::ptr_eq(&seen, &trust) {
             continue;
         }
-        for tunnel in shared.tunnels() {
-            if let Err(error) = denied_in_chain(tunnel.chain(), &now) {
-                tracing::warn!(cluster = %tunnel.cluster(), peer = %tunnel.peer(), %error, "tunnel closed: its peer was evicted");
-                shared.metrics.evicted();
-                tunnel.close(&error.to_string());
-            }
+
+        close_evicted(&shared, &trust);
+        if seen.roots().iter().any(|root| !trust.roots().contains(root)) {
+            retire_without_root(&shared, &seen, &trust);
         }
-        seen = now;
+        seen = trust;
+    }
+}
+
+fn close_evicted(shared: &Shared, trust: &TrustState) {
+    let close = |tunnel: &Tunnel, reason: &str| {
+        tracing::warn!(cluster = %tunnel.cluster(), peer = %tunnel.peer(), reason, "tunnel closed: its peer was evicted");
+        shared.metrics.evicted();
+        tunnel.close_as(ResetReason::Untrusted, reason);
+    };
+
+    let mut evicted = BTreeSet::new();
+    let mut old = Vec::new();
+    for tunnel in shared.tunnels() {
+        match denied_in_chain(tunnel.chain(), trust) {
+            Err(error) => {
+                close(&tunnel, &error.to_string());
+                evicted.insert(tunnel.cluster().clone());
+            }
+            Ok(()) if tunnel.age() > shared.limits.tunnel_age => old.push(tunnel),
+            Ok(()) => {}
+        }
+    }
+
+    // An eviction denies only keys that have not expired, and an old tunnel can have an earlier one.
+    for tunnel in old.iter().filter(|tunnel| evicted.contains(tunnel.cluster())) {
+        close(tunnel, "its cluster was evicted");
+    }
+}
+
+/// Tunnels whose root has just been dropped take no new flows, and close after a day.
+fn retire_without_root(shared: &Arc<Shared>, before: &TrustState, after: &TrustState) {
+    const REASON: &str = "the root of the peer's certificate was dropped";
+
+    for tunnel in shared.tunnels() {
+        let opened = shared.seams.clock.wall() - tunnel.age();
+        let usage = match tunnel.direction() {
+            Direction::Inbound => Usage::Client,
+            Direction::Outbound => Usage::Server,
+        };
+        let verifies = |trust| {
+            let chain = tunnel.chain().split_first();
+            chain.is_some_and(|(leaf, extra)| verify_chain(leaf, extra, opened, trust, usage).is_ok())
+        };
+        if verifies(after) || !verifies(before) {
+            continue;
+        }
+
+        tunnel.retire(REASON);
+        shared.spawn(|shared| async move {
+            if tokio::time::timeout(shared.limits.tunnel_age, tunnel.closed())
+                .await
+                .is_err()
+            {
+                tunnel.close_as(ResetReason::Untrusted, REASON);
+            }
+        });
     }
 }

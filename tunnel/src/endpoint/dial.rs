@@ -2,20 +2,21 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rustls_pki_types::ServerName;
-use tokio::time::Instant;
+use rand::Rng;
+use rustls_pki_types::{CertificateDer, ServerName};
 use tokio_rustls::TlsConnector;
 use tombolo_clusterset::ClusterId;
 use tombolo_trust::Permit;
 
-use super::{Shared, TransportChoice, listen};
-use crate::limits::{DIAL_TIMEOUT, PREFER_H2_AFTER, PREFER_H2_FOR, PREFER_H2_MAX, QUIC_HEAD_START};
+use super::{Shared, TransportChoice, fallback};
+use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START, UNSENT_MAX};
 use crate::metrics::{Direction, Transport};
 use crate::shell::carrier::Carrier;
-use crate::shell::cut::CutStream;
+use crate::shell::cut::{CutStream, canonical};
 use crate::shell::h2::{self, H2Carrier};
 use crate::shell::quic;
 use crate::shell::read_ahead::ReadAhead;
@@ -68,7 +69,10 @@ impl DialError {
             Self::Timeout { .. } => true,
             Self::Failed { source, .. } => matches!(
                 source.kind(),
-                io::ErrorKind::TimedOut | io::ErrorKind::ConnectionRefused | io::ErrorKind::InvalidInput
+                io::ErrorKind::TimedOut
+                    | io::ErrorKind::ConnectionRefused
+                    | io::ErrorKind::HostUnreachable
+                    | io::ErrorKind::InvalidInput
             ),
             Self::Refused { .. } => false,
         }
@@ -84,44 +88,61 @@ pub(super) async fn dial(
     match transport {
         TransportChoice::Quic => over(shared, address, expect, Transport::Quic).await,
         TransportChoice::H2 => over(shared, address, expect, Transport::H2).await,
-        TransportChoice::Auto if shared.prefers_h2(address) => {
-            over(shared, address, expect, Transport::H2).await
-        }
         TransportChoice::Auto => auto(shared, address, expect).await,
     }
 }
 
-/// Dials over QUIC first, and after a delay also over HTTP/2. The first tunnel wins. If the peer answers over QUIC,
-/// that result is final.
+/// Dials over the preferred transport, and after a delay also over the other. The first tunnel wins. If the peer answers
+/// over the preferred one, that result is final.
 async fn auto(shared: &Arc<Shared>, address: SocketAddr, expect: &ClusterId) -> Result<Tunnel, DialError> {
-    let quic = over(shared, address, expect, Transport::Quic);
-    tokio::pin!(quic);
-    tokio::select! {
-        result = &mut quic => match result {
-            Err(error) if error.is_no_answer() => {}
-            answer => return answer,
-        },
-        () = tokio::time::sleep(QUIC_HEAD_START) => {
-            let h2 = over(shared, address, expect, Transport::H2);
-            tokio::pin!(h2);
-            tokio::select! {
-                result = &mut quic => match result {
-                    Err(error) if error.is_no_answer() => return Ok(shared.fall_back(address, h2.await?)),
-                    answer => return answer,
-                },
-                result = &mut h2 => match result {
-                    Ok(tunnel) => return Ok(shared.fall_back(address, tunnel)),
-                    Err(_) => return quic.await,
-                },
-            }
+    let [first, second] = match shared.preferred == Transport::H2 || shared.fallbacks.contains(address) {
+        true => [Transport::H2, Transport::Quic],
+        false => [Transport::Quic, Transport::H2],
+    };
+    let mut first = pin!(over(shared, address, expect, first));
+    let mut second = pin!(over(shared, address, expect, second));
+    let delayed = async {
+        tokio::time::sleep(HEAD_START).await;
+        // While other tunnels show that UDP passes, this handshake has only lost a packet.
+        while hears_quic(shared, address) {
+            tokio::time::sleep(shared.ping_every).await;
         }
+        second.as_mut().await
+    };
+
+    let tunnel = tokio::select! {
+        result = &mut first => match result {
+            Err(error) if error.is_no_answer() => second.await?,
+            answer => answer?,
+        },
+        result = delayed => match result {
+            Ok(tunnel) => tunnel,
+            Err(_) => first.await?,
+        },
+    };
+
+    if tunnel.transport() != shared.preferred && tunnel.transport() == Transport::H2 {
+        fallback::record(shared, address, &tunnel);
     }
-    let tunnel = over(shared, address, expect, Transport::H2).await?;
-    Ok(shared.fall_back(address, tunnel))
+    Ok(tunnel)
+}
+
+/// Whether a QUIC tunnel to `address` answers.
+fn hears_quic(shared: &Shared, address: SocketAddr) -> bool {
+    let is_alike = |tunnel: &&Tunnel| {
+        (tunnel.transport(), tunnel.direction()) == (Transport::Quic, Direction::Outbound)
+            && canonical(tunnel.remote_addr()) == canonical(address)
+    };
+    let tunnels = shared.tunnels.lock();
+
+    tunnels
+        .values()
+        .filter(is_alike)
+        .any(|tunnel| tunnel.is_usable() && !tunnel.is_silent())
 }
 
 /// Dials over one transport, with a timeout.
-async fn over(
+pub(super) async fn over(
     shared: &Arc<Shared>,
     address: SocketAddr,
     expect: &ClusterId,
@@ -155,25 +176,17 @@ async fn open(
     let generation = shared.identity.generation();
     // Register the address before the first packet, so that a cut also affects the handshake.
     let named = shared.cut.name(address, expect);
-    let permit = Permit::Gateway(expect.clone());
-    let (chain, carrier) = match transport {
-        Transport::Quic => {
-            let tls = shared.identity.client_tls(permit, &[quic::ALPN]);
-            let connection = quic::dial(&shared.quic, address, tls, &shared.limits)
-                .await
-                .map_err(failed)?;
-            shared.quic_answered(address);
-            (quic::peer_chain(&connection), Carrier::Quic(connection))
-        }
-        Transport::H2 => h2_connection(shared, address, expect, permit)
-            .await
-            .map_err(failed)?,
+    let connected = match transport {
+        Transport::Quic => quic_connection(shared, address, expect).await,
+        Transport::H2 => h2_connection(shared, address, expect).await,
     };
+    let (chain, carrier) = connected.map_err(failed)?;
+
     let identified = shared
         .identify(chain, address, generation)
         .map_err(|error| refused(&error))?;
     let (cluster, certified) = (&identified.cluster, identified.certified);
-    let greeted = greet(&carrier, Direction::Outbound, &shared.hello(), cluster, certified).await;
+    let greeted = greet(&carrier, Direction::Outbound, &shared.own, cluster, certified).await;
     let greeted = greeted.map_err(|error| refused(&error))?;
     drop(named);
     shared
@@ -181,74 +194,62 @@ async fn open(
         .map_err(|error| refused(&error))
 }
 
-async fn h2_connection(
-    shared: &Arc<Shared>,
-    address: SocketAddr,
-    expect: &ClusterId,
-    permit: Permit,
-) -> io::Result<(Vec<tombolo_trust::CertificateDer<'static>>, Carrier)> {
-    let stream = shared.seams.network.dial(address).await?;
-    let stream = CutStream::new(
-        stream,
+/// The peer's certificates, and the connection to it.
+type Connected = (Vec<CertificateDer<'static>>, Carrier);
+
+async fn quic_connection(shared: &Shared, address: SocketAddr, expect: &ClusterId) -> io::Result<Connected> {
+    let address = canonical(address);
+    let source = shared.local_addr.map(|local| local.ip());
+    let (endpoint, socket) = quic::dialler(
+        source,
+        address,
+        shared.seams.network.as_ref(),
         Arc::clone(&shared.cut),
-        Arc::new(OnceLock::from(expect.clone())),
+    )?;
+
+    let dial = async |flow_control| {
+        let permit = Permit::Gateway(expect.clone());
+        let tls = shared
+            .identity
+            .client_tls(permit, &[quic::protocol(flow_control)]);
+        let random = shared.seams.entropy.rng().random();
+        let config = quic::client_config(tls, flow_control, &shared.limits, random)?;
+        io::Result::Ok((quic::dial(&endpoint, address, config).await?, flow_control))
+    };
+    let (connection, flow_control) = match dial(shared.flow_control).await {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => dial(FlowControl::Fixed).await?,
+        connected => connected?,
+    };
+
+    let chain = quic::peer_chain(&connection);
+    let socket = Some(socket);
+    Ok((
+        chain,
+        Carrier::Quic {
+            connection,
+            flow_control,
+            socket,
+        },
+    ))
+}
+
+async fn h2_connection(shared: &Shared, address: SocketAddr, expect: &ClusterId) -> io::Result<Connected> {
+    let stream = shared.seams.network.dial(address).await?;
+    stream.limit_unsent(UNSENT_MAX)?;
+    let cluster = Arc::new(OnceLock::from(expect.clone()));
+    let stream = ReadAhead::new(CutStream::new(stream, Arc::clone(&shared.cut), cluster));
+
+    let permit = Permit::Gateway(expect.clone());
+    let connector = TlsConnector::from(
+        shared
+            .identity
+            .client_tls(permit, h2::protocols(shared.flow_control)),
     );
-    let connector = TlsConnector::from(shared.identity.client_tls(permit, &[h2::ALPN]));
     // The verifier checks the SPIFFE id, not this name. The name is not sent either.
-    let tls = connector
-        .connect(ServerName::from(address.ip()), ReadAhead::new(stream))
-        .await?;
-    let (_, session) = tls.get_ref();
-    listen::require_h2(session.alpn_protocol())?;
-    let chain = session.peer_certificates().unwrap_or_default().to_vec();
-    let carrier =
-        H2Carrier::client(tls, address, &shared.limits, shared.own.reversible, &shared.tasks).await?;
+    let tls = connector.connect(ServerName::from(address.ip()), stream).await?;
+    let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+
+    let reversible = shared.own.reversible;
+    let carrier = H2Carrier::client(tls.into(), address, &shared.limits, reversible, &shared.tasks).await?;
     Ok((chain, Carrier::H2(carrier)))
-}
-
-/// Since when, and how often in a row, an address has answered over HTTP/2 but not over QUIC.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct QuicFailures {
-    since: Instant,
-    count: u32,
-}
-
-impl Shared {
-    fn prefers_h2(&self, address: SocketAddr) -> bool {
-        let mut silent = self.silent.lock();
-        match silent.get(&address) {
-            Some(failures) if failures.since.elapsed() < PREFER_H2_FOR => failures.count >= PREFER_H2_AFTER,
-            Some(_) => {
-                silent.remove(&address);
-                false
-            }
-            None => false,
-        }
-    }
-
-    /// Records that QUIC did not answer. Before this has happened often enough, the tunnel is marked to be replaced
-    /// soon.
-    fn fall_back(&self, address: SocketAddr, tunnel: Tunnel) -> Tunnel {
-        let mut silent = self.silent.lock();
-        if silent.len() >= PREFER_H2_MAX {
-            silent.retain(|_, failures| failures.since.elapsed() < PREFER_H2_FOR);
-        }
-        if silent.len() >= PREFER_H2_MAX {
-            return tunnel;
-        }
-        let failures = silent.entry(address).or_insert(QuicFailures {
-            since: Instant::now(),
-            count: 0,
-        });
-        failures.since = Instant::now();
-        failures.count += 1;
-        if failures.count < PREFER_H2_AFTER {
-            tunnel.make_provisional();
-        }
-        tunnel
-    }
-
-    fn quic_answered(&self, address: SocketAddr) {
-        self.silent.lock().remove(&address);
-    }
 }

@@ -6,28 +6,102 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionSlot, source_of};
+use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener};
 use tombolo_trust::CertificateDer;
 
-use super::{Shared, dialler_permit};
-use crate::limits::HANDSHAKE_TIMEOUT;
+use super::{BindError, Shared, dialler_permit};
+use crate::identity::LocalIdentity;
+use crate::limits::{FlowControl, HANDSHAKE_TIMEOUT, Limits, UNSENT_MAX};
 use crate::metrics::Direction;
 use crate::shell::carrier::Carrier;
-use crate::shell::cut::{CutStream, canonical};
-use crate::shell::direct;
+use crate::shell::cut::{CutSet, CutStream, canonical};
 use crate::shell::h2::{self, H2Carrier};
 use crate::shell::quic;
 use crate::shell::read_ahead::ReadAhead;
 use crate::tunnel::greet;
 
+/// With port 0: how many ports are tried. One that is free for TCP may be in use for UDP.
+const PORTS_TRIED: u32 = 16;
+
+/// The listening sockets.
+pub(super) struct Sockets {
+    pub(super) address: SocketAddr,
+    pub(super) tcp: Listener,
+    pub(super) quic: quinn::Endpoint,
+    pub(super) configs: QuicConfigs,
+    /// The size of the UDP receive buffer.
+    pub(super) udp_buffer: usize,
+}
+
+impl Sockets {
+    pub(super) async fn bind(
+        wanted: SocketAddr,
+        configs: QuicConfigs,
+        seams: &Seams,
+        cut: &Arc<CutSet>,
+    ) -> Result<Self, BindError> {
+        let mut ports_left = PORTS_TRIED;
+        loop {
+            // TCP first: with port 0, UDP then uses the port that TCP got.
+            let tcp = seams.network.listen(wanted).await.map_err(BindError::Tcp)?;
+            let address = tcp.local_addr().map_err(BindError::Tcp)?;
+            ports_left -= 1;
+
+            let server = quinn::ServerConfig::clone(&configs.fixed);
+            let may_choose = wanted.port() == 0 && ports_left > 0;
+            match quic::listen(address, seams.network.as_ref(), server, Arc::clone(cut)) {
+                Ok((quic, udp_buffer)) => {
+                    return Ok(Self {
+                        address,
+                        tcp,
+                        quic,
+                        configs,
+                        udp_buffer,
+                    });
+                }
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_choose => {}
+                Err(error) => return Err(BindError::Udp(error)),
+            }
+        }
+    }
+}
+
+/// The protocol and the windows for each kind of dialler.
+pub(super) struct QuicConfigs {
+    credit: Option<Arc<quinn::ServerConfig>>,
+    fixed: Arc<quinn::ServerConfig>,
+}
+
+impl QuicConfigs {
+    pub(super) fn new(identity: &LocalIdentity, newest: FlowControl, limits: &Limits) -> io::Result<Self> {
+        let config = |flow_control| {
+            let tls = identity.server_tls(dialler_permit(), &[quic::protocol(flow_control)]);
+            quic::server_config(tls, flow_control, limits).map(Arc::new)
+        };
+
+        Ok(Self {
+            credit: (newest == FlowControl::Credit)
+                .then(|| config(newest))
+                .transpose()?,
+            fixed: config(FlowControl::Fixed)?,
+        })
+    }
+
+    fn choose(&self, incoming: &quinn::Incoming) -> (FlowControl, Arc<quinn::ServerConfig>) {
+        match (quic::expected(incoming), &self.credit) {
+            (FlowControl::Credit, Some(config)) => (FlowControl::Credit, Arc::clone(config)),
+            _ => (FlowControl::Fixed, Arc::clone(&self.fixed)),
+        }
+    }
+}
+
 /// Accepts QUIC connections until the endpoint closes.
-pub(super) async fn quic(shared: Arc<Shared>) {
-    while let Some(incoming) = shared.quic.accept().await {
+pub(super) async fn quic(shared: Arc<Shared>, endpoint: quinn::Endpoint, configs: QuicConfigs) {
+    while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
         let slot = match decide(&shared, &incoming) {
             Decision::Accept(slot) => slot,
@@ -47,14 +121,23 @@ pub(super) async fn quic(shared: Arc<Shared>) {
                 continue;
             }
         };
+        let (flow_control, config) = configs.choose(&incoming);
         shared.spawn(|shared| async move {
             let generation = shared.identity.generation();
             let greeted = AtomicBool::new(false);
             let handshake = async {
-                let mut connecting = incoming.accept()?;
+                let mut connecting = incoming.accept_with(config)?;
                 greeted.store(connecting.handshake_data().await.is_ok(), Ordering::Relaxed);
                 let connection = connecting.await?;
-                Ok((quic::peer_chain(&connection), Carrier::Quic(connection)))
+                let chain = quic::peer_chain(&connection);
+                Ok((
+                    chain,
+                    Carrier::Quic {
+                        connection,
+                        flow_control,
+                        socket: None,
+                    },
+                ))
             };
             let failed = set_up_tunnel(&shared, handshake, remote, generation, slot, |_| {}).await;
             if let Some(_slot) = failed.filter(|_| !greeted.load(Ordering::Relaxed)) {
@@ -116,7 +199,7 @@ pub(super) async fn h2(shared: Arc<Shared>, listener: Listener) {
     let acceptor = TlsAcceptor::from(
         shared
             .identity
-            .server_tls(dialler_permit(), &[h2::ALPN, direct::ALPN]),
+            .server_tls(dialler_permit(), h2::protocols(shared.flow_control)),
     );
     loop {
         let (stream, remote) = match listener.accept().await {
@@ -140,60 +223,24 @@ pub(super) async fn h2(shared: Arc<Shared>, listener: Listener) {
         shared.spawn(|shared| async move {
             let generation = shared.identity.generation();
             let cluster = Arc::new(OnceLock::new());
-            let stream = CutStream::new(stream, Arc::clone(&shared.cut), Arc::clone(&cluster));
-            let connected = async {
-                let tls = acceptor.accept(ReadAhead::new(stream));
-                let tls = match timeout(HANDSHAKE_TIMEOUT, tls).await? {
-                    Ok(tls) if tls.get_ref().1.alpn_protocol() == Some(direct::ALPN) => tls,
-                    tls => {
-                        let named = |id: &ClusterId| drop(cluster.set(id.clone()));
-                        let handshake = h2_handshake(&shared, tls, remote);
-                        set_up_tunnel(&shared, handshake, remote, generation, (), named).await;
-                        return Ok(None);
-                    }
-                };
-                let accepted = super::direct::accept(&shared, tls, &cluster);
-                timeout(shared.limits.header_timeout, accepted).await?
+            let handshake = async {
+                stream.limit_unsent(UNSENT_MAX)?;
+                let stream = CutStream::new(stream, Arc::clone(&shared.cut), Arc::clone(&cluster));
+                let tls = acceptor.accept(ReadAhead::new(stream)).await?;
+                let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                let carrier = H2Carrier::server(tls.into(), remote, &shared.limits, &shared.tasks).await?;
+                Ok((chain, Carrier::H2(carrier)))
             };
-            let connected: io::Result<_> = tokio::select! {
-                connected = connected => connected,
-                full = pending.until_replaced() => Err(io::Error::other(full)),
-            };
-            drop(pending);
-            match connected {
-                Ok(None) => {}
-                Ok(Some((tunnel, stream))) => {
-                    tunnel.serve_direct(stream, Arc::clone(&shared.handler)).await;
-                }
-                Err(error) => {
+            let named = |id: &ClusterId| drop(cluster.set(id.clone()));
+
+            tokio::select! {
+                _ = set_up_tunnel(&shared, handshake, remote, generation, (), named) => {}
+                full = pending.until_replaced() => {
                     shared.metrics.handshake_failed();
-                    tracing::debug!(%remote, %error, "connection reset");
+                    tracing::debug!(%remote, %full, "connection reset");
                 }
             }
         });
-    }
-}
-
-/// The HTTP/2 connection of a tunnel.
-async fn h2_handshake(
-    shared: &Shared,
-    tls: io::Result<TlsStream<ReadAhead<CutStream>>>,
-    remote: SocketAddr,
-) -> io::Result<(Vec<CertificateDer<'static>>, Carrier)> {
-    let tls = tls?;
-    let (_, session) = tls.get_ref();
-    require_h2(session.alpn_protocol())?;
-    let chain = session.peer_certificates().unwrap_or_default().to_vec();
-    let carrier = H2Carrier::server(tls, remote, &shared.limits, &shared.tasks).await?;
-    Ok((chain, Carrier::H2(carrier)))
-}
-
-pub(super) fn require_h2(alpn: Option<&[u8]>) -> io::Result<()> {
-    match alpn {
-        Some(protocol) if protocol == h2::ALPN => Ok(()),
-        _ => Err(io::Error::other(
-            "the peer did not select HTTP/2 for this connection (ALPN)",
-        )),
     }
 }
 
@@ -232,8 +279,7 @@ async fn set_up_tunnel<S>(
     };
     named(&identified.cluster);
     let (cluster, certified) = (&identified.cluster, identified.certified);
-    let own = shared.hello();
-    let hello = greet(&carrier, Direction::Inbound, &own, cluster, certified);
+    let hello = greet(&carrier, Direction::Inbound, &shared.own, cluster, certified);
     let greeted = match tokio::time::timeout(shared.limits.header_timeout, hello).await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => {

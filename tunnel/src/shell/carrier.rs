@@ -2,6 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -10,6 +12,8 @@ use quinn::{SendDatagramError, VarInt};
 use super::cut::canonical;
 use super::h2::H2Carrier;
 use super::halves::{RecvHalf, SendHalf};
+use super::quic::DialSocket;
+use crate::limits::FlowControl;
 use crate::metrics::Transport;
 
 /// The QUIC close code of a normal end. The reason is sent as text.
@@ -20,8 +24,24 @@ pub(crate) type Stream = (SendHalf, RecvHalf);
 
 #[derive(Debug)]
 pub(crate) enum Carrier {
-    Quic(quinn::Connection),
+    Quic {
+        connection: quinn::Connection,
+        flow_control: FlowControl,
+        /// None if the peer has dialled.
+        socket: Option<Arc<DialSocket>>,
+    },
     H2(H2Carrier),
+}
+
+/// What the transport has seen so far.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sample {
+    /// Grows whenever something authenticated arrives.
+    pub(crate) arrivals: u64,
+    /// The smoothed round trip time, if the transport tells it.
+    pub(crate) rtt: Option<Duration>,
+    /// Whether the peer's host has refused a packet since the last sample.
+    pub(crate) is_refused: bool,
 }
 
 /// Result of sending a datagram.
@@ -38,22 +58,62 @@ pub(crate) enum DatagramSent {
 impl Carrier {
     pub(crate) fn transport(&self) -> Transport {
         match self {
-            Self::Quic(_) => Transport::Quic,
+            Self::Quic { .. } => Transport::Quic,
             Self::H2(_) => Transport::H2,
+        }
+    }
+
+    pub(crate) fn flow_control(&self) -> FlowControl {
+        match self {
+            Self::Quic { flow_control, .. } => *flow_control,
+            Self::H2(connection) => connection.flow_control(),
+        }
+    }
+
+    pub(crate) fn sample(&self) -> Sample {
+        match self {
+            Self::Quic {
+                connection, socket, ..
+            } => {
+                let stats = connection.stats();
+                // Packets are counted before they are decrypted, frames after it.
+                let frames = stats.frame_rx;
+                Sample {
+                    arrivals: frames.acks + frames.stream + frames.datagram + frames.ping,
+                    rtt: Some(stats.path.rtt),
+                    is_refused: socket.as_ref().is_some_and(|socket| socket.take_refusal()),
+                }
+            }
+            Self::H2(connection) => Sample {
+                arrivals: connection.arrivals(),
+                rtt: None,
+                is_refused: false,
+            },
+        }
+    }
+
+    /// The packets that this side has sent, and those of them that were lost. Only QUIC tells them.
+    pub(crate) fn packets(&self) -> (u64, u64) {
+        match self {
+            Self::Quic { connection, .. } => {
+                let path = connection.stats().path;
+                (path.sent_packets, path.lost_packets)
+            }
+            Self::H2(_) => (0, 0),
         }
     }
 
     /// The peer's current address. A QUIC peer may change it.
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         match self {
-            Self::Quic(connection) => canonical(connection.remote_address()),
+            Self::Quic { connection, .. } => canonical(connection.remote_address()),
             Self::H2(connection) => connection.remote_addr(),
         }
     }
 
     /// Sets how many streams the peer may open. HTTP/2 does this in its settings.
     pub(crate) fn allow_flows(&self, flows: usize) {
-        if let Self::Quic(connection) = self {
+        if let Self::Quic { connection, .. } = self {
             // One more for the control stream.
             let streams = u32::try_from(flows).unwrap_or(u32::MAX).saturating_add(1);
             connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
@@ -64,7 +124,7 @@ impl Carrier {
     /// Cancel-safe.
     pub(crate) async fn open(&self, authority: &str) -> io::Result<Stream> {
         match self {
-            Self::Quic(connection) => {
+            Self::Quic { connection, .. } => {
                 let (send, recv) = connection.open_bi().await?;
                 Ok((SendHalf::quic(send), RecvHalf::quic(recv)))
             }
@@ -75,7 +135,7 @@ impl Carrier {
     /// The next stream that the peer opened. None if the connection is closed. Cancel-safe.
     pub(crate) async fn accept(&self) -> Option<Stream> {
         match self {
-            Self::Quic(connection) => {
+            Self::Quic { connection, .. } => {
                 let (send, recv) = connection.accept_bi().await.ok()?;
                 Some((SendHalf::quic(send), RecvHalf::quic(recv)))
             }
@@ -86,7 +146,7 @@ impl Carrier {
     /// Current maximum datagram size. None without datagrams.
     pub(crate) fn max_datagram(&self) -> Option<usize> {
         match self {
-            Self::Quic(connection) => connection.max_datagram_size(),
+            Self::Quic { connection, .. } => connection.max_datagram_size(),
             Self::H2(_) => None,
         }
     }
@@ -94,7 +154,7 @@ impl Carrier {
     /// Sends a datagram if the send buffer has room.
     pub(crate) fn send_datagram(&self, datagram: Bytes) -> DatagramSent {
         match self {
-            Self::Quic(connection) => match connection.send_datagram_wait(datagram).now_or_never() {
+            Self::Quic { connection, .. } => match connection.send_datagram_wait(datagram).now_or_never() {
                 None => DatagramSent::BufferFull,
                 Some(Ok(())) => DatagramSent::Sent,
                 Some(Err(SendDatagramError::ConnectionLost(_))) => DatagramSent::Closed,
@@ -107,7 +167,7 @@ impl Carrier {
     /// The next datagram. None if the connection is closed or has no datagrams. Cancel-safe.
     pub(crate) async fn datagram(&self) -> Option<Bytes> {
         match self {
-            Self::Quic(connection) => connection.read_datagram().await.ok(),
+            Self::Quic { connection, .. } => connection.read_datagram().await.ok(),
             Self::H2(_) => None,
         }
     }
@@ -115,7 +175,7 @@ impl Carrier {
     /// Closes the connection and all its streams at once.
     pub(crate) fn close(&self, reason: &str) {
         match self {
-            Self::Quic(connection) => connection.close(CLOSED, reason.as_bytes()),
+            Self::Quic { connection, .. } => connection.close(CLOSED, reason.as_bytes()),
             Self::H2(connection) => connection.close(reason),
         }
     }
@@ -123,7 +183,7 @@ impl Carrier {
     /// Resolves when the connection is closed, with the reason. Cancel-safe.
     pub(crate) async fn closed(&self) -> String {
         match self {
-            Self::Quic(connection) => connection.closed().await.to_string(),
+            Self::Quic { connection, .. } => connection.closed().await.to_string(),
             Self::H2(connection) => connection.closed().await,
         }
     }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
@@ -207,15 +207,22 @@ pub(crate) struct CutStream {
     inner: Stream,
     cut: Arc<CutSet>,
     cluster: Arc<OnceLock<ClusterId>>,
+    reads: Arc<AtomicU64>,
 }
 
 impl CutStream {
     pub(crate) fn new(inner: Stream, cut: Arc<CutSet>, cluster: Arc<OnceLock<ClusterId>>) -> Self {
-        Self { inner, cut, cluster }
+        Self {
+            inner,
+            cut,
+            cluster,
+            reads: Arc::default(),
+        }
     }
 
-    pub(crate) fn socket(&self) -> &Stream {
-        &self.inner
+    /// Counts the reads that have brought something. TLS ends the connection if that was not authentic.
+    pub(crate) fn reads(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.reads)
     }
 
     fn stalls(&self, cx: &Context<'_>) -> bool {
@@ -230,10 +237,14 @@ impl AsyncRead for CutStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.stalls(cx) {
-            Poll::Pending
-        } else {
-            Pin::new(&mut self.inner).poll_read(cx, buffer)
+            return Poll::Pending;
         }
+
+        let polled = Pin::new(&mut self.inner).poll_read(cx, buffer);
+        if polled.is_ready() {
+            self.reads.fetch_add(1, Ordering::Relaxed);
+        }
+        polled
     }
 }
 

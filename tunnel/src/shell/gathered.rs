@@ -13,7 +13,7 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that may wait. A task that writes more has to wait for the connection.
+/// Default of the bytes that may wait. A task that writes more has to wait for the connection.
 const WAITING_MAX: usize = 256 * 1024;
 
 /// Capacity that the buffer keeps when it is empty: enough for the frames of an idle tunnel.
@@ -27,6 +27,7 @@ pub struct Gathered<T>(Arc<Mutex<Buffered<T>>>);
 struct Buffered<T> {
     inner: T,
     waiting: BytesMut,
+    waiting_max: usize,
     /// The connection may hold back what it has taken: a TLS session does when its socket is full.
     unflushed: bool,
     /// Why sending failed. The next write returns it.
@@ -42,9 +43,15 @@ impl<T> Clone for Gathered<T> {
 impl<T: AsyncWrite + Unpin> Gathered<T> {
     /// Collects writes to `inner`.
     pub fn new(inner: T) -> Self {
+        Self::with_limit(inner, WAITING_MAX)
+    }
+
+    /// Collects up to about `waiting_max` bytes.
+    pub(crate) fn with_limit(inner: T, waiting_max: usize) -> Self {
         Self(Arc::new(Mutex::new(Buffered {
             inner,
             waiting: BytesMut::new(),
+            waiting_max,
             unflushed: false,
             failed: None,
         })))
@@ -105,10 +112,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         if let Some(error) = buffered.failed.take() {
             return Poll::Ready(Err(error));
         }
-        if buffered.waiting.len() >= WAITING_MAX {
+        if buffered.waiting.len() >= buffered.waiting_max {
             ready!(buffered.poll_send(cx))?;
         }
-        let len = bytes.len().min(WAITING_MAX);
+        let len = bytes.len().min(buffered.waiting_max);
         buffered.waiting.extend_from_slice(&bytes[..len]);
         Poll::Ready(Ok(len))
     }

@@ -10,6 +10,8 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,16 +23,20 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::carrier::Stream;
+use super::cut::CutStream;
 use super::gathered::Gathered;
 use super::halves::{RecvHalf, SendHalf, h2_error};
-use crate::limits::{CLOSE_TIMEOUT, FLOW_WINDOW, Limits, PARKED_STREAMS, SEND_BUFFER, TUNNEL_WINDOW};
+use super::read_ahead::ReadAhead;
+use crate::compat;
+use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER, UNSENT_MAX};
 
-/// RFC 9113 §3.2.
-pub(crate) const ALPN: &[u8] = b"h2";
+/// The protocol of the TLS handshake (RFC 7301).
+const ALPN: &[u8] = b"tombolo-h2/2";
 
 /// Request header with the purpose of a CONNECT.
 const STREAM_HEADER: &str = "tombolo-stream";
@@ -56,15 +62,38 @@ const RESET_RETENTION_MAX: usize = crate::limits::FLOWS_PER_TUNNEL;
 const STREAM_ERRORS_MAX: usize = 1 << 20;
 
 /// Memory overhead that unread small DATA frames may use, bytes.
-const SMALL_FRAMES: usize = TUNNEL_WINDOW as usize;
+const SMALL_FRAMES: usize = 64 * 1024 * 1024;
 
 /// Pause before a failed parked stream is opened again.
 const PARK_PAUSE: Duration = Duration::from_secs(1);
+
+/// The TLS connection below HTTP/2.
+pub(crate) type Tls = TlsStream<ReadAhead<CutStream>>;
+
+/// The protocols that a side offers, best first.
+pub(crate) fn protocols(newest: FlowControl) -> &'static [&'static [u8]] {
+    match newest {
+        FlowControl::Credit => &[ALPN, compat::H2_ALPN],
+        FlowControl::Fixed => &[compat::H2_ALPN],
+    }
+}
+
+fn negotiated(tls: &Tls) -> io::Result<FlowControl> {
+    match tls.get_ref().1.alpn_protocol() {
+        Some(ALPN) => Ok(FlowControl::Credit),
+        Some(compat::H2_ALPN) => Ok(FlowControl::Fixed),
+        _ => Err(io::Error::other(
+            "the peer did not select HTTP/2 for this connection (ALPN)",
+        )),
+    }
+}
 
 /// Either side of an HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct H2Carrier {
     remote: SocketAddr,
+    flow_control: FlowControl,
+    reads: Arc<AtomicU64>,
     opener: Opener,
     incoming: Mutex<mpsc::Receiver<Stream>>,
     pings: parking_lot::Mutex<Option<PingPong>>,
@@ -82,20 +111,19 @@ enum Opener {
 
 impl H2Carrier {
     /// The dialler's side. With `reversible` it keeps streams open for the peer's flows.
-    pub(crate) async fn client<T>(
-        io: T,
+    pub(crate) async fn client(
+        tls: Tls,
         remote: SocketAddr,
         limits: &Limits,
         reversible: bool,
         tasks: &TaskTracker,
-    ) -> Result<Self, io::Error>
-    where
-        T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let io = Gathered::new(io);
+    ) -> io::Result<Self> {
+        let flow_control = negotiated(&tls)?;
+        let reads = tls.get_ref().0.get_ref().reads();
+        let io = Gathered::with_limit(tls, UNSENT_MAX as usize);
         let handshake = h2::client::Builder::new()
-            .initial_window_size(FLOW_WINDOW)
-            .initial_connection_window_size(limits.window)
+            .initial_window_size(flow_control.stream_window())
+            .initial_connection_window_size(flow_control.tunnel_window(limits))
             .max_frame_size(FRAME_MAX)
             .max_header_list_size(HEADER_LIST_MAX)
             .max_send_buffer_size(SEND_BUFFER)
@@ -135,6 +163,8 @@ impl H2Carrier {
         });
         Ok(Self {
             remote,
+            flow_control,
+            reads,
             opener: Opener::Client(requests),
             incoming: Mutex::new(incoming),
             pings,
@@ -144,20 +174,19 @@ impl H2Carrier {
     }
 
     /// The listener's side.
-    pub(crate) async fn server<T>(
-        io: T,
+    pub(crate) async fn server(
+        tls: Tls,
         remote: SocketAddr,
         limits: &Limits,
         tasks: &TaskTracker,
-    ) -> Result<Self, io::Error>
-    where
-        T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    ) -> io::Result<Self> {
+        let flow_control = negotiated(&tls)?;
+        let reads = tls.get_ref().0.get_ref().reads();
         let streams = limits.flows_per_tunnel + PARKED_STREAMS + 1;
-        let io = Gathered::new(io);
+        let io = Gathered::with_limit(tls, UNSENT_MAX as usize);
         let handshake = h2::server::Builder::new()
-            .initial_window_size(FLOW_WINDOW)
-            .initial_connection_window_size(limits.window)
+            .initial_window_size(flow_control.stream_window())
+            .initial_connection_window_size(flow_control.tunnel_window(limits))
             .max_frame_size(FRAME_MAX)
             .max_header_list_size(HEADER_LIST_MAX)
             .max_send_buffer_size(SEND_BUFFER)
@@ -179,6 +208,8 @@ impl H2Carrier {
         let opener = Opener::Server(Mutex::new(reverse));
         Ok(Self {
             remote,
+            flow_control,
+            reads,
             opener,
             incoming: Mutex::new(incoming),
             pings,
@@ -189,6 +220,15 @@ impl H2Carrier {
 
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         self.remote
+    }
+
+    pub(crate) fn flow_control(&self) -> FlowControl {
+        self.flow_control
+    }
+
+    /// A number that grows whenever something arrives.
+    pub(crate) fn arrivals(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
     }
 
     /// The handle for PING frames. Only the first caller gets it.
@@ -239,14 +279,7 @@ async fn connect(requests: SendRequest<Bytes>, authority: &str, what: HeaderValu
     let mut requests = requests.ready().await.map_err(h2_error)?;
     // Dropping both handles resets the stream.
     let (response, send) = requests.send_request(request, false).map_err(h2_error)?;
-    let response = response.await.map_err(h2_error)?;
-    if response.status() != StatusCode::OK {
-        return Err(io::Error::other(format!(
-            "CONNECT was answered with status {}",
-            response.status()
-        )));
-    }
-    Ok((SendHalf::h2(send), RecvHalf::h2(response.into_body())))
+    Ok((SendHalf::h2(send), RecvHalf::h2_response(response)))
 }
 
 /// Keeps streams open for the peer, and returns those that it starts to use.

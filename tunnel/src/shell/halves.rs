@@ -15,7 +15,6 @@ use quinn::VarInt;
 use tokio::io::ReadBuf;
 use tombolo_wire::frame::{self, FrameError};
 
-use crate::limits::FLOW_WINDOW;
 use crate::metrics::Transport;
 use crate::pieces::poll_piece;
 
@@ -83,6 +82,14 @@ impl SendHalf {
         match self.sink {
             Sink::Quic { .. } => Transport::Quic,
             Sink::H2(_) => Transport::H2,
+        }
+    }
+
+    /// The number of the stream, which is the same on both sides.
+    pub(crate) fn id(&self) -> u64 {
+        match &self.sink {
+            Sink::Quic { stream, .. } => stream.id().into(),
+            Sink::H2(stream) => stream.stream_id().as_u32().into(),
         }
     }
 
@@ -220,7 +227,15 @@ pub(crate) struct RecvHalf {
 #[derive(Debug)]
 enum Source {
     Quic(quinn::RecvStream),
-    H2(h2::RecvStream),
+    H2(H2Body),
+}
+
+/// The peer's direction of an HTTP/2 stream. The opener sends before the response has arrived, which saves a round trip.
+#[derive(Debug)]
+enum H2Body {
+    Awaited(h2::client::ResponseFuture),
+    Open(h2::RecvStream),
+    Refused,
 }
 
 impl RecvHalf {
@@ -229,7 +244,11 @@ impl RecvHalf {
     }
 
     pub(crate) fn h2(stream: h2::RecvStream) -> Self {
-        Self::new(Source::H2(stream))
+        Self::new(Source::H2(H2Body::Open(stream)))
+    }
+
+    pub(crate) fn h2_response(response: h2::client::ResponseFuture) -> Self {
+        Self::new(Source::H2(H2Body::Awaited(response)))
     }
 
     fn new(source: Source) -> Self {
@@ -250,6 +269,10 @@ impl RecvHalf {
         if !self.ahead.is_empty() {
             let bytes = self.ahead.split_to(self.ahead.len().min(want)).freeze();
             self.release_held(bytes.len())?;
+            if self.ahead.is_empty() {
+                // The buffer may have held a whole window.
+                self.ahead = BytesMut::new();
+            }
             return Poll::Ready(Ok(Some(bytes)));
         }
         if self.ended {
@@ -282,29 +305,34 @@ impl RecvHalf {
         }
     }
 
-    /// Resolves if the stream is reset while the reader is busy.
+    /// Collects arriving data in one buffer, until that has `most` bytes or the direction has ended. Cancel-safe.
     ///
-    /// On HTTP/2 it also collects arriving data in one buffer, up to the flow's window, without extending the window.
-    /// Otherwise many small frames would each use memory of their own, and h2 closes connections that hold too many
-    /// ([`h2::server::Builder::data_frame_budget`]). Cancel-safe.
-    pub(crate) async fn fetch_ahead(&mut self) {
-        if self.is_reset().await {
-            return;
-        }
-        if let Source::H2(stream) = &mut self.source {
-            while !self.ended && self.ahead.len() < FLOW_WINDOW as usize {
-                match poll_fn(|cx| poll_data(stream, cx)).await {
-                    Ok(Some(data)) => {
-                        self.held += data.len();
-                        self.ahead.extend_from_slice(&data);
-                    }
-                    Ok(None) => self.ended = true,
-                    // The next read returns the same error.
-                    Err(_) => break,
+    /// On HTTP/2 this does not extend the window. Many small frames would each use memory of their own, and h2 closes
+    /// connections that hold too many ([`h2::server::Builder::data_frame_budget`]).
+    pub(crate) async fn fetch_ahead(&mut self, most: usize) -> io::Result<()> {
+        while !self.ended && self.ahead.len() < most {
+            let data = match &mut self.source {
+                Source::Quic(stream) => stream
+                    .read_chunk(usize::MAX, true)
+                    .await?
+                    .map(|chunk| chunk.bytes),
+                Source::H2(stream) => poll_fn(|cx| poll_data(stream, cx)).await?,
+            };
+
+            match data {
+                Some(data) => {
+                    self.held += data.len();
+                    self.ahead.extend_from_slice(&data);
                 }
+                None => self.ended = true,
             }
         }
-        pending().await
+        Ok(())
+    }
+
+    /// The bytes that were fetched and not read.
+    pub(crate) fn unread(&self) -> usize {
+        self.ahead.len()
     }
 
     pub(crate) fn poll_read(
@@ -401,21 +429,36 @@ impl Drop for RecvHalf {
     }
 }
 
-fn poll_data(stream: &mut h2::RecvStream, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
-    stream
-        .poll_data(cx)
-        .map(|data| data.transpose().map_err(h2_error))
+fn poll_data(body: &mut H2Body, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
+    if let H2Body::Awaited(response) = body {
+        let response = ready!(Pin::new(response).poll(cx));
+        *body = H2Body::Refused;
+
+        let response = response.map_err(h2_error)?;
+        if response.status() == http::StatusCode::OK {
+            *body = H2Body::Open(response.into_body());
+        }
+    }
+
+    match body {
+        H2Body::Open(stream) => stream
+            .poll_data(cx)
+            .map(|data| data.transpose().map_err(h2_error)),
+        H2Body::Awaited(_) | H2Body::Refused => {
+            Poll::Ready(Err(io::Error::other("the peer refused the CONNECT")))
+        }
+    }
 }
 
-fn release(stream: &mut h2::RecvStream, len: usize) -> io::Result<()> {
-    stream.flow_control().release_capacity(len).map_err(h2_error)
+fn release(body: &mut H2Body, len: usize) -> io::Result<()> {
+    match body {
+        H2Body::Open(stream) => stream.flow_control().release_capacity(len).map_err(h2_error),
+        H2Body::Awaited(_) | H2Body::Refused => Ok(()),
+    }
 }
 
 /// Removes the first frame from `buffer`, at most `max` bytes long. None if it is incomplete.
-pub(crate) fn decode<M: Message + Default>(
-    buffer: &mut BytesMut,
-    max: usize,
-) -> Result<Option<M>, FrameReadError> {
+fn decode<M: Message + Default>(buffer: &mut BytesMut, max: usize) -> Result<Option<M>, FrameReadError> {
     if let Some(prefix) = buffer.first_chunk::<{ frame::PREFIX }>() {
         let len = u32::from_be_bytes(*prefix) as usize;
         if len > max {

@@ -1,5 +1,5 @@
-//! Pings, which are sent outside the streams. On a stream they would block as soon as flows with slow readers have used
-//! up the tunnel's window, and the link would seem lost.
+//! Pings, which are sent outside the streams. On a stream they would wait behind the payload of other streams, and for the
+//! repair of lost packets.
 //!
 //! On QUIC they are datagrams with the id 0 and the pings and pongs of the control protocol. On HTTP/2 they are its
 //! PING frames (RFC 9113 §6.7).
@@ -49,7 +49,7 @@ pub(crate) enum PingEvent {
 impl Pings {
     pub(crate) fn new(carrier: &Carrier, datagrams: &Arc<Datagrams>) -> Self {
         match carrier {
-            Carrier::Quic(connection) => Self::Datagrams {
+            Carrier::Quic { connection, .. } => Self::Datagrams {
                 connection: connection.clone(),
                 queue: datagrams.control(),
             },

@@ -1,15 +1,18 @@
-//! The QUIC transport: one socket listens and dials. The first bidirectional stream is the control stream.
+//! The QUIC transport: one socket listens, and each dialled tunnel has its own. The first bidirectional stream is the control stream.
 
+mod congestion;
 mod runtime;
+mod socket;
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    ConnectError, Connection, Endpoint, IdleTimeout, MtuDiscoveryConfig, Runtime, TransportConfig, VarInt,
+    Connection, ConnectionError, ConnectionId, Endpoint, IdleTimeout, MtuDiscoveryConfig, Runtime,
+    TransportConfig, TransportErrorCode, VarInt,
 };
 use rustls_pki_types::CertificateDer;
 use socket2::SockRef;
@@ -17,11 +20,20 @@ use tokio::net::UdpSocket;
 use tombolo_daemon::seam::net::Network;
 
 use self::runtime::DeferringRuntime;
+pub(crate) use self::socket::DialSocket;
 use super::cut::{CutSet, CutSocket};
-use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FLOW_WINDOW, Limits, SEND_WINDOW};
+use crate::compat;
+use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, Limits, SEND_WINDOW};
 
 /// The protocol of the TLS handshake (RFC 7301). Change it only for what the hello's version cannot negotiate.
-pub(crate) const ALPN: &[u8] = b"tombolo/1";
+const ALPN: &[u8] = b"tombolo/2";
+
+/// Length of the first connection id of a dialler that offers [`ALPN`]. Earlier releases choose 20 bytes. A listener must
+/// choose its windows before it sees the protocol, and this tells it which one to expect.
+const FIRST_ID_LEN: usize = 16;
+
+/// The TLS alert `no_application_protocol` (RFC 7301 §3.2).
+const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// The verifier checks the SPIFFE id, not this name. The name is not sent either.
 const SERVER_NAME: &str = "tombolo.internal";
@@ -36,6 +48,9 @@ const PACKET_MAX: u16 = 6_500;
 /// Interval of keep-alive packets. They keep NAT bindings, which may last only 30 s, and prevent the idle timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
+/// A lost packet of a handshake is sent again after three times this. The default would make that a second.
+const INITIAL_RTT: Duration = Duration::from_millis(100);
+
 /// Streams that a peer may open before its hello: the control stream and some first flows, which wait for the hello.
 /// [`Carrier::allow_flows`](super::carrier::Carrier::allow_flows) raises the limit.
 const FIRST_STREAMS: u32 = 64;
@@ -43,27 +58,63 @@ const FIRST_STREAMS: u32 = 64;
 /// Unidirectional streams are not used.
 const UNI_STREAMS: u32 = 0;
 
-/// Opens the QUIC endpoint. Without `listen` it only dials, from any port, over IPv4 and IPv6 if the host has both.
-pub(crate) fn bind(
-    listen: Option<SocketAddr>,
+/// The only protocol that a side offers in one handshake, because the windows belong to it.
+pub(crate) fn protocol(flow_control: FlowControl) -> &'static [u8] {
+    match flow_control {
+        FlowControl::Credit => ALPN,
+        FlowControl::Fixed => compat::QUIC_ALPN,
+    }
+}
+
+/// What the dialler of a new connection will offer.
+pub(crate) fn expected(incoming: &quinn::Incoming) -> FlowControl {
+    match incoming.orig_dst_cid().len() {
+        FIRST_ID_LEN => FlowControl::Credit,
+        _ => FlowControl::Fixed,
+    }
+}
+
+/// Opens the endpoint that listens. Also returns the size of its receive buffer.
+pub(crate) fn listen(
+    address: SocketAddr,
     network: &dyn Network,
-    server: Option<quinn::ServerConfig>,
+    server: quinn::ServerConfig,
     cut: Arc<CutSet>,
-) -> io::Result<Endpoint> {
-    let socket = match listen {
-        Some(address) => network.udp(address)?,
-        None => network
-            .udp((Ipv6Addr::UNSPECIFIED, 0).into())
-            .or_else(|_| network.udp((Ipv4Addr::UNSPECIFIED, 0).into()))?,
+) -> io::Result<(Endpoint, usize)> {
+    let socket = with_buffers(network.udp(address)?)?;
+    // Linux reports twice the size, because it counts its own overhead.
+    let buffer = SockRef::from(&socket).recv_buffer_size()? / 2;
+
+    let inner = DeferringRuntime.wrap_udp_socket(socket)?;
+    Ok((endpoint(CutSocket { inner, cut }, Some(server))?, buffer))
+}
+
+/// Opens an endpoint for one tunnel to `peer`. It ends with its connection. It sends from `source`, if that can reach the peer.
+pub(crate) fn dialler(
+    source: Option<IpAddr>,
+    peer: SocketAddr,
+    network: &dyn Network,
+    cut: Arc<CutSet>,
+) -> io::Result<(Endpoint, Arc<DialSocket>)> {
+    let any: IpAddr = match peer {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let runtime = Arc::new(DeferringRuntime);
-    let inner = runtime.wrap_udp_socket(with_buffers(socket)?)?;
-    let socket = Arc::new(CutSocket { inner, cut });
+    let source = source.filter(|source| source.is_ipv4() == peer.is_ipv4());
+    let socket = with_buffers(network.udp((source.unwrap_or(any), 0).into())?)?;
+
+    let socket = DialSocket::connect(socket, peer)?;
+    let inner = Arc::clone(&socket) as _;
+    Ok((endpoint(CutSocket { inner, cut }, None)?, socket))
+}
+
+fn endpoint(socket: CutSocket, server: Option<quinn::ServerConfig>) -> io::Result<Endpoint> {
     let mut config = quinn::EndpointConfig::default();
     config
         .max_udp_payload_size(PACKET_MAX)
         .map_err(io::Error::other)?;
-    Endpoint::new_with_abstract_socket(config, server, socket, runtime)
+
+    Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), Arc::new(DeferringRuntime))
 }
 
 fn with_buffers(socket: UdpSocket) -> io::Result<std::net::UdpSocket> {
@@ -83,58 +134,70 @@ fn with_buffers(socket: UdpSocket) -> io::Result<std::net::UdpSocket> {
 
 pub(crate) fn server_config(
     tls: Arc<rustls::ServerConfig>,
+    flow_control: FlowControl,
     limits: &Limits,
 ) -> io::Result<quinn::ServerConfig> {
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(transport(limits));
+    config.transport_config(transport(flow_control, limits));
     config.max_incoming(limits.handshakes);
     Ok(config)
 }
 
-fn client_config(tls: Arc<rustls::ClientConfig>, limits: &Limits) -> io::Result<quinn::ClientConfig> {
+/// `random` becomes the first connection id, which must be unpredictable (RFC 9000 §7.2).
+pub(crate) fn client_config(
+    tls: Arc<rustls::ClientConfig>,
+    flow_control: FlowControl,
+    limits: &Limits,
+    random: [u8; FIRST_ID_LEN],
+) -> io::Result<quinn::ClientConfig> {
     let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(transport(limits));
+    config.transport_config(transport(flow_control, limits));
+
+    if flow_control == FlowControl::Credit {
+        config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random)));
+    }
     Ok(config)
 }
 
-fn transport(limits: &Limits) -> Arc<TransportConfig> {
+fn transport(flow_control: FlowControl, limits: &Limits) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     transport.max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS));
     transport.max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS));
-    transport.stream_receive_window(VarInt::from_u32(FLOW_WINDOW));
-    transport.receive_window(VarInt::from_u32(limits.window));
+    transport.stream_receive_window(VarInt::from_u32(flow_control.stream_window()));
+    transport.receive_window(VarInt::from_u32(flow_control.tunnel_window(limits)));
     transport.send_window(SEND_WINDOW);
     transport.datagram_receive_buffer_size(Some(DATAGRAM_BUFFER));
     transport.datagram_send_buffer_size(DATAGRAM_SEND_BUFFER);
+    transport.initial_rtt(INITIAL_RTT);
+    let cubic = Arc::new(quinn::congestion::CubicConfig::default());
+    transport.congestion_controller_factory(Arc::new(congestion::WithProbes(cubic)));
     transport.keep_alive_interval(Some(KEEP_ALIVE));
     let mut packets = MtuDiscoveryConfig::default();
     packets.upper_bound(PACKET_MAX);
     transport.mtu_discovery_config(Some(packets));
-    // An idle timeout that QUIC cannot represent is no limit here. The control stream has its own check.
+    // An idle timeout that QUIC cannot represent is no limit here. The tunnel has its own check.
     transport.max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok());
     Arc::new(transport)
 }
 
-/// Dials and authenticates. Dropping the future cancels the dial.
+/// Dials and authenticates. Dropping the future cancels the dial. The error has the kind `Unsupported` if the peer does not
+/// know the protocol.
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     address: SocketAddr,
-    tls: Arc<rustls::ClientConfig>,
-    limits: &Limits,
+    config: quinn::ClientConfig,
 ) -> io::Result<Connection> {
-    let connecting = endpoint
-        .connect_with(client_config(tls, limits)?, address, SERVER_NAME)
-        .map_err(explain_dial)?;
-    Ok(connecting.await?)
-}
+    let connecting = endpoint.connect_with(config, address, SERVER_NAME);
 
-/// Marks an unsupported address family as `InvalidInput`, because another transport may reach it.
-fn explain_dial(error: ConnectError) -> io::Error {
-    match error {
-        ConnectError::InvalidRemoteAddress(_) => io::Error::new(io::ErrorKind::InvalidInput, error),
-        _ => io::Error::other(error),
+    match connecting.map_err(io::Error::other)?.await {
+        Err(ConnectionError::ConnectionClosed(close))
+            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
+        {
+            Err(io::Error::new(io::ErrorKind::Unsupported, close.to_string()))
+        }
+        connected => Ok(connected?),
     }
 }
 

@@ -34,11 +34,6 @@ impl<T> ReadAhead<T> {
     pub fn get_ref(&self) -> &T {
         &self.inner
     }
-
-    /// Whether the next read needs no system call.
-    pub(crate) fn has_buffered(&self) -> bool {
-        !self.buffered.is_empty()
-    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
@@ -124,7 +119,7 @@ mod tests {
         let (mut connection, mut buffer) = (ReadAhead::new(&sent[..]), [0; 4096]);
         for (part, is_ahead) in sent.chunks(buffer.len()).zip([false, true, false]) {
             connection.read_exact(&mut buffer).await.unwrap();
-            assert_eq!((&buffer[..], connection.has_buffered()), (part, is_ahead));
+            assert_eq!((&buffer[..], !connection.buffered.is_empty()), (part, is_ahead));
         }
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::site::{Site, TEST_TIMEOUT, World, choice, run};
 use crate::Transport;
-use crate::limits::{DIAL_TIMEOUT, HANDSHAKE_TIMEOUT, Limits, UNVALIDATED_PER_SOURCE};
+use crate::limits::{DIAL_TIMEOUT, FlowControl, HANDSHAKE_TIMEOUT, Limits, UNVALIDATED_PER_SOURCE};
 use crate::shell::quic;
 
 /// Loopback addresses that only the flooding clients use.
@@ -151,14 +151,14 @@ async fn unfinished_quic_handshakes_of_a_forged_address_do_not_block_others() {
             runtime,
         );
         let flooder = flooder.unwrap();
-        let tls = west
-            .identity
-            .client_tls(tombolo_trust::Permit::any_identity(), &[quic::ALPN]);
+        let tls = west.identity.client_tls(
+            tombolo_trust::Permit::any_identity(),
+            &[quic::protocol(FlowControl::Credit)],
+        );
         let mut handshakes = tokio::task::JoinSet::new();
         for _ in 0..2 * limits.handshakes {
             let (flooder, tls, to) = (flooder.clone(), Arc::clone(&tls), east.addr());
-            handshakes
-                .spawn(async move { quic::dial(&flooder, to, tls, &Limits::default()).await.map(drop) });
+            handshakes.spawn(async move { quic::dial(&flooder, to, client_config(tls)).await.map(drop) });
         }
         let slots = || east.endpoint.handshakes_under_way();
         while slots() < UNVALIDATED_PER_SOURCE {
@@ -240,16 +240,16 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
             runtime,
         )
         .unwrap();
-        let tls = west
-            .identity
-            .client_tls(tombolo_trust::Permit::any_identity(), &[quic::ALPN]);
+        let tls = west.identity.client_tls(
+            tombolo_trust::Permit::any_identity(),
+            &[quic::protocol(FlowControl::Credit)],
+        );
         let slots = || east.endpoint.handshakes_under_way();
         for dialled in 1..=3 {
             muted.muted.store(true, Ordering::SeqCst);
             let lost = muted.lost.load(Ordering::SeqCst);
             {
-                let limits = Limits::default();
-                let dial = quic::dial(&dialler, east.addr(), Arc::clone(&tls), &limits);
+                let dial = quic::dial(&dialler, east.addr(), client_config(Arc::clone(&tls)));
                 tokio::pin!(dial);
                 while muted.lost.load(Ordering::SeqCst) == lost {
                     assert!(futures_util::poll!(dial.as_mut()).is_pending());
@@ -268,4 +268,9 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
         }
     };
     run(TEST_TIMEOUT, case).await;
+}
+
+fn client_config(tls: Arc<rustls::ClientConfig>) -> quinn::ClientConfig {
+    let random = rand::Rng::random(&mut tombolo_daemon::Seams::host().entropy.rng());
+    quic::client_config(tls, FlowControl::Credit, &Limits::default(), random).unwrap()
 }

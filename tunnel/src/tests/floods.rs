@@ -1,4 +1,4 @@
-//! Peers that use too much of a tunnel: flows with stopped readers, and floods of datagrams.
+//! Peers that use too much of a tunnel: flows with stopped readers in tunnels without credit, and floods of datagrams.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,14 +12,15 @@ use tombolo_clusterset::LinkProfile;
 use tombolo_clusterset::endpoint::Protocol;
 
 use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, pattern, run};
-use crate::limits::{STALL_AFTER, STALLED_MAX};
-use crate::{EndpointConfig, FlowHeader, Transport, Tunnel, TunnelEvent, forward};
+use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, next_pong, pattern, run};
+use crate::compat::STALLED_MAX;
+use crate::limits::CAPSULE_WAIT;
+use crate::{EndpointConfig, FlowControl, FlowHeader, Transport, Tunnel, forward};
 
 /// An operation that takes longer than this is blocked by a full window.
 const FULL_AFTER: Duration = Duration::from_millis(500);
 
-/// Gateways close a tunnel without an answer after this time.
+/// Earlier releases close a tunnel without an answer after this time.
 const DOWN_AFTER: Duration = LinkProfile::LAN.down_after;
 
 on_both_transports!(
@@ -28,8 +29,16 @@ on_both_transports!(
     a_full_window_does_not_close_the_tunnel,
 );
 
+async fn without_credit(transport: Transport, adjust: impl Fn(&mut EndpointConfig)) -> Pair {
+    Pair::adjusted(transport, |config| {
+        config.flow_control = FlowControl::Fixed;
+        adjust(config);
+    })
+    .await
+}
+
 /// A client that never reads, with small buffers.
-async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &TcpListener) -> TcpStream {
+pub(super) async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &TcpListener) -> TcpStream {
     let header = west.header("tcp", backend.local_addr().unwrap().port());
     let flow = tunnel.open(&header).await.unwrap();
     let entry = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -45,7 +54,7 @@ async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &TcpListener) -> 
 }
 
 /// A backend that sends without end to every client.
-async fn endless_backend() -> Arc<TcpListener> {
+pub(super) async fn endless_backend() -> Arc<TcpListener> {
     let backend = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
     let source = Arc::clone(&backend);
     tokio::spawn(async move {
@@ -61,7 +70,7 @@ async fn endless_backend() -> Arc<TcpListener> {
 
 async fn stopped_readers_do_not_block_others(transport: Transport) {
     let adjust = |config: &mut EndpointConfig| config.limits.stall_after = Duration::from_millis(300);
-    let pair = Pair::adjusted(transport, adjust).await;
+    let pair = without_credit(transport, adjust).await;
     let backend = endless_backend().await;
     let mut stopped = Vec::new();
     for _ in 0..3 * STALLED_MAX {
@@ -91,7 +100,7 @@ async fn stopped_readers_are_limited_over_all_tunnels(transport: Transport) {
         config.limits.stall_after = Duration::from_millis(300);
         config.limits.stalled = STALLED;
     };
-    let pair = Pair::adjusted(transport, adjust).await;
+    let pair = without_credit(transport, adjust).await;
     let choice = choice(transport);
     let dialled = pair
         .west
@@ -228,7 +237,7 @@ async fn a_flood_of_datagrams_does_not_block_streams() {
 async fn a_udp_flow_faster_than_its_path_loses_payloads_but_stays_open() {
     let case = async {
         let narrow = Narrow::new(Duration::from_millis(30)).await;
-        let ended = timeout(4 * STALL_AFTER, narrow.flood().await).await;
+        let ended = timeout(4 * CAPSULE_WAIT, narrow.flood().await).await;
         assert!(ended.is_err(), "the flow ended because of a full path");
     };
     run(TEST_TIMEOUT, case).await;
@@ -237,7 +246,7 @@ async fn a_udp_flow_faster_than_its_path_loses_payloads_but_stays_open() {
 /// Many slow readers fill the window, but none is slow enough to be reset.
 async fn a_full_window_does_not_close_the_tunnel(transport: Transport) {
     let adjust = |config: &mut EndpointConfig| config.limits.stall_after = 10 * TEST_TIMEOUT;
-    let pair = Pair::adjusted(transport, adjust).await;
+    let pair = without_credit(transport, adjust).await;
     let backend = endless_backend().await;
     let mut stopped = Vec::new();
     // A full window also blocks the replies to new flows.
@@ -253,11 +262,8 @@ async fn a_full_window_does_not_close_the_tunnel(transport: Transport) {
     for tunnel in [&pair.tunnel, &pair.inbound] {
         let mut events = tunnel.events();
         for answer in 0..10 {
-            let event = timeout(DOWN_AFTER, events.recv()).await;
-            assert!(
-                matches!(event, Ok(Ok(TunnelEvent::Pong { .. }))),
-                "{answer}: {event:?}"
-            );
+            let answered = timeout(DOWN_AFTER, next_pong(&mut events)).await;
+            assert!(answered.is_ok(), "{answer}");
         }
     }
     drop(stopped);

@@ -12,7 +12,6 @@ use tombolo_daemon::seam::net::{Duplex, Stream};
 
 use super::on_both_transports;
 use super::site::{Pair, SiteEvent, connected, pattern};
-use crate::limits::{FLOW_WINDOW, SEND_BUFFER};
 use crate::{OpenError, Refusal, Transport};
 
 on_both_transports!(
@@ -293,7 +292,7 @@ async fn a_cancelled_open_reaches_the_peer(transport: Transport) {
 }
 
 /// Writes until a write blocks. Returns the number of written bytes.
-async fn fill(flow: &mut crate::Flow, piece: usize, max: usize) -> usize {
+pub(super) async fn fill(flow: &mut crate::Flow, piece: usize, max: usize) -> usize {
     let bytes = vec![7; piece];
     let mut taken = 0;
     while taken < max {
@@ -308,12 +307,8 @@ async fn fill(flow: &mut crate::Flow, piece: usize, max: usize) -> usize {
 async fn a_slow_reader_stops_only_its_sender(transport: Transport) {
     let pair = Pair::new(transport).await;
     let mut flow = pair.tunnel.open(&pair.west.header("sink", 1)).await.unwrap();
-    let bound = FLOW_WINDOW as usize + 2 * SEND_BUFFER;
     let taken = fill(&mut flow, 64 * 1024, 16 << 20).await;
-    assert!(
-        taken >= FLOW_WINDOW as usize / 2 && taken <= bound,
-        "{taken} bytes were taken"
-    );
+    assert_eq!(taken, 256 * 1024, "the first window");
     pair.assert_carries().await;
 }
 

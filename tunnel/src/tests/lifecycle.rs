@@ -1,25 +1,21 @@
 //! Pings, cuts, evictions, renewals, go-away, drain, and the choice of the transport.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, timeout};
 
 use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, run};
+use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, next_pong, run};
 use crate::limits::Limits;
-use crate::shell::flow_stream::FlowStream;
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
 on_both_transports!(
     pings_measure_the_round_trip_time,
     a_cut_drops_packets_until_it_ends,
     dials_get_no_answer_while_everything_is_cut,
-    an_idle_tunnel_is_closed,
     an_eviction_closes_the_tunnel,
     a_tunnel_is_outdated_after_a_renewal,
     a_drain_waits_for_flows,
@@ -34,11 +30,7 @@ async fn pings_measure_the_round_trip_time(transport: Transport) {
     for tunnel in [&pair.tunnel, &pair.inbound] {
         let mut events = tunnel.events();
         for _ in 0..3 {
-            let event = events.recv().await.unwrap();
-            assert!(
-                matches!(event, TunnelEvent::Pong { rtt } if rtt < Duration::from_secs(1)),
-                "{event:?}"
-            );
+            assert!(next_pong(&mut events).await < Duration::from_secs(1));
         }
         assert!(tunnel.rtt().is_some());
     }
@@ -70,7 +62,9 @@ async fn a_cut_drops_packets_until_it_ends(transport: Transport) {
         "data arrived during the cut"
     );
     // Up to two pongs may have been in flight when the cut began.
-    let pongs = std::iter::from_fn(|| events.try_recv().ok()).count();
+    let pongs = std::iter::from_fn(|| events.try_recv().ok())
+        .filter(|event| matches!(event, TunnelEvent::Pong { .. }))
+        .count();
     assert!(pongs <= 2, "{pongs} pongs arrived during the cut");
     assert_eq!(pair.tunnel.close_reason(), None, "nothing closes");
     pair.west.endpoint.set_cut(BTreeSet::new(), false);
@@ -101,15 +95,19 @@ async fn dials_get_no_answer_while_everything_is_cut(transport: Transport) {
     pair.assert_carries().await;
 }
 
-async fn an_idle_tunnel_is_closed(transport: Transport) {
-    let limits = Limits {
-        idle_timeout: Duration::from_millis(500),
-        ..Limits::default()
-    };
-    let pair = Pair::adjusted(transport, |config| config.limits = limits).await;
-    pair.west.endpoint.set_cut(BTreeSet::new(), true);
-    pair.tunnel.closed().await;
-    pair.inbound.closed().await;
+/// [`crate::liveness`] ends a silent tunnel long before. This is the last resort of QUIC.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_quic_tunnel_is_closed() {
+    run(TEST_TIMEOUT, async {
+        let pair = Pair::adjusted(Transport::Quic, |config| {
+            config.limits.idle_timeout = Duration::from_millis(500)
+        })
+        .await;
+        pair.west.endpoint.set_cut(BTreeSet::new(), true);
+        pair.tunnel.closed().await;
+        pair.inbound.closed().await;
+    })
+    .await;
 }
 
 async fn an_eviction_closes_the_tunnel(transport: Transport) {
@@ -176,8 +174,7 @@ async fn a_drain_waits_for_flows(transport: Transport) {
 async fn a_lost_tunnel_is_reported_as_closed(transport: Transport) {
     let pair = Pair::new(transport).await;
     pair.tunnel.close("no answer");
-    pair.tunnel
-        .go_away("replaced by a new tunnel", Duration::from_secs(1));
+    pair.tunnel.retire("replaced by a new tunnel");
     let refused = pair.tunnel.open(&pair.west.header("echo", 1)).await.unwrap_err();
     assert!(matches!(refused, OpenError::Closed { .. }), "{refused}");
 }
@@ -210,7 +207,7 @@ async fn a_dropped_endpoint_closes_its_tunnels(transport: Transport) {
     // quinn sends no close while its congestion window is full. The probes for the packet size fill it in the first round trips.
     let mut events = pair.tunnel.events();
     for _ in 0..5 {
-        assert!(matches!(events.recv().await, Ok(TunnelEvent::Pong { .. })));
+        next_pong(&mut events).await;
     }
     drop(pair.west);
     pair.tunnel.closed().await;
@@ -232,29 +229,47 @@ async fn tcp_only(target: std::net::SocketAddr) -> std::net::SocketAddr {
     address
 }
 
-/// Forwards UDP too, for one client.
-async fn udp_too(
+/// Forwards UDP for the newest client. Returns its address.
+pub(super) async fn udp_relay(
     address: std::net::SocketAddr,
     target: std::net::SocketAddr,
-) -> tokio_util::task::AbortOnDropHandle<()> {
+) -> (std::net::SocketAddr, tokio_util::task::AbortOnDropHandle<()>) {
+    relay_for(Client::Newest, address, target).await
+}
+
+/// Whose packets a relay forwards.
+#[derive(Clone, Copy, PartialEq)]
+enum Client {
+    First,
+    Newest,
+}
+
+async fn relay_for(
+    served: Client,
+    address: std::net::SocketAddr,
+    target: std::net::SocketAddr,
+) -> (std::net::SocketAddr, tokio_util::task::AbortOnDropHandle<()>) {
     let near = UdpSocket::bind(address).await.unwrap();
     let far = UdpSocket::bind(loopback()).await.unwrap();
     far.connect(target).await.unwrap();
-    tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+    let address = near.local_addr().unwrap();
+
+    let relay = tokio::spawn(async move {
         let (mut there, mut back) = (vec![0; 2048], vec![0; 2048]);
         let mut client = None;
         loop {
             tokio::select! {
-                Ok((length, from)) = near.recv_from(&mut there) => {
+                Ok((length, from)) = near.recv_from(&mut there) => if served == Client::Newest || client.is_none_or(|first| first == from) {
                     client = Some(from);
                     far.send(&there[..length]).await.unwrap();
-                }
+                },
                 Ok(length) = far.recv(&mut back) => if let Some(client) = client {
                     near.send_to(&back[..length], client).await.unwrap();
                 }
             }
         }
-    }))
+    });
+    (address, tokio_util::task::AbortOnDropHandle::new(relay))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -273,10 +288,6 @@ async fn auto_prefers_quic_and_falls_back() {
     let dial = || west.endpoint.dial(blocked, cluster, TransportChoice::Auto);
     let first = dial().await.unwrap();
     assert_eq!(first.transport(), Transport::H2);
-    assert!(first.is_outdated(), "after one failure, QUIC must be tried again");
-    let second = dial().await.unwrap();
-    assert_eq!(second.transport(), Transport::H2);
-    assert!(!second.is_outdated());
     // A dial that tries QUIC is always slow. On a busy machine, others can be slow too.
     let mut fastest = Duration::MAX;
     for _ in 0..10 {
@@ -286,68 +297,71 @@ async fn auto_prefers_quic_and_falls_back() {
         assert_eq!((later.transport(), later.is_outdated()), (Transport::H2, false));
     }
     assert!(
-        fastest < crate::limits::QUIC_HEAD_START,
-        "QUIC was tried again although it is blocked"
-    );
-}
-
-/// A gateway may start between the first packet of a QUIC dial and its repetition.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quic_is_tried_again_after_one_failure() {
-    let world = World::new();
-    let west = Site::start(&world, "west", |_| ()).await;
-    let east = Site::start(&world, "east", |_| ()).await;
-    let address = tcp_only(east.addr()).await;
-    let dial = || {
-        west.endpoint
-            .dial(address, &east.member.cluster, TransportChoice::Auto)
-    };
-    let first = dial().await.unwrap();
-    assert_eq!((first.transport(), first.is_outdated()), (Transport::H2, true));
-    let _udp = udp_too(address, east.addr()).await;
-    let second = dial().await.unwrap();
-    assert_eq!(
-        (second.transport(), second.is_outdated()),
-        (Transport::Quic, false)
+        fastest < crate::limits::HEAD_START,
+        "QUIC was tried first although it is blocked"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_flow_begins_on_a_direct_connection_of_a_silent_tunnel() {
+async fn auto_keeps_quic_while_another_tunnel_shows_that_udp_passes() {
     run(TEST_TIMEOUT, async {
         let world = World::new();
         let west = Site::start(&world, "west", |_| ()).await;
         let east = Site::start(&world, "east", |_| ()).await;
         let address = tcp_only(east.addr()).await;
-        let udp = udp_too(address, east.addr()).await;
-        let dialled = west
-            .endpoint
-            .dial(address, &east.member.cluster, TransportChoice::Quic);
-        let (tunnel, header) = (dialled.await.unwrap(), west.header("echo", 1));
-        west.endpoint.keep_direct(&tunnel, vec![address]);
-        let mut ticks = interval(Duration::from_millis(10));
-        while !matches!(tunnel.open(&header).await.unwrap().stream, FlowStream::Direct(_)) {
+        let _udp = relay_for(Client::First, address, east.addr()).await;
+        let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
+        let first = (west.endpoint)
+            .dial(address, &east.member.cluster, TransportChoice::Quic)
+            .await
+            .unwrap();
+
+        let mut second = std::pin::pin!(dial());
+        let early = tokio::time::timeout(3 * crate::limits::HEAD_START, &mut second).await;
+        assert!(early.is_err(), "a lost handshake is no reason for TCP: {early:?}");
+
+        first.close("UDP is blocked");
+        assert_eq!(second.await.unwrap().transport(), Transport::H2);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn auto_returns_to_quic() {
+    run(TEST_TIMEOUT, async {
+        let world = World::new();
+        let west = Site::start(&world, "west", |_| ()).await;
+        let east = Site::start(&world, "east", |_| ()).await;
+        let address = tcp_only(east.addr()).await;
+        let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
+        let first = dial().await.unwrap();
+        assert_eq!((first.transport(), first.is_outdated()), (Transport::H2, false));
+
+        let _udp = udp_relay(address, east.addr()).await;
+        let mut ticks = interval(Duration::from_millis(20));
+        while !first.is_outdated() {
             ticks.tick().await;
         }
 
-        udp.abort();
-        assert!(udp.await.unwrap_err().is_cancelled());
-        // An answer that was on its way may still arrive.
-        let mut events = tunnel.events();
-        while timeout(Duration::from_millis(300), events.recv()).await.is_ok() {}
-        while tunnel.inner().ready.is_short().now_or_never().is_some() {
-            ticks.tick().await;
-        }
-        assert!(tunnel.is_silent());
-        let mut opening = pin!(tunnel.open(&header));
-        assert!(timeout(Duration::from_millis(300), &mut opening).await.is_err());
-        tunnel.close("no answer to pings");
-        assert!(
-            opening.await.unwrap_err().has_gone(),
-            "the next tunnel gets the flow"
+        let second = dial().await.unwrap();
+        assert_eq!(
+            (second.transport(), second.is_outdated()),
+            (Transport::Quic, false)
         );
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_quic_tunnel_has_its_own_source_port() {
+    let mut pair = Pair::new(Transport::Quic).await;
+    let dialled =
+        (pair.west.endpoint).dial(pair.east.addr(), &pair.east.member.cluster, TransportChoice::Quic);
+    let _second = dialled.await.unwrap();
+    let second = pair.east.tunnel().await;
+
+    assert_ne!(second.remote_addr(), pair.inbound.remote_addr());
+    assert_eq!(second.replica(), pair.inbound.replica());
 }
 
 #[tokio::test]

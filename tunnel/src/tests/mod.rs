@@ -1,11 +1,13 @@
 //! Two clusters on the loopback interface, with real certificates. Each test runs on both transports.
 
 mod arrivals;
+mod credit;
 mod floods;
 mod flows;
 mod hostile;
 mod identity;
 mod lifecycle;
+mod silence;
 mod site;
 mod udp;
 mod udp_share;

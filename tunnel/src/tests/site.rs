@@ -19,8 +19,8 @@ use tombolo_trust::{
 };
 
 use crate::{
-    Accept, Endpoint, EndpointConfig, FlowHeader, IncomingFlow, LocalIdentity, Refusal, Transport,
-    TransportChoice, Tunnel, forward,
+    Accept, Endpoint, EndpointConfig, FlowHeader, IncomingFlow, LocalIdentity, Metrics, Refusal, Transport,
+    TransportChoice, Tunnel, TunnelEvent, forward,
 };
 
 /// Longest time of a test on a loaded machine.
@@ -205,6 +205,7 @@ pub(crate) struct Site {
     pub(crate) member: Member,
     pub(crate) identity: LocalIdentity,
     pub(crate) endpoint: Endpoint,
+    pub(crate) metrics: Metrics,
     pub(crate) events: mpsc::UnboundedReceiver<SiteEvent>,
 }
 
@@ -215,6 +216,7 @@ impl Site {
         let mut config = EndpointConfig::gateway(member.cluster.clone(), Some(loopback()));
         config.ping_every = Duration::from_millis(20);
         adjust(&mut config);
+        let metrics = config.metrics.clone();
         let (sender, events) = mpsc::unbounded_channel();
         let handler = Arc::new(Backend { events: sender });
         let endpoint = Endpoint::bind(config, identity.clone(), Seams::host(), handler)
@@ -224,6 +226,7 @@ impl Site {
             member,
             identity,
             endpoint,
+            metrics,
             events,
         }
     }
@@ -348,4 +351,15 @@ pub(crate) fn pattern(len: usize) -> Vec<u8> {
     })
     .take(len)
     .collect()
+}
+
+/// The round trip time of the next answered ping.
+pub(crate) async fn next_pong(events: &mut tokio::sync::broadcast::Receiver<TunnelEvent>) -> Duration {
+    loop {
+        match events.recv().await.unwrap() {
+            TunnelEvent::Pong { rtt } => return rtt,
+            TunnelEvent::Heard => {}
+            other => panic!("{other:?}"),
+        }
+    }
 }

@@ -1,29 +1,21 @@
 //! Opens the flows of a tunnel.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
-use super::{Tunnel, udp_share};
-use crate::flow::{Flow, FlowGuard};
+use super::{BUDGET_USED_UP, Tunnel, udp_share};
+use crate::flow::{Flow, FlowCount};
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::STREAM_WAIT;
 use crate::metrics::Direction;
 use crate::reply::{DETAIL_MAX, Refusal, Reply};
-use crate::shell::flow_stream::FlowStream;
 use crate::shell::halves::FrameReadError;
 use crate::udp::UdpFlow;
-
-/// Time limit for the reply over a direct connection. A firewall may have forgotten the connection while it waited. The limit is
-/// longer than a gateway needs to connect a backend that answers.
-const DIRECT_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A tunnel is silent after so many ping intervals without an answer. Gateways close it after ten.
-const SILENT_AFTER_PINGS: u32 = 3;
+use crate::window::ReceiveWindow;
 
 /// Longest reply, bytes: a refusal with its detail.
 const REPLY_MAX: usize = DETAIL_MAX + 64;
@@ -148,8 +140,7 @@ impl Tunnel {
             .datagrams
             .join(id)
             .ok_or_else(|| self.protocol_error(format!("UDP flow id {id} is not free")))?;
-        UdpFlow::new(self.clone(), flow, queue, Some(place))
-            .ok_or_else(|| self.protocol_error("a direct connection carries no UDP".to_owned()))
+        Ok(UdpFlow::new(self.clone(), flow, queue, Some(place)))
     }
 
     async fn begin(&self, header: &FlowHeader, protocol: Protocol) -> Result<(Flow, Acceptance), OpenError> {
@@ -161,55 +152,53 @@ impl Tunnel {
             }
             .into());
         }
-        let wire = header.to_wire();
+        self.check_usable()?;
+
+        let window = match self.0.needs_window(protocol) {
+            true => Some(
+                (self.0.context.budget.open()).ok_or_else(|| self.overloaded(BUDGET_USED_UP.to_owned()))?,
+            ),
+            false => None,
+        };
+        let wire = v1::FlowHeader {
+            window: window.as_ref().map_or(0, ReceiveWindow::outstanding),
+            ..header.to_wire()
+        };
         let len = prost::Message::encoded_len(&wire);
         if len > HEADER_MAX {
             return Err(HeaderError::TooLong { len }.into());
         }
-        self.check_usable()?;
         let frame = frame::encode(&wire).map_err(|_| HeaderError::TooLong { len })?;
-        let count = || FlowGuard::new(Arc::clone(&self.0), Direction::Outbound);
-        let flow = |stream, running| Flow {
-            stream,
-            running,
-            client: header.client.ip(),
-        };
-        let mut running = None;
-        // Direct connections still work if a firewall drops only UDP, but the end of the tunnel would reset their flows. A flow that waits
-        // in the silent tunnel has sent no payload, so it can move to the next one.
-        if protocol == Protocol::Tcp
-            && !self.is_silent()
-            && let Some(stream) = self.0.ready.take(Instant::now())
-        {
-            let counted = count();
-            let asked = self.ask(FlowStream::Direct(Box::new(stream)), frame.clone());
-            match timeout(DIRECT_REPLY_TIMEOUT, asked).await {
-                // The connection was lost while it waited. No payload was sent, so the flow can use the tunnel.
-                Err(_) | Ok(Err(OpenError::Closed { .. })) => self.check_usable()?,
-                Ok(answered) => return answered.map(|(stream, accepted)| (flow(stream, counted), accepted)),
-            }
-            running = Some(counted);
+
+        let mut flow = self.new_flow(header).await?;
+        if let Some(window) = window {
+            flow.guard.state().set_window(window);
         }
-        let authority = header::authority(header);
-        let failed = |error: &dyn std::fmt::Display| self.stream_failed(error);
-        let (send, recv) = match timeout(STREAM_WAIT, self.0.carrier.open(&authority)).await {
-            Ok(opened) => opened.map_err(|error| failed(&error))?,
-            Err(_) => return Err(self.overloaded("all streams of the tunnel are in use".to_owned())),
-        };
-        let running = running.unwrap_or_else(count);
-        let (stream, accepted) = self.ask(FlowStream::Shared(send, recv), frame).await?;
-        Ok((flow(stream, running), accepted))
+
+        let accepted = self.ask(&mut flow, frame).await?;
+        Ok((flow, accepted))
     }
 
-    /// Sends the header over `stream` and waits for the answer. Dropping the future resets the stream.
-    async fn ask(
-        &self,
-        mut stream: FlowStream,
-        frame: bytes::Bytes,
-    ) -> Result<(FlowStream, Acceptance), OpenError> {
+    /// Opens a stream. Below the limit of flows, it waits only for the path, and so without a time limit of its own.
+    async fn new_flow(&self, header: &FlowHeader) -> Result<Flow, OpenError> {
+        let mut count = FlowCount::new(Arc::clone(&self.0), Direction::Outbound);
+        let free = timeout(STREAM_WAIT, Arc::clone(&self.0.streams).acquire_owned()).await;
+        let Ok(Ok(permit)) = free else {
+            return Err(self.overloaded("all streams of the tunnel are in use".to_owned()));
+        };
+        count.stream = Some(permit);
+
+        let stream = self.0.carrier.open(&header::authority(header)).await;
+        let mut flow = Flow::new(stream.map_err(|error| self.stream_failed(&error))?, count);
+        flow.guard.client = header.client.ip();
+        Ok(flow)
+    }
+
+    /// Sends the header and waits for the answer.
+    async fn ask(&self, flow: &mut Flow, frame: bytes::Bytes) -> Result<Acceptance, OpenError> {
         let failed = |error: &dyn std::fmt::Display| self.stream_failed(error);
-        stream.send(frame).await.map_err(|error| failed(&error))?;
-        let reply: v1::FlowReply = match stream.frame(REPLY_MAX).await {
+        flow.send.write(frame).await.map_err(|error| failed(&error))?;
+        let reply: v1::FlowReply = match flow.recv.frame(REPLY_MAX).await {
             Ok(reply) => reply,
             Err(FrameReadError::Io(error)) => return Err(failed(&error)),
             Err(error) => return Err(self.protocol_error(error.to_string())),
@@ -218,16 +207,17 @@ impl Tunnel {
             Some(Reply::Connected {
                 datagram_flow,
                 is_nested,
-            }) => Ok((
-                stream,
-                Acceptance {
+                window,
+            }) => {
+                flow.guard.state().add_credit(window);
+                Ok(Acceptance {
                     datagram_flow,
                     is_nested,
-                },
-            )),
+                })
+            }
             Some(Reply::Refused { refusal, detail }) => {
                 // The other side has ended its direction. End this one too, so that no reset is sent.
-                if let Err(error) = stream.finish() {
+                if let Err(error) = flow.send.finish() {
                     tracing::trace!(%error, "a refused flow was already closed");
                 }
                 Err(OpenError::Refused {
@@ -238,12 +228,6 @@ impl Tunnel {
             }
             None => Err(self.protocol_error("the reply is empty".to_owned())),
         }
-    }
-
-    /// Whether the answers to pings are overdue.
-    pub(crate) fn is_silent(&self) -> bool {
-        let context = &self.0.context;
-        context.seams.clock.now() > *self.0.answered_at.lock() + SILENT_AFTER_PINGS * context.ping_every
     }
 
     fn check_usable(&self) -> Result<(), OpenError> {

@@ -1,7 +1,6 @@
 //! The tasks of an open tunnel: hellos, the control stream, and received flows and datagrams.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,22 +10,22 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tombolo_clusterset::ClusterId;
 use tombolo_wire::{frame, v1};
 
-use super::{Command, Tunnel, TunnelEvent, allowed_flows};
-use crate::control::{Action, Control, ControlError, Hello, Kind};
+use super::supervision::Supervision;
+use super::{BUDGET_USED_UP, Command, Tunnel, TunnelEvent, allowed_flows, micros};
+use crate::control::{self, Action, Control, ControlError, Hello, Kind};
 use crate::endpoint::Accept;
-use crate::flow::{Flow, FlowGuard, IncomingFlow, refuse};
+use crate::flow::{Flow, FlowCount, IncomingFlow, refuse};
+use crate::flow_table::{FlowTable, UPDATES_MAX};
 use crate::header::{FlowHeader, HEADER_MAX, HeaderError};
-use crate::limits::{AGE_GRACE, CONTROL_QUEUE};
+use crate::limits::CONTROL_QUEUE;
 use crate::metrics::{Direction, Transport};
 use crate::reply::Refusal;
 use crate::shell::carrier::Carrier;
-use crate::shell::direct::DirectStream;
-use crate::shell::flow_stream::FlowStream;
 use crate::shell::halves::{FrameReadError, RecvHalf, SendHalf};
 use crate::shell::pings::{PingEvent, Pings};
 
-/// Longest control frame, bytes: a reason and a few numbers.
-const CONTROL_MAX: usize = 1024;
+/// Longest control frame, bytes: the updates of many flows.
+const CONTROL_MAX: usize = 32 * UPDATES_MAX;
 
 /// Authority of the control stream's CONNECT.
 const CONTROL_AUTHORITY: &str = "control.tombolo.internal:0";
@@ -37,8 +36,8 @@ pub(crate) struct HelloResult {
     pub(super) send: SendHalf,
     pub(super) recv: RecvHalf,
     pub(super) peer: Hello,
-    /// This side's [`Hello::direct`].
-    pub(super) direct: u64,
+    /// The time from this side's hello to the peer's.
+    pub(super) took: Duration,
 }
 
 /// The control stream of a tunnel that has not started yet.
@@ -77,6 +76,7 @@ pub(crate) async fn greet(
     };
     send.prefer();
     let (mut control, hello) = Control::new(own, cluster.clone(), certified);
+    let began = Instant::now();
     send.write(encode(&hello)?).await?;
     let received: v1::Control = recv.frame(CONTROL_MAX).await?;
     match control.handle(Instant::now(), received)? {
@@ -87,7 +87,7 @@ pub(crate) async fn greet(
                 send,
                 recv,
                 peer,
-                direct: own.direct,
+                took: began.elapsed(),
             })
         }
         _ => Err(ControlError::HelloMissing.into()),
@@ -125,50 +125,57 @@ impl Tunnel {
         } = control;
         let mut pings = Pings::new(&self.0.carrier, &self.0.datagrams);
         let (queue, messages) = mpsc::channel(CONTROL_QUEUE);
-        let writer = write_control(send, messages);
+        let writer = write_control(send, messages, &self.0.table);
         tokio::pin!(writer);
         let mut ticks = tokio::time::interval(self.0.context.ping_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut last_received = Instant::now();
+        let mut supervision = Supervision::new(self, Instant::now());
+
         loop {
             let message = tokio::select! {
                 error = &mut writer => return format!("control stream: {error}"),
                 received = recv.frame::<v1::Control>(CONTROL_MAX) => {
-                    let now = Instant::now();
-                    last_received = now;
                     match received.map_err(|error| error.to_string()).and_then(|message| {
-                        control.handle(now, message).map_err(|error| error.to_string())
+                        control.handle(Instant::now(), message).map_err(|error| error.to_string())
                     }) {
                         Ok(action) => action.and_then(|action| self.apply(action)),
                         Err(error) => return format!("control stream: {error}"),
                     }
                 }
                 event = pings.next() => {
-                    last_received = Instant::now();
-                    match event {
-                        PingEvent::Answer { rtt } => self.answered(rtt),
-                        PingEvent::Message(message) => match control.handle(last_received, message) {
-                            Ok(Some(Action::Send(pong))) => pings.send(&pong),
-                            Ok(Some(Action::Pong { rtt })) => self.answered(rtt),
-                            Ok(_) => {}
-                            Err(error) => return format!("control stream: {error}"),
-                        },
+                    let action = match event {
+                        PingEvent::Answer { rtt } => Ok(Some(Action::Pong { rtt })),
+                        PingEvent::Message(message) => control.handle(Instant::now(), message),
+                    };
+                    match action {
+                        Ok(Some(Action::Send(pong))) => pings.send(&pong),
+                        Ok(Some(Action::Pong { rtt })) => {
+                            supervision.on_pong();
+                            self.answered(rtt);
+                        }
+                        Ok(_) => {}
+                        Err(error) => return format!("control stream: {error}"),
                     }
                     None
                 }
-                now = ticks.tick() => {
-                    if now.saturating_duration_since(last_received) > self.0.context.limits.idle_timeout {
-                        return format!("nothing received for {} s", self.0.context.limits.idle_timeout.as_secs());
-                    }
+                _ = ticks.tick() => {
+                    let now = Instant::now();
+                    supervision.tick(self, now);
                     if self.age() > self.0.context.limits.tunnel_age {
-                        self.go_away("the tunnel is too old", AGE_GRACE);
+                        self.retire("the tunnel is too old");
                     }
                     // A QUIC peer may change its address, which cuts need to know.
                     self.0.named.lock().update(self.remote_addr());
                     pings.ping(&mut control, now);
                     None
                 }
-                Some(Command::GoAway { reason, grace }) = commands.recv() => Some(control.go_away(&reason, grace)),
+                Some(command) = commands.recv() => Some(match command {
+                    Command::GoAway { reason, grace } => control.go_away(&reason, grace),
+                    Command::Demand { tunnels } => {
+                        let tunnels = u32::try_from(tunnels).unwrap_or(u32::MAX);
+                        control::message(v1::control::Message::Demand(v1::Demand { tunnels }))
+                    }
+                }),
             };
             if let Some(message) = message
                 && queue.try_send(message).is_err()
@@ -189,14 +196,15 @@ impl Tunnel {
                 self.0.peer_idle.send_replace(true);
             }
             Action::GoAway { reason, grace } => self.on_go_away(reason, grace),
+            Action::Flows(updates) => self.0.table.receive(&updates),
+            Action::Demand { tunnels } => self.0.send_event(TunnelEvent::Demand { tunnels }),
         }
         None
     }
 
     fn answered(&self, rtt: Duration) {
-        let micros = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1);
-        self.0.rtt_micros.store(micros, Ordering::Relaxed);
-        *self.0.answered_at.lock() = self.0.context.seams.clock.now();
+        self.0.rtt_micros.store(micros(rtt), Ordering::Relaxed);
+        self.0.rtt_min_micros.fetch_min(micros(rtt), Ordering::Relaxed);
         self.0.send_event(TunnelEvent::Pong { rtt });
     }
 
@@ -224,12 +232,8 @@ impl Tunnel {
     }
 
     async fn accept_flows(&self, handler: Arc<dyn Accept>) {
-        while let Some((send, recv)) = self.0.carrier.accept().await {
-            let flow = Flow {
-                stream: FlowStream::Shared(send, recv),
-                running: FlowGuard::new(Arc::clone(&self.0), Direction::Inbound),
-                client: Ipv4Addr::UNSPECIFIED.into(),
-            };
+        while let Some(stream) = self.0.carrier.accept().await {
+            let flow = Flow::new(stream, FlowCount::new(Arc::clone(&self.0), Direction::Inbound));
             let (tunnel, handler) = (self.clone(), Arc::clone(&handler));
             self.0
                 .context
@@ -238,32 +242,10 @@ impl Tunnel {
         }
     }
 
-    /// Waits for the flow of a direct connection and serves it. Returns at once when the tunnel ends or too many connections wait.
-    pub(crate) async fn serve_direct(&self, stream: DirectStream, handler: Arc<dyn Accept>) {
-        let Ok(waiting) = self.0.waiting.admit(()) else {
-            return tracing::debug!(cluster = %self.cluster(), "direct connection closed: too many wait for a flow");
-        };
-        let mut stream = FlowStream::Direct(Box::new(stream));
-        let header = tokio::select! {
-            header = stream.frame::<v1::FlowHeader>(HEADER_MAX) => header,
-            _ = self.closed() => return,
-        };
-        drop(waiting);
-        if let Err(FrameReadError::Io(error)) = header {
-            return tracing::trace!(peer = %self.peer(), %error, "direct connection closed before it had a flow");
-        }
-        let flow = Flow {
-            stream,
-            running: FlowGuard::new(Arc::clone(&self.0), Direction::Inbound),
-            client: Ipv4Addr::UNSPECIFIED.into(),
-        };
-        self.answer(flow, header, handler).await;
-    }
-
     /// Reads a flow's header, with a timeout, and serves the flow.
     async fn serve(&self, mut flow: Flow, handler: Arc<dyn Accept>) {
         let timeout = self.0.context.limits.header_timeout;
-        let read = tokio::time::timeout(timeout, flow.stream.frame::<v1::FlowHeader>(HEADER_MAX));
+        let read = tokio::time::timeout(timeout, flow.recv.frame::<v1::FlowHeader>(HEADER_MAX));
         match read.await {
             Ok(header) => self.answer(flow, header, handler).await,
             Err(_) => {
@@ -281,6 +263,7 @@ impl Tunnel {
         handler: Arc<dyn Accept>,
     ) {
         let allowed = allowed_flows(&self.0.context.limits, self.peer_kind());
+        let credit = header.as_ref().map_or(0, |wire| wire.window);
         let header = match header {
             Ok(wire) => FlowHeader::from_wire(&wire).and_then(|header| {
                 header.check_source(self.peer())?;
@@ -304,7 +287,21 @@ impl Tunnel {
             Ok(_) if self.0.flows_taken.load(Ordering::Acquire) > allowed => {
                 (Refusal::Overloaded, format!("this tunnel has {allowed} flows"))
             }
-            Ok(header) => return handler.flow(IncomingFlow::new(self.clone(), header, flow)).await,
+            Ok(header) if !self.0.needs_window(header.protocol) => {
+                return handler
+                    .flow(IncomingFlow::new(self.clone(), header, flow, None))
+                    .await;
+            }
+            Ok(header) => match self.0.context.budget.open() {
+                None => (Refusal::Overloaded, BUDGET_USED_UP.to_owned()),
+                window => {
+                    flow.guard.state().expect_credit();
+                    flow.guard.state().add_credit(credit);
+                    return handler
+                        .flow(IncomingFlow::new(self.clone(), header, flow, window))
+                        .await;
+                }
+            },
         };
         self.0.metrics.refused(refusal);
         tracing::debug!(peer = %self.peer(), %refusal, detail, "flow refused");
@@ -321,9 +318,19 @@ impl Tunnel {
     }
 }
 
-/// Writes control messages in order. Returns the error that stopped it.
-async fn write_control(mut send: SendHalf, mut messages: mpsc::Receiver<v1::Control>) -> io::Error {
-    while let Some(message) = messages.recv().await {
+/// Writes control messages in order, and the updates of `flows` between them. Returns the error that stopped it.
+async fn write_control(
+    mut send: SendHalf,
+    mut messages: mpsc::Receiver<v1::Control>,
+    flows: &FlowTable,
+) -> io::Error {
+    loop {
+        let message = tokio::select! {
+            biased;
+            Some(message) = messages.recv() => message,
+            updates = flows.next_updates() => control::message(v1::control::Message::Flows(updates)),
+        };
+
         let written = match encode(&message) {
             Ok(frame) => send.write(frame).await,
             Err(error) => Err(error),
@@ -332,5 +339,4 @@ async fn write_control(mut send: SendHalf, mut messages: mpsc::Receiver<v1::Cont
             return error;
         }
     }
-    io::Error::from(io::ErrorKind::BrokenPipe)
 }

@@ -36,7 +36,7 @@ pub(crate) use endpoints::endpoint_changes;
 pub use interest::MAX_INTEREST;
 pub use listener::{apply_listeners_update, listeners_update};
 pub(crate) use snapshot::trust_bundle;
-pub use snapshot::{LinkReport, SnapshotBatch, gateways, meta_of};
+pub use snapshot::{LinkLoad, LinkReport, SnapshotBatch, gateways, meta_of};
 pub use steering::{cluster_labels, label_messages, label_text, weight};
 
 /// Maximum number of slices of one export. With 1,000 endpoints each, they have 128,000 endpoints, half of the limit for a whole

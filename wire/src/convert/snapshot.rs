@@ -531,6 +531,23 @@ pub struct LinkReport {
     pub reason: String,
     /// Where sidecars on this machine can open flows to the cluster. None if the gateway accepts no tunnels.
     pub relay: Option<std::net::SocketAddr>,
+    /// What the link carries. Gateways before release 0.4 report nothing.
+    pub load: LinkLoad,
+}
+
+/// What a link carries. Rates are averages over ten seconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LinkLoad {
+    /// The open tunnels of both directions.
+    pub tunnels: u64,
+    /// Their flows.
+    pub flows: u64,
+    /// Payload to the other cluster.
+    pub sent_bytes_per_second: u64,
+    /// Payload from the other cluster.
+    pub received_bytes_per_second: u64,
+    /// The lost part of the sent QUIC packets. None without such packets.
+    pub loss_per_million: Option<u64>,
 }
 
 impl TryFrom<&v1::Link> for LinkReport {
@@ -545,6 +562,13 @@ impl TryFrom<&v1::Link> for LinkReport {
             reversed: link.reversed,
             reason: text("reason", &link.reason)?,
             relay: link.relay.parse().ok(),
+            load: LinkLoad {
+                tunnels: link.tunnels,
+                flows: link.flows,
+                sent_bytes_per_second: link.sent_bytes_per_second,
+                received_bytes_per_second: link.received_bytes_per_second,
+                loss_per_million: link.loss_per_million,
+            },
         })
     }
 }
@@ -562,6 +586,11 @@ impl From<&LinkReport> for v1::Link {
             reversed: link.reversed,
             reason: link.reason.clone(),
             relay: link.relay.map(|relay| relay.to_string()).unwrap_or_default(),
+            tunnels: link.load.tunnels,
+            flows: link.load.flows,
+            sent_bytes_per_second: link.load.sent_bytes_per_second,
+            received_bytes_per_second: link.load.received_bytes_per_second,
+            loss_per_million: link.load.loss_per_million,
         }
     }
 }

@@ -169,6 +169,7 @@ fn without_gateway(table: &LinkTable) -> LinkTable {
         transport: String::new(),
         reason: "the gateway of this cluster is not connected".to_owned(),
         relay: None,
+        load: Default::default(),
         ..report.clone()
     };
     table

@@ -23,6 +23,14 @@ pub(crate) struct LinkItem {
     pub(crate) peer: String,
     /// Why the link is not up; empty if it is up.
     pub(crate) reason: String,
+    /// The open tunnels of both directions. This and the next three are null if the gateway does not report them.
+    pub(crate) tunnels: Option<u64>,
+    pub(crate) flows: Option<u64>,
+    /// Payload from `from` to `to`, averaged over ten seconds.
+    pub(crate) sent_bytes_per_second: Option<u64>,
+    pub(crate) received_bytes_per_second: Option<u64>,
+    /// The lost part of the QUIC packets that `from` has sent in that time; null without such packets.
+    pub(crate) loss_percent: Option<f64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -48,7 +56,15 @@ impl Links {
                     Some(_) => "dialled",
                     None => "",
                 };
+                let load = report.map(|report| report.load).filter(|load| load.tunnels > 0);
                 items.push(LinkItem {
+                    tunnels: load.map(|load| load.tunnels),
+                    flows: load.map(|load| load.flows),
+                    sent_bytes_per_second: load.map(|load| load.sent_bytes_per_second),
+                    received_bytes_per_second: load.map(|load| load.received_bytes_per_second),
+                    loss_percent: load
+                        .and_then(|load| load.loss_per_million)
+                        .map(|loss| loss as f64 / 10_000.0),
                     from: one.cluster.to_string(),
                     to: other.to_string(),
                     state: report.map_or("unknown", |report| report.state.as_str()),
@@ -81,14 +97,40 @@ impl Links {
                     .map_or_else(|| "-".to_owned(), |rtt| format!("{rtt:.1}ms")),
                 text_or_dash(&item.transport),
                 text_or_dash(item.direction),
+                or_dash(item.tunnels, |tunnels| tunnels.to_string()),
+                or_dash(item.flows, |flows| flows.to_string()),
+                or_dash(item.sent_bytes_per_second, megabits),
+                or_dash(item.received_bytes_per_second, megabits),
+                or_dash(item.loss_percent, |loss| format!("{loss:.2}%")),
                 text_or_dash(&item.reason),
             ]
         });
         table(
-            ["FROM", "TO", "STATE", "RTT", "TRANSPORT", "DIRECTION", "REASON"],
+            [
+                "FROM",
+                "TO",
+                "STATE",
+                "RTT",
+                "TRANSPORT",
+                "DIRECTION",
+                "TUNNELS",
+                "FLOWS",
+                "SENT",
+                "RECEIVED",
+                "LOSS",
+                "REASON",
+            ],
             rows,
         )
     }
+}
+
+fn or_dash<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), text)
+}
+
+fn megabits(bytes_per_second: u64) -> String {
+    format!("{:.1}Mbit/s", bytes_per_second as f64 * 8.0 / 1e6)
 }
 
 pub(crate) fn state_cell(state: &str) -> String {
@@ -110,9 +152,9 @@ mod tests {
         let table = Links::of([&fixtures::west(), &fixtures::east_without_gateway()]).table();
         assert_eq!(
             table,
-            "FROM  TO    STATE    RTT    TRANSPORT  DIRECTION  REASON\n\
-             west  east  up       1.5ms  quic       dialled    -\n\
-             east  west  unknown  -      -          -          the gateway of east does not answer"
+            "FROM  TO    STATE    RTT    TRANSPORT  DIRECTION  TUNNELS  FLOWS  SENT  RECEIVED  LOSS  REASON\n\
+             west  east  up       1.5ms  quic       dialled    -        -      -     -         -     -\n\
+             east  west  unknown  -      -          -          -        -      -     -         -     the gateway of east does not answer"
         );
     }
 }

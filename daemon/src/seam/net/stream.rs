@@ -25,6 +25,11 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + Debug {
 
     /// Sets whether dropping the connection sends a reset, which the peer sees as an error.
     fn reset_on_drop(&self, resets: bool) -> io::Result<()>;
+
+    /// See [`Stream::limit_unsent`]. A connection without a socket has no such buffer.
+    fn limit_unsent(&self, _bytes: u32) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// One byte stream between two addresses.
@@ -73,6 +78,15 @@ impl Stream {
             Stream::Tcp(tcp) => Ok(set_socket_linger(tcp, resets.then_some(Duration::ZERO))?),
             Stream::Unix(_) => Ok(()),
             Stream::Other(other) => other.reset_on_drop(resets),
+        }
+    }
+
+    /// Lets writes wait while the kernel holds so many bytes that it has not sent yet (`TCP_NOTSENT_LOWAT`).
+    pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        match self {
+            Stream::Tcp(tcp) => socket2::SockRef::from(tcp).set_tcp_notsent_lowat(bytes),
+            Stream::Unix(_) => Ok(()),
+            Stream::Other(other) => other.limit_unsent(bytes),
         }
     }
 

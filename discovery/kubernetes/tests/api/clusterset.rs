@@ -208,13 +208,10 @@ pub(crate) fn gateway(site: ClusterSite, listen: SocketAddr, own_ports: bool) ->
     let config = tombolo_gateway::Config {
         site,
         section: tombolo_gateway::Section {
-            listen,
             advertise: Some(vec![listen]),
-            outbound_only: false,
             transport: tombolo_gateway::Transport::H2,
-            profile: tombolo_gateway::LinkProfileName::Lan,
-            admin: free(listen.ip()),
             drain_seconds: 1,
+            ..tombolo_gateway::Section::new(listen, free(listen.ip()))
         },
         own_ports,
         layout: FileLayout::Shared,

@@ -17,6 +17,7 @@ use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
 use crate::upstream::Route;
 use crate::upstream::connection::Connection;
+use crate::upstream::connection::Retirement;
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX, TUNNELLED_AGE_MAX};
@@ -238,7 +239,10 @@ async fn dial(
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     connection.mark_tls(demand.tls);
     if is_remote {
-        connection.retire_at(process.now() + TUNNELLED_AGE_MAX);
+        connection.retire(Retirement {
+            at: Some(process.now() + TUNNELLED_AGE_MAX),
+            path: connected.path,
+        });
     }
     let connection = connection.limited(target.policy().limits.requests_per_connection);
     endpoint.pool.share(&connection, demand.owner, process.now());

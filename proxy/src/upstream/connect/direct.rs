@@ -63,7 +63,7 @@ pub(super) async fn connect(
         caller: None,
         pod: None,
         may_nest: false,
-        ends_with_link: true,
+        remote_port: Some(port.clone()),
     };
     let is_near = link.rtt.is_some_and(|rtt| rtt <= SHARED_RTT_MAX);
     let may_share = is_near && route.version == Some(Version::Http1);

@@ -7,21 +7,20 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
-use tokio::sync::watch;
 use tokio::time::timeout;
-use tombolo_clusterset::{ClusterId, LinkState, Namespace};
+use tombolo_clusterset::Namespace;
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::own::OwnConnection;
 use super::shared::Key;
-use super::{Backend, DatagramBackend, link};
+use super::silence::until_cluster_is_lost;
+use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::mtls::{Options, Origin};
-use crate::stream::revocable;
 use crate::upstream::route::{Peer, Route};
-use crate::upstream::{Links, Upstream, egress_gateway};
+use crate::upstream::{Upstream, egress_gateway};
 use crate::{foreign, mtls};
 
 /// Time limit for a connection to an address that belongs to no service. There is nothing else to try, and the client has a limit of its
@@ -34,9 +33,6 @@ const HANDSHAKES_MAX: u32 = 3;
 
 /// Most handshakes with one sidecar at once. Further connections wait for their turn. The sidecar allows a host many more.
 pub(super) const HANDSHAKES_AT_ONCE: usize = 16;
-
-/// How long a link must be down before direct connections are reset. It is down for up to a second while a gateway is replaced.
-const LINK_GRACE: Duration = Duration::from_secs(2);
 
 /// A connection to an endpoint.
 pub(super) struct EndpointConnection {
@@ -86,7 +82,7 @@ pub(super) async fn tcp(
                         caller: source,
                         pod,
                         may_nest,
-                        ends_with_link: false,
+                        remote_port: None,
                     };
                     to_sidecar(&upstream, &key, may_share, limit).await
                 }
@@ -178,8 +174,8 @@ pub(super) async fn to_sidecar(
     let mut handshakes = 0;
     let error = loop {
         let (mut stream, own) = dial(upstream, address, limit).await?;
-        if key.ends_with_link {
-            stream = until_link_is_down(upstream, key.cluster.clone(), stream);
+        if let Some(port) = &key.remote_port {
+            stream = until_cluster_is_lost(upstream, port, &key.cluster, stream);
         }
         handshakes += 1;
         match mtls::to_workload(&process.identity, stream, server, options).await {
@@ -202,27 +198,6 @@ pub(super) async fn to_sidecar(
         }
     };
     Err(failed(address, &format!("mTLS to {address}"), &error))
-}
-
-/// Resets a direct connection when its cluster is lost, as gateways reset their flows. Its requests would otherwise wait for minutes.
-fn until_link_is_down(upstream: &Upstream, cluster: ClusterId, stream: Stream) -> Stream {
-    revocable(
-        stream,
-        "the link to the cluster of the endpoint is down; see `tombolo get links`",
-        link_is_lost(upstream.links.clone(), cluster),
-    )
-}
-
-/// Resolves when the link to `cluster` has been down for [`LINK_GRACE`].
-async fn link_is_lost(mut links: watch::Receiver<Arc<Links>>, cluster: ClusterId) {
-    let is_down = |links: &Arc<Links>| link(links, &cluster).state == LinkState::Down;
-    while links.wait_for(is_down).await.is_ok() {
-        let returned = timeout(LINK_GRACE, links.wait_for(|links| !is_down(links)));
-        if !matches!(returned.await, Ok(Ok(_))) {
-            return;
-        }
-    }
-    std::future::pending().await
 }
 
 fn failed(address: SocketAddr, step: &str, error: &io::Error) -> ConnectError {
@@ -265,34 +240,4 @@ pub(super) async fn udp(address: SocketAddr, peer: &Peer) -> Result<Backend, Con
         .await
         .map_err(|error| ConnectError::of(address, error))?;
     Ok(Backend::Datagrams(DatagramBackend::Socket(socket)))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use tombolo_clusterset::Link;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_link_that_returns_at_once_is_not_lost() {
-        let cluster: ClusterId = "west".parse().unwrap();
-        let (sender, links) = watch::channel(Arc::default());
-        let mut lost = pin!(link_is_lost(links, cluster.clone()));
-        for (state, seconds, is_lost) in [
-            (LinkState::Down, 1.5, false),
-            (LinkState::Up, 60.0, false),
-            (LinkState::Down, 1.5, false),
-            (LinkState::Down, 1.0, true),
-        ] {
-            let link = Link {
-                state,
-                ..Link::default()
-            };
-            sender.send_replace(Arc::new([(cluster.clone(), link)].into()));
-            let waited = timeout(Duration::from_secs_f32(seconds), &mut lost).await;
-            assert_eq!(waited.is_ok(), is_lost, "{state:?} for {seconds} s");
-        }
-    }
 }

@@ -15,6 +15,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::SpiffeId;
 
 use super::own::OwnConnection;
+use crate::callee::PortId;
 use crate::mux::{Multiplexer, Side};
 
 /// A connection takes new streams for so long. The next one checks the certificates again.
@@ -39,8 +40,8 @@ pub(super) struct Key {
     pub(super) pod: Option<Arc<PodAccount>>,
     /// Whether the sidecar of that caller offers its own TLS connection.
     pub(super) may_nest: bool,
-    /// Whether the connection is reset when the link to `cluster` is lost.
-    pub(super) ends_with_link: bool,
+    /// The service port of a direct connection to another cluster. It is reset when that cluster is lost.
+    pub(super) remote_port: Option<PortId>,
 }
 
 #[derive(Debug, Default)]

@@ -12,7 +12,8 @@ use tombolo_clusterset::policy::requires_end_to_end;
 use tombolo_tunnel::{ClientPod, FlowHeader, OpenError, Refusal, Tunnel};
 
 use super::error::{ConnectError, NoTunnel};
-use super::{Backend, DatagramBackend};
+use super::silence::alternative;
+use super::{Backend, DatagramBackend, Success};
 use crate::callee::PortId;
 use crate::codec::Version;
 use crate::mtls::is_workload;
@@ -25,6 +26,9 @@ use crate::upstream::route::Route;
 /// meanwhile.
 const TUNNEL_WAIT: Duration = Duration::from_secs(1);
 
+/// How often a flow that waits in a silent tunnel looks for another.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
 /// Supplies tunnels to other clusters. Each role has its own way to keep them.
 pub trait Tunnels: Send + Sync + Debug {
     /// The best tunnel to `cluster` whose id is not in `tried`. Waits for one for at most `wait`.
@@ -36,14 +40,13 @@ pub trait Tunnels: Send + Sync + Debug {
     ) -> BoxFuture<'a, Result<Tunnel, NoTunnel>>;
 }
 
-/// Opens the flow in the best tunnel to `cluster`, or in the next one when a tunnel takes no flows. Returns whether it carries TLS
-/// from pod to pod.
+/// Opens the flow in the best tunnel to `cluster`, or in the next one when a tunnel takes no flows or is silent.
 pub(super) async fn open(
     upstream: &Upstream,
     route: &Route,
     cluster: &ClusterId,
     endpoint: Option<IpAddr>,
-) -> Result<(Backend, bool), ConnectError> {
+) -> Result<Success, ConnectError> {
     let Some(target) = route.callee.service() else {
         let reason = "only services are reachable in other clusters".to_owned();
         let cluster = cluster.clone();
@@ -65,7 +68,7 @@ pub(super) async fn open(
     let identity = &upstream.process.identity;
     // Only the other cluster knows whether its rules need the name of a new pod. So the flow waits for it only after a refusal.
     if header.pod == ClientPod::Pending {
-        match in_best_tunnel(upstream, cluster, header.clone()).await {
+        match in_best_tunnel(upstream, target, cluster, header.clone()).await {
             Err(ConnectError::Tunnel(OpenError::Refused {
                 refusal: Refusal::NotGranted,
                 ..
@@ -79,14 +82,14 @@ pub(super) async fn open(
         }
     }
     if !is_workload(&identity.id()) {
-        return in_best_tunnel(upstream, cluster, header).await;
+        return in_best_tunnel(upstream, target, cluster, header).await;
     }
     let is_required = is_end_to_end(upstream, target);
     let refused = || ConnectError::NotEndToEnd(cluster.clone());
     if target.protocol != Protocol::Tcp {
         return match is_required {
             true => Err(refused()),
-            false => in_best_tunnel(upstream, cluster, header).await,
+            false => in_best_tunnel(upstream, target, cluster, header).await,
         };
     }
     let failed = |source| ConnectError::Nested {
@@ -95,10 +98,18 @@ pub(super) async fn open(
     };
     let (offer, hello) = Offer::new(identity, cluster, &target.service.namespace).map_err(failed)?;
     header.client_hello = Some(hello);
-    match in_best_tunnel(upstream, cluster, header).await? {
-        (Backend::Flow(flow), true) => {
+    match in_best_tunnel(upstream, target, cluster, header).await? {
+        Success {
+            backend: Backend::Flow(flow),
+            is_nested: true,
+            path,
+        } => {
             let stream = offer.finish(of_flow(flow)).await.map_err(failed)?;
-            Ok((Backend::Connection(stream, None), true))
+            Ok(Success {
+                backend: Backend::Connection(stream, None),
+                is_nested: true,
+                path,
+            })
         }
         _ if is_required => Err(refused()),
         opened => Ok(opened),
@@ -116,33 +127,81 @@ fn is_end_to_end(upstream: &Upstream, port: &PortId) -> bool {
 
 async fn in_best_tunnel(
     upstream: &Upstream,
+    port: &PortId,
     cluster: &ClusterId,
     mut header: FlowHeader,
-) -> Result<(Backend, bool), ConnectError> {
+) -> Result<Success, ConnectError> {
+    let tunnels = upstream.connector.tunnels.as_ref();
     let mut tried = BTreeSet::new();
-    let mut failed: Option<OpenError> = None;
+    let mut tunnel = tunnels.next(cluster, &tried, TUNNEL_WAIT).await?;
+
     loop {
-        let may_come = failed.as_ref().is_none_or(OpenError::has_gone);
-        let wait = if may_come { TUNNEL_WAIT } else { Duration::ZERO };
-        let tunnel = match upstream.connector.tunnels.next(cluster, &tried, wait).await {
-            Ok(tunnel) => tunnel,
-            Err(none) => return Err(failed.map_or(ConnectError::NoTunnel(none), ConnectError::Tunnel)),
-        };
         tried.insert(tunnel.id());
         header.cluster = (tunnel.cluster() != cluster).then(|| cluster.clone());
-        let opened = match header.protocol {
-            Protocol::Udp => {
-                let opened = tunnel.open_udp(&header).await;
-                opened.map(|flow| (Backend::Datagrams(DatagramBackend::Tunnel(Box::new(flow))), false))
-            }
-            Protocol::Tcp | Protocol::Sctp => {
-                let opened = tunnel.open_nested(&header).await;
-                opened.map(|(flow, is_nested)| (Backend::Flow(Box::new(flow)), is_nested))
+
+        // No payload has been sent, so the flow can still move.
+        let opened = tokio::select! {
+            biased;
+            opened = in_tunnel(&tunnel, &header) => opened,
+            other = way_around(tunnels, cluster, &tunnel, &tried) => {
+                // The silent tunnel may be the only one again later.
+                tried.remove(&tunnel.id());
+                tunnel = other;
+                continue;
             }
         };
+
         match opened {
-            Err(error) if error.is_of_tunnel() => failed = Some(error),
-            opened => return Ok(opened?),
+            Ok(success) => {
+                if let Some(path) = &success.path {
+                    path.set_alternative(alternative(upstream, port, tunnel.cluster()));
+                }
+                return Ok(success);
+            }
+            Err(error) if error.is_of_tunnel() => {
+                let wait = if error.has_gone() {
+                    TUNNEL_WAIT
+                } else {
+                    Duration::ZERO
+                };
+                tunnel = tunnels.next(cluster, &tried, wait).await.map_err(|_| error)?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+async fn in_tunnel(tunnel: &Tunnel, header: &FlowHeader) -> Result<Success, OpenError> {
+    if header.protocol == Protocol::Udp {
+        let flow = Box::new(tunnel.open_udp(header).await?);
+        return Ok(Success {
+            path: Some(flow.path()),
+            backend: Backend::Datagrams(DatagramBackend::Tunnel(flow)),
+            is_nested: false,
+        });
+    }
+
+    let (flow, is_nested) = tunnel.open_nested(header).await?;
+    Ok(Success {
+        path: Some(flow.path()),
+        backend: Backend::Flow(Box::new(flow)),
+        is_nested,
+    })
+}
+
+/// Resolves with another tunnel that answers while `silent` does not.
+async fn way_around(
+    tunnels: &dyn Tunnels,
+    cluster: &ClusterId,
+    silent: &Tunnel,
+    tried: &BTreeSet<u64>,
+) -> Tunnel {
+    loop {
+        silent.until_silent().await;
+
+        match tunnels.next(cluster, tried, Duration::ZERO).await {
+            Ok(other) if silent.is_silent() && !other.is_silent() => return other,
+            Ok(_) | Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
 }

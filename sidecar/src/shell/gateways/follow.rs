@@ -1,24 +1,20 @@
-//! Follows a tunnel from its dial to its end.
+//! Follows a tunnel while it takes new flows. It watches its remaining flows itself.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::sync::broadcast;
-use tombolo_clusterset::LinkState;
+use tombolo_tunnel::limits::DIAL_TIMEOUT;
 use tombolo_tunnel::{Tunnel, TunnelEvent};
 
-use super::{Gateways, REMOVED_GRACE};
+use super::Gateways;
 use crate::pools::{Gateway, Pools};
 
 impl Gateways {
-    /// Follows a tunnel until it closes: first as the current one, then while its remaining flows run.
-    pub(super) async fn follow(&self, gateway: Gateway, tunnel: Tunnel) {
-        self.watch(&gateway, &tunnel).await;
-        let silence_timeout = self.inner.lock().pools.silence_timeout();
-        close_when_silent(&tunnel, silence_timeout).await;
-    }
-
-    /// Watches the current tunnel until it closes or accepts no more flows.
-    async fn watch(&self, gateway: &Gateway, tunnel: &Tunnel) {
+    /// Follows the current tunnel until it closes or accepts no more flows.
+    pub(super) async fn follow(self: &Arc<Self>, gateway: Gateway, tunnel: Tunnel) {
+        let gateway = &gateway;
+        let tunnel = &tunnel;
         let mut events = tunnel.events();
         let every = self.inner.lock().pools.ping_interval();
         let mut pings = tokio::time::interval(every);
@@ -29,12 +25,13 @@ impl Gateways {
                 biased;
                 event = events.recv() => match event {
                     Ok(TunnelEvent::Pong { rtt }) => self.update(gateway, tunnel, |pools, now| pools.on_pong(gateway, rtt, now)),
+                    Ok(TunnelEvent::Heard) => self.update(gateway, tunnel, |pools, now| pools.on_heard(gateway, now)),
                     Ok(TunnelEvent::GoingAway { reason }) => {
                         tracing::debug!(cluster = %gateway.cluster, %reason, "tunnel is going away");
                         return self.remove(gateway, tunnel, None);
                     }
                     Ok(TunnelEvent::Closed { reason }) => return self.remove(gateway, tunnel, Some(&reason)),
-                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Ok(TunnelEvent::Demand { .. }) | Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => return self.remove(gateway, tunnel, Some("closed")),
                 },
                 _ = pings.tick() => {
@@ -47,6 +44,9 @@ impl Gateways {
                     });
                     if self.is_over(gateway, tunnel) {
                         return;
+                    }
+                    if tunnel.is_silent() && self.inner.lock().pools.is_down(gateway) {
+                        self.probe(gateway, tunnel);
                     }
                 }
             }
@@ -67,10 +67,6 @@ impl Gateways {
         if let Some(state) = changed {
             tracing::info!(cluster = %gateway.cluster, address = %gateway.address, state = state.as_str(), "path changed");
             self.changes.send_replace(());
-            if state == LinkState::Down {
-                // Flows over a lost link are reset. The tunnel reports its end as an event.
-                tunnel.close("no answer");
-            }
         }
     }
 
@@ -85,7 +81,7 @@ impl Gateways {
         if unused {
             inner.slots.remove(gateway);
             inner.pools.on_replaced(gateway);
-            tunnel.go_away("unused", REMOVED_GRACE);
+            tunnel.retire("unused");
         }
         unused
     }
@@ -112,9 +108,9 @@ impl Gateways {
     }
 }
 
-/// Whether a new tunnel answers a ping within `limit`. A gateway at its tunnel limit completes the handshake and then
+/// Whether a new tunnel answers a ping in time. A gateway at its tunnel limit completes the handshake and then
 /// closes the tunnel.
-pub(super) async fn has_answered(tunnel: &Tunnel, limit: Duration) -> bool {
+pub(super) async fn has_answered(tunnel: &Tunnel) -> bool {
     let mut events = tunnel.events();
     let answer = async {
         while tunnel.rtt().is_none() && tunnel.is_usable() {
@@ -123,19 +119,6 @@ pub(super) async fn has_answered(tunnel: &Tunnel, limit: Duration) -> bool {
             }
         }
     };
-    let in_time = tokio::time::timeout(limit, answer).await.is_ok();
+    let in_time = tokio::time::timeout(DIAL_TIMEOUT, answer).await.is_ok();
     in_time && tunnel.is_usable()
-}
-
-/// Waits until a tunnel closes, and closes it if it is silent for `limit`.
-async fn close_when_silent(tunnel: &Tunnel, limit: Duration) {
-    let mut events = tunnel.events();
-    while tunnel.close_reason().is_none() {
-        // Received events count first, because this process may have been paused.
-        match tokio::time::timeout(limit, events.recv()).await {
-            Ok(Ok(_) | Err(broadcast::error::RecvError::Lagged(_))) => {}
-            Ok(Err(broadcast::error::RecvError::Closed)) => return,
-            Err(_) => return tunnel.close("no answer"),
-        }
-    }
 }

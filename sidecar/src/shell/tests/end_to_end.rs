@@ -326,9 +326,13 @@ async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_direct_connection_is_reset_when_its_link_is_down() {
-    let pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
+async fn a_direct_connection_is_reset_when_its_link_is_down_and_another_cluster_serves() {
+    let mut pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
     let mut open = pair.open_directly().await;
+    let own = ["127.0.0.1:9".parse().unwrap()];
+    pair.caller.import(SERVICE, 1, Protocol::Tcp, &[("home", &own)]);
+    pair.caller.publish().await;
+
     pair.caller.link(&[("gke", LinkState::Down, 1)]);
     let ended = in_time(open.read_u8()).await.unwrap_err();
     assert_eq!(ended.kind(), io::ErrorKind::ConnectionReset);

@@ -231,7 +231,7 @@ async fn a_flow_to_a_gateway_that_stays_down_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost() {
+async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost_and_it_has_another_place() {
     let caller = Caller::new().await;
     let open = async || {
         let opened = caller.open(|tunnel| {
@@ -244,15 +244,15 @@ async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost() {
     assert_eq!(name_of(&mut flow).await.as_deref(), Some("gke"));
     caller.identity.renew(caller.world.leaf("home", CALLER));
     while open().await.0 == first {}
+    flow.path().set_alternative(|| true);
     caller.gke.endpoint.set_cut([cluster("home")].into(), true);
-    let reset = tokio::time::timeout(Duration::from_secs(3), flow.read_u8()).await;
+    let reset = tokio::time::timeout(2 * tombolo_tunnel::liveness::RESET_AFTER, flow.read_u8()).await;
     assert!(reset.expect("a reset within the timeout").is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel() {
     use tokio::io::AsyncReadExt;
-    use tombolo_tunnel::limits::{FLOW_WINDOW, TUNNEL_WINDOW};
 
     let caller = Caller::new().await;
     let header = &FlowHeader {
@@ -260,7 +260,7 @@ async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel()
         ..caller.header()
     };
     let mut stalled = Vec::new();
-    for _ in 0..TUNNEL_WINDOW / FLOW_WINDOW + 16 {
+    for _ in 0..80 {
         let opened = caller.open(|tunnel| async move { tunnel.open(header).await });
         let mut flow = in_time(opened).await.unwrap();
         in_time(flow.read_exact(&mut [0; 4096])).await.unwrap();

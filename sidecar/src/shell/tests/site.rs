@@ -295,6 +295,7 @@ impl Site {
     pub(super) fn link_through(&self, relay: Option<SocketAddr>, states: &[(&str, LinkState, u64)]) {
         let report = |(id, state, rtt): &(&str, LinkState, u64)| {
             let report = LinkReport {
+                load: Default::default(),
                 cluster: cluster(id),
                 state: *state,
                 rtt: Some(Duration::from_millis(*rtt)),

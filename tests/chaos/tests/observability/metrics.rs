@@ -23,7 +23,7 @@ const PROCESSES: [&str; 8] = [
 ];
 
 /// Metrics that appear with an event that this test does not cause. Each has the file that registers it.
-const RARE: [(&str, &str, &str); 5] = [
+const RARE: [(&str, &str, &str); 6] = [
     ("tombolo_dns_", "forwards", "dns/src/shell/metrics.rs"),
     (
         "tombolo_gateway_",
@@ -35,6 +35,7 @@ const RARE: [(&str, &str, &str); 5] = [
         "refusals_sent",
         "tunnel/src/metrics.rs",
     ),
+    ("tombolo_gateway_tunnel_", "flows_reset", "tunnel/src/metrics.rs"),
     ("tombolo_sidecar_", "request_retries", "sidecar/src/metrics.rs"),
     ("tombolo_sidecar_", "egress_calls", "observability/src/egress.rs"),
 ];

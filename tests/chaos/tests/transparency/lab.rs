@@ -160,14 +160,13 @@ impl Lab {
         running
     }
 
-    /// A cluster with a sidecar for clients, and one for all servers. The scripts can keep a small machine busy for a second, which the
-    /// profile `lan` would take for a lost link.
+    /// A cluster with a sidecar for clients, and one for all servers.
     fn configuration(&self, name: &str, net: u8) -> String {
         let mut text = format!(
             r#"cluster = "{name}"
             region = "{name}"
             agent = {{ manifests = "manifests", vip_range = "127.{net}.64.0/20", admin = "127.{net}.0.1:7412" }}
-            gateway = {{ profile = "wan", listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422" }}
+            gateway = {{ listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422" }}
             dns = {{ listen = "127.{net}.0.10:5353", admin = "127.{net}.0.10:7432" }}
             "#
         );

@@ -138,7 +138,7 @@ fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     println!("drill");
     thread::scope(|scope| {
         scope.spawn(|| {
-            tombolo("drill run --kind link-cut --from c3 --target c1 --service shop/web --duration 15s --rate 10 --yes")
+            tombolo("drill run --kind link-cut --from c3 --target c1 --service shop/web --duration 15s --yes")
         });
         callers.await_answers(&[IN_TWO]);
     });

@@ -122,6 +122,7 @@ fn flows() -> Vec<Seed> {
     let first_frame = |header: &v1::FlowHeader| frame::encode(header).unwrap();
     let refused = Reply::refused(Refusal::NotGranted, "not for you").to_wire();
     let connected = Reply::Connected {
+        window: 16_384,
         datagram_flow: 9,
         is_nested: false,
     }

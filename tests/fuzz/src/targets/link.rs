@@ -43,8 +43,8 @@ enum Step {
         back: u8,
     },
     Closed,
-    /// Another tunnel replaces the current one.
-    NewTunnel,
+    /// Something else than an answer arrives.
+    Heard,
     Lease(u8),
 }
 
@@ -60,6 +60,7 @@ fn run(input: &[u8]) {
         profile,
         tracker: LinkTracker::new(profile),
         sent: VecDeque::new(),
+        heard: now,
         answers: 0,
         closed: false,
         both: BothLost::default(),
@@ -82,10 +83,9 @@ fn run(input: &[u8]) {
                 (expected.closed, expected.answers) = (true, 0);
                 expected.sent.clear();
             }
-            Step::NewTunnel => {
-                expected.tracker = expected.tracker.for_new_tunnel();
-                (expected.closed, expected.answers) = (false, 0);
-                expected.sent.clear();
+            Step::Heard => {
+                expected.tracker.on_heard(now);
+                expected.heard = now;
             }
             Step::Lease(lease) => {
                 expected.lease = [Lease::Alive, Lease::Lost, Lease::Unknown][usize::from(lease) % 3];
@@ -102,6 +102,8 @@ struct Expected {
     tracker: LinkTracker,
     /// Unanswered pings.
     sent: VecDeque<Instant>,
+    /// When anything last arrived.
+    heard: Instant,
     /// Consecutive answers.
     answers: u32,
     closed: bool,
@@ -144,6 +146,7 @@ impl Expected {
         };
         let rtt = now.duration_since(self.sent[at]);
         self.tracker.on_pong(rtt, now);
+        self.heard = now;
         // A tolerance of half an interval, for differences between clocks.
         let answered = (self.sent[at] + self.profile.ping_interval / 2).min(now);
         self.sent.retain(|sent| *sent > answered);
@@ -152,6 +155,9 @@ impl Expected {
 
     fn check_poll(&mut self, now: Instant) {
         let before = self.tracker.state();
+        let suspect_after = self.tracker.suspect_after();
+        let down_after = self.tracker.down_after();
+        assert!(suspect_after >= self.profile.suspect_after && down_after >= self.profile.down_after);
         let reported = self.tracker.poll(now);
         let state = self.tracker.state();
         assert_eq!(reported, (state != before).then_some(state));
@@ -161,15 +167,15 @@ impl Expected {
             .front()
             .map_or(Duration::ZERO, |sent| now.duration_since(*sent));
         let closed = std::mem::take(&mut self.closed);
-        if closed || silence >= self.profile.down_after {
+        if closed || silence.min(now - self.heard) >= down_after {
             assert_eq!(state, LinkState::Down, "closed: {closed}, silent for {silence:?}");
-        } else if silence >= self.profile.suspect_after {
+        } else if silence >= suspect_after {
             assert!(
                 matches!(state, LinkState::Suspect | LinkState::Down),
                 "silent for {silence:?}"
             );
         }
-        if silence >= self.profile.suspect_after {
+        if silence >= suspect_after {
             self.answers = 0;
         }
         match (before, state) {

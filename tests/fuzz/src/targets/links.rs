@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use arbitrary::{Arbitrary, Unstructured};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::link::LinkProfile;
 use tombolo_clusterset::{ClusterId, ClusterView, Snapshot};
-use tombolo_gateway::links::{Action, Links, TunnelId, TunnelInfo};
+use tombolo_gateway::links::{Action, LinkSettings, Links, TunnelId, TunnelInfo};
 use tombolo_wire::v1;
 
 use super::{instant, steps};
@@ -63,6 +62,14 @@ enum Step {
     Closed {
         which: u8,
     },
+    Flows {
+        cluster: u8,
+        flows: u16,
+    },
+    Demand {
+        which: u8,
+        tunnels: u8,
+    },
 }
 
 fn run(input: &[u8]) {
@@ -72,7 +79,13 @@ fn run(input: &[u8]) {
     };
     let here = world::cluster(here);
     let mut site = Site {
-        links: Links::new(here.clone(), outbound_only, LinkProfile::LAN),
+        links: Links::new(
+            here.clone(),
+            LinkSettings {
+                outbound_only,
+                ..LinkSettings::default()
+            },
+        ),
         here,
         now: instant(),
         rng: StdRng::seed_from_u64(1),
@@ -99,7 +112,12 @@ fn run(input: &[u8]) {
             .iter()
             .map(|name| ClusterId::parse(name).expect("a label"))
         {
-            for tunnel in site.links.tunnels(&cluster) {
+            for tunnel in site
+                .links
+                .offer(&cluster)
+                .into_iter()
+                .flat_map(|offer| offer.tunnels)
+            {
                 assert_eq!(
                     site.open.get(&tunnel),
                     Some(&cluster),
@@ -175,14 +193,24 @@ impl Site {
             }
             Step::GoingAway { which } => {
                 if let Some((tunnel, cluster)) = self.selected(which) {
-                    self.links.on_going_away(&cluster, tunnel, now);
+                    self.links.on_going_away(&cluster, tunnel);
                     self.retired.insert(tunnel);
                 }
                 Vec::new()
             }
             Step::Outdated { which } => {
                 if let Some((tunnel, cluster)) = self.selected(which) {
-                    self.links.on_outdated(&cluster, tunnel, now);
+                    self.links.on_outdated(&cluster, tunnel);
+                }
+                Vec::new()
+            }
+            Step::Flows { cluster, flows } => {
+                self.links.on_flows(&world::cluster(cluster), flows.into(), now);
+                Vec::new()
+            }
+            Step::Demand { which, tunnels } => {
+                if let Some((tunnel, cluster)) = self.selected(which) {
+                    self.links.on_demand(&cluster, tunnel, tunnels.into());
                 }
                 Vec::new()
             }
@@ -237,6 +265,7 @@ impl Site {
             id,
             transport: "quic",
             remote,
+            replica: Some(id % 3).filter(|replica| *replica > 0),
         }
     }
 
@@ -269,6 +298,7 @@ impl Site {
                     );
                     self.retired.insert(tunnel);
                 }
+                Action::Demand { tunnel, .. } => assert!(self.open.contains_key(&tunnel)),
                 // The end of such a tunnel is reported like any other.
                 Action::Close { tunnel, reason } => {
                     let cluster = self.open.remove(&tunnel);

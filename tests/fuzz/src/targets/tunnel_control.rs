@@ -72,7 +72,8 @@ fn run(input: &[u8]) {
         cluster: world::cluster(0),
         kind: Kind::Gateway,
         reversible: true,
-        direct: 1,
+        replica: 1,
+        reset_after: None,
     };
     let peer = world::cluster(1);
     let (mut control, _) = Control::new(&ours, peer.clone(), certified);
@@ -119,7 +120,8 @@ fn run(input: &[u8]) {
                     cluster: world::cluster(cluster).to_string(),
                     role: kind.as_str().to_owned(),
                     reversible,
-                    direct: min.into(),
+                    replica: min.into(),
+                    reset_after_ms: max.into(),
                 }))
             }
             Step::Pong { sequence } => {
@@ -166,7 +168,7 @@ fn run(input: &[u8]) {
                 assert!(reason.len() <= REASON_MAX && grace <= GRACE_MAX);
             }
             Some(Action::PeerIdle) => assert!(asked_to_leave),
-            Some(Action::Send(_)) | None => {}
+            Some(Action::Send(_) | Action::Flows(_) | Action::Demand { .. }) | None => {}
         }
         assert!(greeted, "there are no events before the hello");
     }

@@ -231,7 +231,10 @@ impl Gateway {
             flow.outcome = Outcome::Connected;
             return;
         };
-        let tunnel = self.links.tunnels(&cluster).first().copied();
+        let tunnel = self
+            .links
+            .offer(&cluster)
+            .and_then(|offer| offer.tunnels.first().copied());
         let found = tunnel.and_then(|id| Some((id, self.tunnels.get(&id)?.peer)));
         match found {
             Some((tunnel, peer)) => {

@@ -1,17 +1,20 @@
 //! The tunnels of a gateway.
 
+use std::time::Duration;
+
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::link::LinkProfile;
 use tombolo_gateway::links::{Action, TunnelInfo};
+use tombolo_tunnel::liveness::{Liveness, RESET_AFTER, Signs, Timing};
 
-use super::{
-    DIAL_TIMEOUT, Flow, Gateway, IDLE_TIMEOUT, Outcome, REPLACED_TUNNEL_LIFE, Request, TUNNEL_TIMEOUT,
-    number_of,
-};
+use super::{DIAL_TIMEOUT, Flow, Gateway, Outcome, REPLACED_TUNNEL_LIFE, Request, TUNNEL_TIMEOUT, number_of};
 use crate::agent::gateways;
-use crate::environment::Environment;
+use crate::environment::{Environment, Fact};
+use crate::mutant::Mutant;
 use crate::net::{Message, Node};
 use crate::tunnels::{Packet, Tunnel};
+
+const PING_INTERVAL: Duration = LinkProfile::LAN.ping_interval;
 
 impl Gateway {
     pub(super) fn run_actions(&mut self, actions: Vec<Action>, env: &mut Environment) {
@@ -39,6 +42,8 @@ impl Gateway {
                         tunnel.ends_at = Some(env.now + REPLACED_TUNNEL_LIFE);
                     }
                 }
+                // No simulated gateway reports its flows, so none needs more tunnels.
+                Action::Demand { .. } => {}
                 Action::Close { tunnel, reason } => {
                     if let Some(Tunnel { peer, cluster, .. }) = self.remove_tunnel(tunnel, reason, env) {
                         env.note(format_args!(
@@ -71,14 +76,12 @@ impl Gateway {
             let Some(tunnel) = self.tunnels.get_mut(&id) else {
                 continue;
             };
-            if env.now.saturating_sub(tunnel.last_received) >= IDLE_TIMEOUT {
-                self.remove_tunnel(id, "idle", env);
-            } else if tunnel.ends_at.is_some_and(|at| at <= env.now) {
+            if tunnel.ends_at.is_some_and(|at| at <= env.now) {
                 let (peer, cluster) = (tunnel.peer, tunnel.cluster.clone());
                 self.send(peer, &cluster, Packet::Closed { tunnel: id }, env);
                 self.remove_tunnel(id, "replaced", env);
             } else if tunnel.ping_at <= env.now {
-                tunnel.ping_at = env.now + LinkProfile::LAN.ping_interval;
+                tunnel.ping_at = env.now + PING_INTERVAL;
                 let (peer, cluster) = (tunnel.peer, tunnel.cluster.clone());
                 self.send(
                     peer,
@@ -89,7 +92,46 @@ impl Gateway {
                     },
                     env,
                 );
+                self.supervise(id, env);
             }
+        }
+    }
+
+    /// Applies the product's rules for silence to a tunnel, once for each ping.
+    fn supervise(&mut self, id: u64, env: &mut Environment) {
+        let Some(cluster) = self.tunnels.get(&id).map(|tunnel| tunnel.cluster.clone()) else {
+            return;
+        };
+        let of_cluster = self.tunnels.values().filter(|other| other.cluster == cluster);
+        let cluster_silence = env.now
+            - of_cluster
+                .map(|other| other.last_received)
+                .max()
+                .unwrap_or_default();
+        let Some(tunnel) = self.tunnels.get_mut(&id) else {
+            return;
+        };
+
+        let silence = env.now - tunnel.last_received;
+        let signs = Signs {
+            tunnel: silence <= PING_INTERVAL,
+            cluster: cluster_silence <= PING_INTERVAL,
+            ..Signs::default()
+        };
+        tunnel.liveness.tick(signs, env.instant().into());
+        if signs.tunnel {
+            self.links.on_heard(&cluster, id, env.instant());
+        }
+
+        let is_hasty = env.has(Mutant::HastyReset) && silence >= Duration::from_secs(1);
+        if is_hasty || tunnel.liveness.loss(Duration::ZERO).is_some() {
+            let at = self.number;
+            env.facts.push(Fact::TunnelGivenUp {
+                at,
+                silence,
+                cluster_silence,
+            });
+            self.remove_tunnel(id, "silent", env);
         }
     }
 
@@ -137,12 +179,21 @@ impl Gateway {
             ping_at: env.now,
             last_received: env.now,
             ends_at: None,
+            liveness: Liveness::new(
+                Timing {
+                    ping_every: PING_INTERVAL,
+                    reset_after: RESET_AFTER,
+                    reports_breaks: false,
+                },
+                env.instant().into(),
+            ),
         };
         self.tunnels.insert(id, tunnel);
         TunnelInfo {
             id,
             transport: "quic",
             remote: gateways(peer)[0],
+            replica: None,
         }
     }
 

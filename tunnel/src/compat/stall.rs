@@ -61,7 +61,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::limits::STALLED_MAX;
+    use crate::compat::STALLED_MAX;
 
     #[test]
     fn the_oldest_stalled_flow_of_the_largest_owner_is_reset() {

@@ -1,17 +1,14 @@
 //! Resets flows with stopped readers when they block too much of a tunnel.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::flow::Flow;
-use crate::stall::{StalledFlow, StalledFlows};
-use crate::tunnel::Inner;
+use super::stall::{StalledFlow, StalledFlows};
+use crate::flow::FlowGuard;
 
 /// The stalled flows of one tunnel or of all tunnels, by their owner.
 #[derive(Debug)]
@@ -40,33 +37,17 @@ impl<K: Ord + Clone> Stalls<K> {
     }
 }
 
-/// Watches the reader of one flow.
-#[derive(Debug)]
-pub(crate) struct Stalling {
-    tunnel: Arc<Inner>,
-    client: IpAddr,
-}
+/// Poll this while the reader of a flow has not accepted a chunk. It resolves when the flow must be reset. Cancel-safe:
+/// after a cancellation, the flow no longer counts as stalled.
+pub(crate) async fn must_reset(flow: &FlowGuard) {
+    let tunnel = flow.tunnel();
+    tokio::time::sleep(tunnel.stalls.after).await;
 
-impl Stalling {
-    pub(crate) fn of(flow: &Flow) -> Self {
-        Self {
-            tunnel: Arc::clone(flow.running.tunnel()),
-            client: flow.client,
-        }
-    }
-
-    /// Poll this while the reader has not accepted a chunk. It resolves when the flow must be reset. Cancel-safe: after
-    /// a cancellation, the flow no longer counts as stalled.
-    pub(crate) async fn must_reset(&self) {
-        let stalls = &self.tunnel.stalls;
-        tokio::time::sleep(stalls.after).await;
-        let of_tunnel = Entry::new(stalls, self.client);
-        let of_all = Entry::new(self.tunnel.all_stalls(), self.tunnel.peer().clone());
-        tokio::select! {
-            () = of_tunnel.resets.cancelled() => {}
-            () = of_all.resets.cancelled() => {}
-        }
-        self.tunnel.metrics.reset_stalled();
+    let of_tunnel = Entry::new(&tunnel.stalls, flow.client);
+    let of_all = Entry::new(tunnel.all_stalls(), tunnel.peer().clone());
+    tokio::select! {
+        () = of_tunnel.resets.cancelled() => {}
+        () = of_all.resets.cancelled() => {}
     }
 }
 

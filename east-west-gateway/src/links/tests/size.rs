@@ -1,0 +1,120 @@
+//! How a link gets and gives up tunnels.
+
+use super::*;
+
+/// A link whose dials all succeed at once. A balancer chooses among so many `replicas`.
+fn serving(replicas: u64, rtt_ms: u64) -> Harness {
+    let mut harness = Harness::new(&[GATEWAY], false);
+    harness.replicas = Some(replicas);
+    harness.rtt = Duration::from_millis(rtt_ms);
+    harness.run_for(1_000);
+    harness
+}
+
+#[test]
+fn a_link_grows_with_its_flows_and_shrinks_when_idle() {
+    let mut harness = serving(1, 80);
+    assert_eq!(harness.tunnels().len(), 1);
+
+    harness.flows = 3;
+    harness.run_for(1_000);
+    assert_eq!(harness.tunnels().len(), 4);
+
+    harness.flows = 500;
+    harness.run_for(100_000);
+    assert_eq!(harness.tunnels().len(), 16);
+
+    harness.flows = 0;
+    harness.run_for(59_000);
+    assert_eq!(harness.tunnels().len(), 16);
+    harness.run_for(2_000);
+    assert_eq!(harness.tunnels().len(), 1);
+    assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
+}
+
+#[test]
+fn a_link_in_use_finds_every_replica_with_few_dials() {
+    let mut harness = serving(3, 0);
+    assert_eq!(harness.dials(), 1, "an idle link does not search");
+
+    harness.flows = 1;
+    harness.run_for(5_000);
+    assert_eq!(harness.tunnels().len(), 3);
+    assert!(harness.dials() <= 30);
+
+    harness.replicas = Some(4);
+    harness.run_for(180_000);
+    assert_eq!(harness.tunnels().len(), 4);
+    assert!(harness.dials() <= 60);
+}
+
+#[test]
+fn a_full_link_makes_room_for_a_new_replica() {
+    let mut harness = serving(1, 80);
+    harness.flows = 500;
+    harness.run_for(5_000);
+    for tunnel in harness.tunnels() {
+        harness.links.on_tunnel_flows(&harness.other, tunnel, 30);
+    }
+
+    harness.replicas = Some(2);
+    harness.run_for(120_000);
+
+    let replicas: BTreeSet<_> = harness
+        .tunnels()
+        .iter()
+        .map(|tunnel| harness.open[tunnel].replica)
+        .collect();
+    assert_eq!((harness.tunnels().len(), replicas.len()), (16, 2));
+}
+
+#[test]
+fn a_gateway_that_cannot_dial_asks_for_tunnels() {
+    let mut asking = Harness::new(&[], false);
+    asking.rtt = Duration::from_millis(80);
+    asking.inbound(9);
+    asking.run_for(500);
+    asking.flows = 7;
+    asking.run_for(500);
+    assert_eq!(
+        asking.seen(),
+        [Action::Demand {
+            tunnel: 9,
+            tunnels: 8
+        }]
+    );
+
+    let mut asked = serving(1, 80);
+    asked.links.on_demand(&asked.other, asked.tunnels()[0], 1_000);
+    asked.run_for(500);
+    assert_eq!(asked.tunnels().len(), 16);
+}
+
+#[test]
+fn an_outdated_tunnel_is_retired_once_its_successor_is_confirmed() {
+    let mut harness = serving(1, 5);
+    harness.seen();
+    harness.links.on_outdated(&harness.other, 1);
+
+    harness.run_for(390);
+    assert_eq!(harness.seen(), [harness.dial()]);
+    harness.run_for(30);
+
+    assert!(matches!(harness.seen()[..], [Action::Retire { tunnel: 1, .. }]));
+    assert_eq!(harness.tunnels(), [2]);
+    assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
+}
+
+#[test]
+fn an_outdated_tunnel_stays_while_its_successors_do_not_answer() {
+    let mut harness = Harness::connected();
+    harness.links.on_outdated(&harness.other, 1);
+    harness.run_for(10);
+    harness.dialled(2, GATEWAY);
+    harness.answering.remove(&2);
+
+    harness.run_for(4_000);
+
+    assert_eq!(harness.tunnels()[0], 1);
+    assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
+}

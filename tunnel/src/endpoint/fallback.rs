@@ -1,0 +1,69 @@
+//! Returns to QUIC at addresses that `auto` has reached only over TCP.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tombolo_clusterset::ClusterId;
+
+use super::{Shared, dial};
+use crate::limits::QUIC_PROBE_PAUSES;
+use crate::metrics::Transport;
+use crate::tunnel::Tunnel;
+
+/// The tunnels over TCP to each address at which QUIC did not answer. An entry ends with its last tunnel.
+#[derive(Debug, Default)]
+pub(super) struct Fallbacks(Mutex<BTreeMap<SocketAddr, Vec<Tunnel>>>);
+
+impl Fallbacks {
+    pub(super) fn contains(&self, address: SocketAddr) -> bool {
+        self.0.lock().contains_key(&address)
+    }
+
+    /// Forgets the tunnels that take no more flows, and the address after the last one. Returns whether one is left.
+    fn prune(&self, address: SocketAddr) -> bool {
+        let mut all = self.0.lock();
+        let is_left = all.get_mut(&address).is_some_and(|tunnels| {
+            tunnels.retain(Tunnel::is_usable);
+            !tunnels.is_empty()
+        });
+
+        if !is_left {
+            all.remove(&address);
+        }
+        is_left
+    }
+}
+
+/// Records a tunnel over TCP. It becomes outdated when QUIC answers again.
+pub(super) fn record(shared: &Arc<Shared>, address: SocketAddr, tunnel: &Tunnel) {
+    match shared.fallbacks.0.lock().entry(address) {
+        Entry::Occupied(mut entry) => entry.get_mut().push(tunnel.clone()),
+        Entry::Vacant(entry) => {
+            entry.insert(vec![tunnel.clone()]);
+            let cluster = tunnel.cluster().clone();
+            shared.spawn(|shared| probe(shared, address, cluster));
+        }
+    }
+}
+
+async fn probe(shared: Arc<Shared>, address: SocketAddr, cluster: ClusterId) {
+    let (mut pause, pause_max) = QUIC_PROBE_PAUSES;
+    loop {
+        tokio::time::sleep(pause).await;
+        if !shared.fallbacks.prune(address) {
+            return;
+        }
+
+        match dial::over(&shared, address, &cluster, Transport::Quic).await {
+            Ok(tunnel) => break tunnel.retire("it was only a probe"),
+            Err(error) => tracing::debug!(%address, %error, "QUIC still does not work"),
+        }
+        pause = pause_max.min(2 * pause);
+    }
+
+    let tunnels = shared.fallbacks.0.lock().remove(&address);
+    tunnels.iter().flatten().for_each(Tunnel::supersede);
+}

@@ -1,0 +1,364 @@
+//! The open flows of one tunnel: their credit, and what ends them from outside.
+//!
+//! Credit travels on the control stream, so the streams of flows carry nothing but payload. Both sides name a flow by the
+//! number of its stream.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tombolo_wire::v1;
+
+use crate::liveness::Patience;
+use crate::metrics::ResetReason;
+use crate::window::{ReceiveWindow, SendCredit};
+
+/// Most updates in one control message. Each takes less than 32 bytes.
+pub(crate) const UPDATES_MAX: usize = 256;
+
+/// Tells whether a new connection could reach another place than the flow's.
+pub(crate) type Alternative = Box<dyn Fn() -> bool + Send + Sync>;
+
+/// The flows of a tunnel by the number of their stream.
+#[derive(Debug, Default)]
+pub(crate) struct FlowTable {
+    flows: Mutex<HashMap<u64, Arc<FlowState>>>,
+    outbox: Mutex<Outbox>,
+    has_updates: Notify,
+}
+
+/// What waits for the control stream. A flow has one entry, and a peer that does not read gets no new credit to use.
+#[derive(Debug, Default)]
+struct Outbox {
+    updates: HashMap<u64, v1::FlowUpdate>,
+    reclaim: bool,
+}
+
+impl FlowTable {
+    pub(crate) fn insert(&self, id: u64) -> Arc<FlowState> {
+        let state = Arc::new(FlowState {
+            id,
+            is_path_silent: AtomicBool::new(false),
+            mutable: Mutex::default(),
+        });
+        self.flows.lock().insert(id, Arc::clone(&state));
+        state
+    }
+
+    /// Forgets a flow and frees its window.
+    pub(crate) fn remove(&self, state: &FlowState) {
+        self.flows.lock().remove(&state.id);
+        let Mutable { window, .. } = std::mem::take(&mut *state.mutable.lock());
+
+        // A sender that waits for credit does not touch its stream, so it would not learn of the reset.
+        if window.is_some() {
+            self.send(state.id, |update| update.credit = u32::MAX);
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<FlowState>> {
+        self.flows.lock().values().cloned().collect()
+    }
+
+    /// Queues a change of the flow `id` for the peer.
+    pub(crate) fn send(&self, id: u64, change: impl FnOnce(&mut v1::FlowUpdate)) {
+        let mut outbox = self.outbox.lock();
+        let update = outbox.updates.entry(id).or_default();
+        update.flow = id;
+        change(update);
+        drop(outbox);
+
+        self.has_updates.notify_one();
+    }
+
+    /// Asks the peer to return the credit that it does not use.
+    pub(crate) fn reclaim(&self) {
+        self.outbox.lock().reclaim = true;
+        self.has_updates.notify_one();
+    }
+
+    /// Number of flows with an update that the peer has not taken.
+    pub(crate) fn backlog(&self) -> usize {
+        self.outbox.lock().updates.len()
+    }
+
+    /// The next message for the peer. Cancel-safe.
+    pub(crate) async fn next_updates(&self) -> v1::FlowUpdates {
+        loop {
+            if let Some(updates) = self.take_updates() {
+                return updates;
+            }
+            self.has_updates.notified().await;
+        }
+    }
+
+    fn take_updates(&self) -> Option<v1::FlowUpdates> {
+        let mut outbox = self.outbox.lock();
+        let reclaim = std::mem::take(&mut outbox.reclaim);
+        let taken = outbox.updates.extract_if(|_, _| true).take(UPDATES_MAX);
+        let updates: Vec<_> = taken.map(|(_, update)| update).collect();
+
+        (reclaim || !updates.is_empty()).then_some(v1::FlowUpdates { updates, reclaim })
+    }
+
+    /// Applies a message of the peer. Updates of flows that have ended are ignored.
+    pub(crate) fn receive(&self, message: &v1::FlowUpdates) {
+        for update in &message.updates {
+            let state = self.flows.lock().get(&update.flow).cloned();
+            if let Some(state) = state {
+                state.apply(update);
+            }
+        }
+
+        if message.reclaim {
+            for state in self.all() {
+                let unused = state.return_unused();
+                if unused > 0 {
+                    self.send(state.id, |update| {
+                        update.returned = update.returned.saturating_add(unused)
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// What a flow shares with its tunnel.
+#[derive(Debug)]
+pub(crate) struct FlowState {
+    pub(crate) id: u64,
+    /// The peer forwards the flow into a tunnel that is silent.
+    is_path_silent: AtomicBool,
+    mutable: Mutex<Mutable>,
+}
+
+#[derive(Default)]
+struct Mutable {
+    /// None without flow control: in UDP flows, and with earlier releases.
+    credit: Option<SendCredit>,
+    /// None without flow control, and after the end of the peer's direction.
+    window: Option<ReceiveWindow>,
+    reset: Option<ResetReason>,
+    /// The tasks that wait, by [`Side`].
+    waiting: [Option<Waker>; 2],
+    is_udp: bool,
+    patience: Patience,
+    alternative: Option<Alternative>,
+    /// Hears when the flow's tunnel falls silent, and when it answers again.
+    on_silence: Option<Box<dyn Fn(bool) + Send + Sync>>,
+}
+
+impl fmt::Debug for Mutable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mutable")
+            .field("credit", &self.credit)
+            .field("window", &self.window)
+            .field("reset", &self.reset)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A task that waits for a flow.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Side {
+    Reader,
+    Writer,
+}
+
+/// The silence of a tunnel at one tick, as its flows judge it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SilenceCheck {
+    pub(crate) step: Duration,
+    pub(crate) reset_after: Duration,
+    pub(crate) tunnel_silence: Duration,
+    pub(crate) replica_silence: Duration,
+    pub(crate) hears_cluster: bool,
+}
+
+impl FlowState {
+    /// Begins flow control. The flow has no credit yet.
+    pub(crate) fn set_window(&self, window: ReceiveWindow) {
+        let mut mutable = self.mutable.lock();
+        mutable.window = Some(window);
+        mutable.credit.get_or_insert_default();
+    }
+
+    /// Lets a flow that the peer has opened take credit before it has a window.
+    pub(crate) fn expect_credit(&self) {
+        self.mutable.lock().credit.get_or_insert_default();
+    }
+
+    pub(crate) fn set_udp(&self) {
+        self.mutable.lock().is_udp = true;
+    }
+
+    pub(crate) fn set_alternative(&self, alternative: Alternative) {
+        self.mutable.lock().alternative = Some(alternative);
+    }
+
+    pub(crate) fn set_on_silence(&self, listener: impl Fn(bool) + Send + Sync + 'static) {
+        self.mutable.lock().on_silence = Some(Box::new(listener));
+    }
+
+    pub(crate) fn is_path_silent(&self) -> bool {
+        self.is_path_silent.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that may be sent now.
+    pub(crate) fn credit(&self) -> usize {
+        let mutable = self.mutable.lock();
+        mutable
+            .credit
+            .as_ref()
+            .map_or(usize::MAX, |credit| credit.available() as usize)
+    }
+
+    pub(crate) fn add_credit(&self, bytes: u32) {
+        let mut mutable = self.mutable.lock();
+        if let Some(credit) = &mut mutable.credit {
+            credit.add(bytes);
+            mutable.wake(Side::Writer);
+        }
+    }
+
+    /// Takes credit for up to `wanted` bytes, and waits if there is none.
+    pub(crate) fn poll_take(&self, cx: &Context<'_>, wanted: usize) -> Poll<io::Result<usize>> {
+        let mut mutable = self.mutable.lock();
+        if let Some(reason) = mutable.reset {
+            return Poll::Ready(Err(reason.into()));
+        }
+        let Some(credit) = &mut mutable.credit else {
+            return Poll::Ready(Ok(wanted));
+        };
+
+        match credit.take(saturated(wanted)) {
+            0 => {
+                mutable.wait(Side::Writer, cx);
+                Poll::Pending
+            }
+            taken => Poll::Ready(Ok(taken as usize)),
+        }
+    }
+
+    /// Puts back credit that the stream could not use.
+    pub(crate) fn put_back(&self, bytes: usize) {
+        if let Some(credit) = &mut self.mutable.lock().credit {
+            credit.add(saturated(bytes));
+        }
+    }
+
+    /// The reader has taken `bytes`. Returns the credit for the peer.
+    pub(crate) fn on_read(&self, bytes: usize, rtt: Duration, now: Instant) -> u32 {
+        let mut mutable = self.mutable.lock();
+        (mutable.window.as_mut()).map_or(0, |window| window.on_read(saturated(bytes), rtt, now))
+    }
+
+    /// The peer has ended its direction.
+    pub(crate) fn on_end(&self) {
+        self.mutable.lock().window = None;
+    }
+
+    /// The most unread bytes that the peer has had credit for.
+    pub(crate) fn unread_max(&self) -> usize {
+        let mutable = self.mutable.lock();
+        mutable
+            .window
+            .as_ref()
+            .map_or(0, |window| window.outstanding() as usize)
+    }
+
+    /// Ready once the flow was reset from outside.
+    pub(crate) fn poll_reset(&self, side: Side, cx: &Context<'_>) -> Poll<io::Error> {
+        let mut mutable = self.mutable.lock();
+        match mutable.reset {
+            Some(reason) => Poll::Ready(reason.into()),
+            None => {
+                mutable.wait(side, cx);
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Lets the reader and the writer fail. Returns false if that has happened before.
+    pub(crate) fn reset(&self, reason: ResetReason) -> bool {
+        let mut mutable = self.mutable.lock();
+        let is_first = mutable.reset.is_none();
+        mutable.reset.get_or_insert(reason);
+        mutable.wake(Side::Reader);
+        mutable.wake(Side::Writer);
+        is_first
+    }
+
+    pub(crate) fn report_silence(&self, is_silent: bool) {
+        if let Some(listener) = &self.mutable.lock().on_silence {
+            listener(is_silent);
+        }
+    }
+
+    /// Whether the flow should end, so that its client goes elsewhere.
+    pub(crate) fn has_lost_patience(&self, check: SilenceCheck) -> bool {
+        let mut mutable = self.mutable.lock();
+        let Mutable {
+            alternative: Some(alternative),
+            patience,
+            is_udp,
+            ..
+        } = &mut *mutable
+        else {
+            return false;
+        };
+
+        if *is_udp {
+            let limit = crate::liveness::DATAGRAMS_MOVE_AFTER;
+            return patience.runs_out(check.tunnel_silence, limit, check.step, || {
+                check.hears_cluster || alternative()
+            });
+        }
+        patience.runs_out(check.replica_silence, check.reset_after, check.step, alternative)
+    }
+
+    fn apply(&self, update: &v1::FlowUpdate) {
+        if update.credit > 0 {
+            self.add_credit(update.credit);
+        }
+        if update.returned > 0
+            && let Some(window) = &mut self.mutable.lock().window
+        {
+            window.on_returned(update.returned);
+        }
+        if let Some(is_silent) = update.path_silent {
+            self.is_path_silent.store(is_silent, Ordering::Relaxed);
+        }
+    }
+
+    fn return_unused(&self) -> u32 {
+        let mut mutable = self.mutable.lock();
+        mutable.credit.as_mut().map_or(0, SendCredit::return_unused)
+    }
+}
+
+impl Mutable {
+    fn wait(&mut self, side: Side, cx: &Context<'_>) {
+        let slot = &mut self.waiting[side as usize];
+        if !slot.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            *slot = Some(cx.waker().clone());
+        }
+    }
+
+    fn wake(&mut self, side: Side) {
+        if let Some(waker) = self.waiting[side as usize].take() {
+            waker.wake();
+        }
+    }
+}
+
+fn saturated(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}

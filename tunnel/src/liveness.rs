@@ -1,0 +1,326 @@
+//! Decides when the silence of a peer ends open flows.
+//!
+//! A reset cannot be undone, so it must gain something:
+//!
+//! | what is silent | ends | after |
+//! |---|---|---|
+//! | the tunnel, and the peer's host refuses its packets | the tunnel | 1 s |
+//! | the replica | flows that have another place to go | `reset_after` |
+//! | the replica, while another one answers | the tunnel | `reset_after` |
+//! | a QUIC tunnel, while its replica answers in another | the tunnel | `reset_after` |
+//! | anything else | the tunnel | 2 minutes |
+//!
+//! Everything authenticated that arrives ends a silence. Time in which this process did not run does not count.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Default of the silence after which flows are reset if a new connection could succeed.
+pub const RESET_AFTER: Duration = Duration::from_secs(5);
+
+/// Silence after which flows are reset although they have no other place: about when TCP gives up a new connection.
+pub const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// Silence after which a refusal is believed. Refusals are not authenticated, and a live peer disproves them.
+const REFUSED_AFTER: Duration = Duration::from_secs(1);
+
+/// Silence after which a UDP flow ends if it has another place. Its datagrams are lost while it waits, and the next one
+/// begins a new flow.
+pub(crate) const DATAGRAMS_MOVE_AFTER: Duration = Duration::from_secs(1);
+
+/// So many pings without a sign of life make a silence.
+const SILENT_PINGS: u32 = 3;
+
+/// One tick counts for at most so many intervals. The rest was a pause of this process.
+const TICK_INTERVALS_MAX: u32 = 2;
+
+/// A tunnel that loses its last packets sends them again after about three round trips, and doubles that time with each
+/// loss. So many round trips allow two losses.
+const PATIENT_ROUND_TRIPS: u32 = 24;
+
+/// What has arrived since the last tick.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Signs {
+    /// Something in this tunnel.
+    pub tunnel: bool,
+    /// Something from the same process, in any tunnel.
+    pub replica: bool,
+    /// Something from any gateway of the same cluster.
+    pub cluster: bool,
+    /// The peer's host has reported that nothing listens at its port.
+    pub refusal: bool,
+}
+
+/// Why a tunnel is given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// The process has ended.
+    #[error("the peer is gone: its host refuses the packets")]
+    PeerGone,
+    /// The cluster answers in other tunnels.
+    #[error("nothing arrives in this tunnel, although the peer's cluster answers in others")]
+    PathLost,
+    /// Nothing has arrived for [`SILENCE_MAX`].
+    #[error("nothing has arrived from the peer for {} s", SILENCE_MAX.as_secs())]
+    Silent,
+}
+
+/// The settings of [`Liveness`].
+#[derive(Debug, Clone, Copy)]
+pub struct Timing {
+    /// Interval of pings, and of ticks.
+    pub ping_every: Duration,
+    /// See [`RESET_AFTER`].
+    pub reset_after: Duration,
+    /// Whether the transport reports a broken path itself, as TCP does with a reset.
+    pub reports_breaks: bool,
+}
+
+/// The silence of one tunnel. Call [`Liveness::tick`] at the interval of pings.
+#[derive(Debug, Clone)]
+pub struct Liveness {
+    timing: Timing,
+    last_tick: Instant,
+    tunnel_silence: Duration,
+    replica_silence: Duration,
+    cluster_silence: Duration,
+    /// The part of the tunnel's silence that had passed when the cluster was heard again.
+    gap: Duration,
+    is_refused: bool,
+}
+
+impl Liveness {
+    /// For a tunnel that has just opened.
+    #[must_use]
+    pub fn new(timing: Timing, now: Instant) -> Self {
+        Self {
+            timing,
+            last_tick: now,
+            tunnel_silence: Duration::ZERO,
+            replica_silence: Duration::ZERO,
+            cluster_silence: Duration::ZERO,
+            gap: Duration::ZERO,
+            is_refused: false,
+        }
+    }
+
+    /// Counts the time since the last tick, and returns how much that was.
+    pub fn tick(&mut self, signs: Signs, now: Instant) -> Duration {
+        let elapsed = now.saturating_duration_since(self.last_tick);
+        let step = elapsed.min(TICK_INTERVALS_MAX * self.timing.ping_every);
+        self.last_tick = now;
+
+        if signs.tunnel {
+            *self = Self::new(self.timing, now);
+            return step;
+        }
+
+        let after = |silence, is_heard| if is_heard { Duration::ZERO } else { silence + step };
+        let hears_cluster = signs.replica || signs.cluster;
+        self.tunnel_silence += step;
+        if hears_cluster && !self.hears_cluster() {
+            self.gap = self.tunnel_silence;
+        }
+        self.replica_silence = after(self.replica_silence, signs.replica);
+        self.cluster_silence = after(self.cluster_silence, hears_cluster);
+        self.is_refused |= signs.refusal;
+
+        step
+    }
+
+    /// How long nothing has arrived in this tunnel.
+    #[must_use]
+    pub fn tunnel_silence(&self) -> Duration {
+        self.tunnel_silence
+    }
+
+    /// How long nothing has arrived from the peer's process.
+    #[must_use]
+    pub fn replica_silence(&self) -> Duration {
+        self.replica_silence
+    }
+
+    /// Whether new work should avoid the tunnel.
+    #[must_use]
+    pub fn is_silent(&self, rtt: Duration) -> bool {
+        self.tunnel_silence >= self.threshold().max(2 * rtt)
+    }
+
+    /// Whether a new flow could reach the peer's cluster.
+    #[must_use]
+    pub fn hears_cluster(&self) -> bool {
+        self.cluster_silence < self.threshold()
+    }
+
+    /// Whether the tunnel is to be closed, with all its flows. `rtt` includes the time in queues.
+    #[must_use]
+    pub fn loss(&self, rtt: Duration) -> Option<Loss> {
+        if self.is_refused && self.tunnel_silence >= REFUSED_AFTER {
+            return Some(Loss::PeerGone);
+        }
+        if self.cluster_silence >= SILENCE_MAX {
+            return Some(Loss::Silent);
+        }
+
+        let hears_replica = self.replica_silence < self.timing.reset_after;
+        let patience = match hears_replica && self.timing.reports_breaks {
+            true => SILENCE_MAX,
+            false => self.timing.reset_after.max(PATIENT_ROUND_TRIPS * rtt),
+        };
+        // The pause between retransmissions has doubled during the gap, so the next one may take as long again.
+        let is_overdue = self.tunnel_silence >= 2 * self.gap + patience;
+
+        (self.hears_cluster() && is_overdue).then_some(Loss::PathLost)
+    }
+
+    fn threshold(&self) -> Duration {
+        SILENT_PINGS * self.timing.ping_every
+    }
+}
+
+/// Decides whether one flow of a silent peer is reset.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Patience {
+    /// How long the flow has had another place, without a break.
+    had_alternative: Duration,
+}
+
+impl Patience {
+    /// Counts a tick of `step`. The flow is reset after a `silence` of `limit`, if it had another place for the second half of
+    /// that. So a cluster that returns from an outage a moment before the others takes no flows from them.
+    pub fn runs_out(
+        &mut self,
+        silence: Duration,
+        limit: Duration,
+        step: Duration,
+        has_alternative: impl FnOnce() -> bool,
+    ) -> bool {
+        if silence <= limit / 2 || !has_alternative() {
+            self.had_alternative = Duration::ZERO;
+            return false;
+        }
+
+        self.had_alternative += step;
+        silence >= limit && self.had_alternative >= limit / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(100);
+    const RTT: Duration = Duration::from_millis(30);
+
+    const NOTHING: Signs = Signs {
+        tunnel: false,
+        replica: false,
+        cluster: false,
+        refusal: false,
+    };
+    const TUNNEL: Signs = Signs {
+        tunnel: true,
+        ..NOTHING
+    };
+    const REPLICA: Signs = Signs {
+        replica: true,
+        ..NOTHING
+    };
+    const CLUSTER: Signs = Signs {
+        cluster: true,
+        ..NOTHING
+    };
+    const REFUSAL: Signs = Signs {
+        refusal: true,
+        ..NOTHING
+    };
+
+    fn liveness(is_tcp: bool, now: Instant) -> Liveness {
+        let timing = Timing {
+            ping_every: TICK,
+            reset_after: RESET_AFTER,
+            reports_breaks: is_tcp,
+        };
+        Liveness::new(timing, now)
+    }
+
+    /// Each phase has its signs for so many ticks. `expected` has the tick of the loss.
+    #[track_caller]
+    fn check(is_tcp: bool, phases: &[(Signs, usize)], expected: Option<(u32, Loss)>) {
+        let start = Instant::now();
+        let mut liveness = liveness(is_tcp, start);
+        let signs = phases
+            .iter()
+            .flat_map(|(signs, ticks)| std::iter::repeat_n(*signs, *ticks));
+
+        let found = signs.zip(1..).find_map(|(signs, tick)| {
+            liveness.tick(signs, start + tick * TICK);
+            Some((tick, liveness.loss(RTT)?))
+        });
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn the_only_path_is_kept_for_two_minutes() {
+        for is_tcp in [false, true] {
+            check(is_tcp, &[(NOTHING, 1_190), (TUNNEL, 1), (NOTHING, 1_190)], None);
+            check(is_tcp, &[(NOTHING, 2_000)], Some((1_200, Loss::Silent)));
+        }
+    }
+
+    #[test]
+    fn a_silent_replica_is_given_up_if_another_answers() {
+        for is_tcp in [false, true] {
+            check(is_tcp, &[(CLUSTER, 100)], Some((50, Loss::PathLost)));
+        }
+    }
+
+    #[test]
+    fn only_tcp_reports_its_own_broken_path() {
+        check(false, &[(REPLICA, 100)], Some((50, Loss::PathLost)));
+        check(true, &[(REPLICA, 2_000)], Some((1_200, Loss::PathLost)));
+    }
+
+    #[test]
+    fn a_tunnel_has_time_for_its_backoff_after_a_gap() {
+        for signs in [REPLICA, CLUSTER] {
+            check(false, &[(NOTHING, 300), (signs, 310), (TUNNEL, 100)], None);
+            check(
+                false,
+                &[(NOTHING, 300), (signs, 400)],
+                Some((652, Loss::PathLost)),
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_counts_only_if_the_peer_stays_silent() {
+        check(false, &[(REFUSAL, 1), (NOTHING, 20)], Some((10, Loss::PeerGone)));
+        check(false, &[(REFUSAL, 5), (TUNNEL, 1), (NOTHING, 100)], None);
+    }
+
+    #[test]
+    fn a_pause_of_this_process_is_no_silence() {
+        let start = Instant::now();
+        let mut liveness = liveness(false, start);
+
+        liveness.tick(CLUSTER, start + 2 * SILENCE_MAX);
+
+        assert_eq!(liveness.loss(RTT), None);
+        assert!(!liveness.is_silent(RTT));
+    }
+
+    #[test]
+    fn a_flow_is_reset_only_if_it_has_had_another_place() {
+        let reset_at = |alternative_from: u32| {
+            let mut patience = Patience::default();
+            (1..1_000)
+                .find(|tick| patience.runs_out(*tick * TICK, RESET_AFTER, TICK, || *tick >= alternative_from))
+        };
+
+        assert_eq!(reset_at(0), Some(50));
+        assert_eq!(reset_at(300), Some(324));
+        assert_eq!(reset_at(u32::MAX), None);
+    }
+}

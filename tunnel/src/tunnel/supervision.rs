@@ -1,0 +1,213 @@
+//! Watches an open tunnel for silence, and carries out what [`crate::liveness`] decides.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tombolo_trust::SpiffeId;
+
+use super::{Tunnel, TunnelEvent};
+use crate::control::{Hello, Kind};
+use crate::flow_table::SilenceCheck;
+use crate::limits::{BUSY_BYTES, RECLAIM_EVERY, UPDATES_WAITING_MAX};
+use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, Signs, Timing};
+use crate::metrics::{ResetReason, Transport};
+
+/// The table is cleaned when it has doubled, but not below this size.
+const TABLE_CLEANED_FROM: usize = 64;
+
+/// The time over which a tunnel counts as busy or not.
+const BUSY_PERIOD: Duration = Duration::from_millis(500);
+
+/// Counts the signs of life of each peer, so that its tunnels can vouch for each other.
+#[derive(Debug, Default)]
+pub(crate) struct Heartbeats(Mutex<HeartbeatTable>);
+
+#[derive(Debug, Default)]
+struct HeartbeatTable {
+    /// By identity and replica. None stands for all gateways of a cluster, which share their identity.
+    counters: HashMap<(SpiffeId, Option<u64>), Weak<AtomicU64>>,
+    size_after_cleaning: usize,
+}
+
+impl Heartbeats {
+    fn of(&self, peer: &SpiffeId, replica: Option<u64>) -> Heartbeat {
+        let mut table = self.0.lock();
+        if table.counters.len() >= TABLE_CLEANED_FROM.max(2 * table.size_after_cleaning) {
+            table.counters.retain(|_, counter| counter.strong_count() > 0);
+            table.size_after_cleaning = table.counters.len();
+        }
+
+        let entry = table.counters.entry((peer.clone(), replica)).or_default();
+        let counter = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&counter);
+
+        Heartbeat { counter, seen: 0 }
+    }
+}
+
+/// One tunnel's view of a shared counter.
+#[derive(Debug, Default)]
+struct Heartbeat {
+    counter: Arc<AtomicU64>,
+    seen: u64,
+}
+
+impl Heartbeat {
+    /// Counts a sign of life if there is one. Returns whether any tunnel has counted one since the last call.
+    fn exchange(&mut self, has_sign: bool) -> bool {
+        let added = u64::from(has_sign);
+        let count = self.counter.fetch_add(added, Ordering::Relaxed) + added;
+        std::mem::replace(&mut self.seen, count) != count
+    }
+}
+
+/// The state between two ticks of a tunnel.
+#[derive(Debug)]
+pub(super) struct Supervision {
+    liveness: Liveness,
+    reset_after: Duration,
+    replica: Heartbeat,
+    cluster: Heartbeat,
+    arrivals: u64,
+    /// Whether a ping was answered since the last tick.
+    has_pong: bool,
+    reclaimed_at: Instant,
+    /// When the payload was last counted, and the count.
+    payload: (Instant, u64),
+}
+
+impl Supervision {
+    pub(super) fn new(tunnel: &Tunnel, now: Instant) -> Self {
+        let context = &tunnel.0.context;
+        let Hello { kind, replica, .. } = tunnel.0.peer_hello;
+        let reset_after = tunnel.reset_after();
+        let timing = Timing {
+            ping_every: context.ping_every,
+            reset_after,
+            reports_breaks: tunnel.transport() == Transport::H2,
+        };
+        let heartbeat = |is_shared: bool, replica| match is_shared {
+            true => context.heartbeats.of(tunnel.peer(), replica),
+            false => Heartbeat::default(),
+        };
+
+        Self {
+            liveness: Liveness::new(timing, now),
+            reset_after,
+            replica: heartbeat(replica != 0, Some(replica)),
+            cluster: heartbeat(kind == Kind::Gateway, None),
+            arrivals: 0,
+            has_pong: false,
+            reclaimed_at: now,
+            payload: (now, 0),
+        }
+    }
+
+    pub(super) fn on_pong(&mut self) {
+        self.has_pong = true;
+    }
+
+    pub(super) fn tick(&mut self, tunnel: &Tunnel, now: Instant) {
+        let inner = &tunnel.0;
+        let sample = inner.carrier.sample();
+        let is_heard = std::mem::replace(&mut self.arrivals, sample.arrivals) != sample.arrivals;
+        let signs = Signs {
+            tunnel: is_heard,
+            replica: self.replica.exchange(is_heard),
+            // A gateway that is shutting down is no place for new flows.
+            cluster: self.cluster.exchange(is_heard && !inner.is_leaving()),
+            refusal: sample.is_refused,
+        };
+        let step = self.liveness.tick(signs, now);
+
+        if !std::mem::take(&mut self.has_pong) && is_heard {
+            inner.send_event(TunnelEvent::Heard);
+        }
+
+        let rtt = sample.rtt.or(tunnel.rtt()).unwrap_or_default();
+        if let Some(loss) = self.liveness.loss(rtt) {
+            return inner.close(reset_reason(loss), &loss.to_string());
+        }
+        if inner.table.backlog() > UPDATES_WAITING_MAX {
+            return inner.close(
+                ResetReason::ProtocolError,
+                "the peer does not read the control stream",
+            );
+        }
+
+        self.report_silence(tunnel);
+        self.reset_flows(tunnel, step);
+        self.measure_payload(tunnel, now);
+        self.reclaim(tunnel, now);
+    }
+
+    fn report_silence(&self, tunnel: &Tunnel) {
+        let is_silent = self.liveness.is_silent(tunnel.0.rtt_min());
+        let has_changed =
+            (tunnel.0.is_silent).send_if_modified(|old| std::mem::replace(old, is_silent) != is_silent);
+
+        if has_changed {
+            for flow in tunnel.0.table.all() {
+                flow.report_silence(is_silent);
+            }
+        }
+    }
+
+    /// Resets the flows that are better off elsewhere.
+    fn reset_flows(&self, tunnel: &Tunnel, step: Duration) {
+        let check = SilenceCheck {
+            step,
+            reset_after: self.reset_after,
+            tunnel_silence: self.liveness.tunnel_silence(),
+            replica_silence: self.liveness.replica_silence(),
+            hears_cluster: self.liveness.hears_cluster(),
+        };
+        if !tunnel.is_silent() && check.tunnel_silence < DATAGRAMS_MOVE_AFTER / 2 {
+            return;
+        }
+
+        for flow in tunnel.0.table.all() {
+            if flow.has_lost_patience(check) {
+                tunnel.0.reset_flow(&flow, ResetReason::Failover);
+            }
+        }
+    }
+
+    fn measure_payload(&mut self, tunnel: &Tunnel, now: Instant) {
+        let (counted_at, before) = self.payload;
+        if now < counted_at + BUSY_PERIOD {
+            return;
+        }
+
+        let traffic = &tunnel.0.traffic;
+        let total = traffic.sent.load(Ordering::Relaxed) + traffic.received.load(Ordering::Relaxed);
+        traffic
+            .is_busy
+            .store(total - before >= BUSY_BYTES, Ordering::Relaxed);
+        self.payload = (now, total);
+    }
+
+    fn reclaim(&mut self, tunnel: &Tunnel, now: Instant) {
+        let inner = &tunnel.0;
+        let budget = &inner.context.budget;
+        inner.metrics.windows(budget.used());
+
+        let is_due = now >= self.reclaimed_at + RECLAIM_EVERY;
+        if is_due && budget.is_short() && inner.has_credit() && tunnel.open_flows() > 0 {
+            self.reclaimed_at = now;
+            inner.table.reclaim();
+        }
+    }
+}
+
+fn reset_reason(loss: Loss) -> ResetReason {
+    match loss {
+        Loss::PeerGone => ResetReason::PeerGone,
+        Loss::PathLost => ResetReason::PathLost,
+        Loss::Silent => ResetReason::Silent,
+    }
+}
