@@ -222,7 +222,12 @@ pub(crate) enum Command {
     Capture(Capture),
     /// Wait until no process listens at a port of this pod
     #[command(hide = true)]
-    AwaitExit { port: u16 },
+    AwaitExit {
+        port: u16,
+        /// The longest wait. It covers the pre-stop delay and the drain of the gateway
+        #[arg(long, default_value_t = 35)]
+        seconds: u32,
+    },
     /// Check connectivity from inside a pod
     #[command(hide = true)]
     Probe(Probe),

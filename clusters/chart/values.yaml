@@ -40,8 +40,16 @@ gateway:
   service: LoadBalancer
   # UDP carries QUIC, TCP carries TLS with HTTP/2. With one of them only, the gateways use that one.
   protocols: [UDP, TCP]
-  # lan: round trips to other clusters up to 100 ms; wan: up to 500 ms, or lossy ways. New flows then fail over within 2 s, not 0.4 s.
+  # How often gateways ping. lan adapts to any network. wan sends fewer pings, and new flows fail over within 2 s, not 0.4 s.
   profile: lan
+  # How long the open connections of a stopping gateway may continue: 1 to 3600.
+  drainSeconds: 25
+  # The silence of a cluster after which its connections are reset, if another place serves: 1 to 120.
+  resetAfterSeconds: 5
+  # The most tunnels from one gateway to one cluster: 1 to 256. Each takes a source port.
+  tunnelsMax: 16
+  # The most memory for data that applications have not read yet: 16 to 65536. resources.gateway.memory should cover what you expect.
+  bufferMiB: 512
   # What the cloud reads: clusters/{aks,eks,gke,kind}/values.yaml.
   annotations: {}
   loadBalancerClass: ""

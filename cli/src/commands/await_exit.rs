@@ -10,13 +10,11 @@ use anyhow::{Context, Result};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The gateway's pre-stop delay and its drain take at most 32 s. If only one container restarts, the gateway does not stop.
-const WAIT_MAX: Duration = Duration::from_secs(35);
-
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Waits until no process listens at this port of the pod.
-pub(crate) async fn run(port: u16) -> Result<()> {
+/// Waits until no process listens at this port of the pod. The wait has a limit, because the gateway does not stop if only
+/// one container restarts.
+pub(crate) async fn run(port: u16, seconds: u32) -> Result<()> {
     let refused = async {
         loop {
             match TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
@@ -26,7 +24,7 @@ pub(crate) async fn run(port: u16) -> Result<()> {
             sleep(PAUSE).await;
         }
     };
-    let waited = timeout(WAIT_MAX, refused).await;
+    let waited = timeout(Duration::from_secs(seconds.into()), refused).await;
     waited.with_context(|| format!("the process at port {port} still runs"))
 }
 
@@ -39,7 +37,7 @@ mod tests {
     #[tokio::test]
     async fn the_hook_ends_when_the_port_closes() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let hook = tokio::spawn(run(listener.local_addr().unwrap().port()));
+        let hook = tokio::spawn(run(listener.local_addr().unwrap().port(), 35));
         for _ in 0..2 {
             listener.accept().await.unwrap();
         }

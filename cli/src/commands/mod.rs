@@ -100,7 +100,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Install(args) => kubernetes::install::run(&target, *args).await?,
         Command::Upgrade(args) => return kubernetes::upgrade::run(&target, args).await,
         Command::Capture(args) => capture::run(args).await?,
-        Command::AwaitExit { port } => await_exit::run(port).await?,
+        Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,
         Command::Grant(command) => grant::run(&target, command).await?,

@@ -77,6 +77,18 @@ transport = "quic"
 {{- if eq .Values.gateway.profile "wan" }}
 profile = "wan"
 {{- end }}
+{{- with .Values.gateway.drainSeconds }}
+drain_seconds = {{ . }}
+{{- end }}
+{{- with .Values.gateway.resetAfterSeconds }}
+reset_after_seconds = {{ . }}
+{{- end }}
+{{- with .Values.gateway.tunnelsMax }}
+tunnels_max = {{ . }}
+{{- end }}
+{{- with .Values.gateway.bufferMiB }}
+buffer_mib = {{ . }}
+{{- end }}
 
 [dns]
 listen = "{{ $any }}:5353"
@@ -138,11 +150,14 @@ node_agent = true
     timeoutSeconds: 2
     periodSeconds: 5
     failureThreshold: 60
+    # A container that restarts alone does not wait for a long drain.
+    terminationGracePeriodSeconds: 60
   livenessProbe:
     httpGet: { path: /livez, port: {{ .admin }} }
     timeoutSeconds: 2
     periodSeconds: 10
     failureThreshold: 3
+    terminationGracePeriodSeconds: 60
   # Frequent, so that a gateway that is not ready is removed quickly.
   readinessProbe:
     httpGet: { path: /readyz, port: {{ .admin }} }
@@ -154,7 +169,7 @@ node_agent = true
   lifecycle: { preStop: { sleep: { seconds: 7 } } }
   {{- else }}
   # The pod stays ready until its gateway has drained. Otherwise kube-proxy would move the UDP packets of its tunnels to another pod.
-  lifecycle: { preStop: { exec: { command: [/usr/local/bin/tombolo, await-exit, "7422"] } } }
+  lifecycle: { preStop: { exec: { command: [/usr/local/bin/tombolo, await-exit, "7422", --seconds, {{ add (default 25 .root.Values.gateway.drainSeconds) 10 | quote }}] } } }
   {{- end }}
   resources:
     requests:

@@ -51,8 +51,8 @@ spec:
       {{- end }}
       securityContext:
         {{- include "tombolo.podSecurity" . | nindent 8 }}
-      # Covers the gateway's pre-stop delay (7 s), the drain of flows (25 s) and then the DNS server's delay (12 s), with some reserve.
-      terminationGracePeriodSeconds: 60
+      # Covers the gateway's pre-stop delay (7 s), the drain of flows and then the DNS server's delay (12 s), with some reserve.
+      terminationGracePeriodSeconds: {{ add (default 25 .Values.gateway.drainSeconds) 35 }}
       affinity:
         podAntiAffinity:
           # Only preferred, so that a cluster with one node can run both replicas.

@@ -1,5 +1,7 @@
 //! Pure decisions for `leave`: whether it is allowed, which objects are deleted, and in which order.
 
+use std::time::Duration;
+
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{
     ConfigMap, ConfigMapVolumeSource, EmptyDirVolumeSource, LocalObjectReference, Namespace, Pod,
@@ -26,6 +28,8 @@ pub struct Installed {
     pub pod_settings: PodSettings,
     /// Whether the Deployment exists.
     pub runs: bool,
+    /// The termination grace period of its pods.
+    pub grace_period: Duration,
     /// Whether the cluster has an identity.
     pub has_identity: bool,
     /// Whether Tombolo created the Namespace.
@@ -46,6 +50,12 @@ struct ClusterToml {
 pub(crate) fn cluster_of(config: &ConfigMap) -> Option<ClusterId> {
     let file: ClusterToml = toml::from_str(config.data.as_ref()?.get("cluster.toml")?).ok()?;
     Some(file.cluster)
+}
+
+fn grace_period(deployment: &Deployment) -> Option<Duration> {
+    let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
+    let seconds = pod.termination_grace_period_seconds?;
+    u64::try_from(seconds).ok().map(Duration::from_secs)
 }
 
 impl Installed {
@@ -69,6 +79,7 @@ impl Installed {
                 .or_else(|| stored_pod_settings(stored_options?))
                 .unwrap_or_default(),
             runs: deployment.is_some(),
+            grace_period: deployment.and_then(grace_period).unwrap_or_default(),
             has_identity,
             owns_namespace: label("app.kubernetes.io/part-of").as_deref() == Some(NAME),
             helm_release: annotation("meta.helm.sh/release-name"),

@@ -429,6 +429,13 @@ pub(crate) mod tests {
             ("image: 'a b'", "--image"),
             ("image: 'tombolo:99.0.1'", "use tombolo 99.0.1"),
             ("gateway: {profile: moon}", "gateway.profile is 'moon'"),
+            ("gateway: {drainSeconds: 3601}", "gateway.drainSeconds is '3601'"),
+            (
+                "gateway: {resetAfterSeconds: 0}",
+                "gateway.resetAfterSeconds is '0'",
+            ),
+            ("gateway: {tunnelsMax: 0}", "gateway.tunnelsMax is '0'"),
+            ("gateway: {bufferMiB: 8}", "gateway.bufferMiB is '8'"),
             ("imagePullPolicy: Sometimes", "imagePullPolicy is 'Sometimes'"),
             ("replicas: 0", "replicas is '0'"),
             ("replicas: 10", "replicas is '10'"),

@@ -137,6 +137,18 @@ const NOTES: &[Note] = &[
         change: "restarted sidecars and edges write a list or an object in `outputClaimToHeaders` as base64 with padding, as Envoy does",
         remedy: "let applications decode it with the standard alphabet instead of that for URLs",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: false,
+        change: "the open connections to a silent cluster are reset after 5 s instead of 1 s, and after 2 minutes if no other place serves",
+        remedy: "to move connections to another cluster as early as before, set `gateway.resetAfterSeconds` to 1",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: false,
+        change: "a gateway opens up to 16 tunnels to each cluster, each from a source port of its own instead of UDP 7443",
+        remedy: "let firewalls accept any source port; to keep one tunnel, set `gateway.tunnelsMax` to 1",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

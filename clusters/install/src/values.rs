@@ -62,6 +62,11 @@ pub(crate) struct GatewayValues {
     pub(crate) service: String,
     pub(crate) protocols: Vec<String>,
     pub(crate) profile: String,
+    pub(crate) drain_seconds: u32,
+    pub(crate) reset_after_seconds: u32,
+    pub(crate) tunnels_max: u32,
+    #[serde(rename = "bufferMiB")]
+    pub(crate) buffer_mib: u32,
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) load_balancer_class: String,
     pub(crate) source_ranges: Vec<String>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use serde::Serialize;
@@ -31,13 +32,13 @@ impl Protocols {
     }
 }
 
-/// Network quality between clusters. Sets timeouts for health checks and failover.
+/// How often gateways ping each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
-    /// Round trips up to 100 ms.
+    /// Often. The times adapt to any network.
     Lan,
-    /// Round trips up to 500 ms, or packet loss.
+    /// Less often, so failover is slower.
     Wan,
 }
 
@@ -59,8 +60,16 @@ pub struct Gateway {
     pub service: GatewayService,
     /// Transport protocols of tunnels.
     pub protocols: Protocols,
-    /// Network quality to other clusters.
+    /// How often gateways ping each other.
     pub profile: Profile,
+    /// How long the open connections of a stopping gateway may continue.
+    pub drain_seconds: u32,
+    /// The silence of a cluster after which its connections are reset, if another place serves.
+    pub reset_after_seconds: u32,
+    /// The most tunnels from one gateway to one cluster.
+    pub tunnels_max: u32,
+    /// The most memory for data that applications have not read yet.
+    pub buffer_mib: u32,
     /// Annotations of the Service, for the cloud provider.
     pub annotations: BTreeMap<String, String>,
     /// `loadBalancerClass` of the Service.
@@ -80,6 +89,10 @@ impl TryFrom<GatewayValues> for Gateway {
             service,
             protocols,
             profile,
+            drain_seconds,
+            reset_after_seconds,
+            tunnels_max,
+            buffer_mib,
             annotations,
             load_balancer_class,
             source_ranges,
@@ -123,6 +136,15 @@ impl TryFrom<GatewayValues> for Gateway {
             service,
             protocols,
             profile,
+            drain_seconds: within("gateway.drainSeconds", drain_seconds, 1..=3600, "use 1 to 3600")?,
+            reset_after_seconds: within(
+                "gateway.resetAfterSeconds",
+                reset_after_seconds,
+                1..=120,
+                "use 1 to 120",
+            )?,
+            tunnels_max: within("gateway.tunnelsMax", tunnels_max, 1..=256, "use 1 to 256")?,
+            buffer_mib: within("gateway.bufferMiB", buffer_mib, 16..=65_536, "use 16 to 65536")?,
             annotations,
             load_balancer_class: text(load_balancer_class),
             source_ranges: ranges("gateway.sourceRanges", source_ranges)?,
@@ -138,6 +160,19 @@ impl TryFrom<GatewayValues> for Gateway {
                 })
                 .collect::<Result<_, _>>()?,
         })
+    }
+}
+
+fn within(
+    option: &'static str,
+    found: u32,
+    allowed: RangeInclusive<u32>,
+    hint: &'static str,
+) -> Result<u32, OptionError> {
+    if allowed.contains(&found) {
+        Ok(found)
+    } else {
+        Err(invalid_choice(option, found.to_string(), hint))
     }
 }
 

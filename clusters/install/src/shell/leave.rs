@@ -42,8 +42,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(30);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Waiting time without peers to check. Changes usually reach other clusters in less than a second.
 const UNCONFIRMED_GRACE: Duration = Duration::from_secs(10);
-/// Timeout for the drain: twice the termination grace period of the pods.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// What the drain may take beyond the termination grace period of the pods.
+const DRAIN_RESERVE: Duration = Duration::from_secs(60);
 /// Timeout for ending the membership, including the image pull.
 const END_MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for deleting other objects. Deleting a load balancer can take minutes.
@@ -133,7 +133,8 @@ pub async fn leave(
     // Delete the Deployment first, so that the gateways drain while the cluster is still a member.
     let (deployment, others): (Vec<Object>, Vec<Object>) =
         plan.into_iter().partition(|object| object.kind == "Deployment");
-    remove(cluster, &deployment, DRAIN_TIMEOUT, progress, &mut report).await?;
+    let drain_timeout = installed.grace_period + DRAIN_RESERVE;
+    remove(cluster, &deployment, drain_timeout, progress, &mut report).await?;
     if installed.has_identity {
         if request.evicted {
             progress.done("skipped the brokers: the cluster was already evicted");

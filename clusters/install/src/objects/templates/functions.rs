@@ -30,6 +30,7 @@ pub(super) fn template() -> Template {
         });
     }
     template
+        .func("add", add)
         .func("append", append)
         .func("default", default)
         .func("dict", dict)
@@ -52,6 +53,12 @@ pub(super) fn exactly<const N: usize>(arguments: &[Value]) -> Result<&[Value; N]
         ))
     };
     arguments.try_into().map_err(error)
+}
+
+fn add(arguments: &[Value]) -> Result<Value> {
+    let number = |value: &Value| value.as_int().ok_or_else(|| is_not("a whole number", value));
+    let [left, right] = exactly(arguments)?;
+    Ok(Value::Int(number(left)?.saturating_add(number(right)?)))
 }
 
 fn append(arguments: &[Value]) -> Result<Value> {
