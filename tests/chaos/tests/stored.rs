@@ -3,7 +3,7 @@
 //! `stored/RELEASE.tar.gz` has the data directory of a clusterset that the release's `tombolo up` created from
 //! `clusters/local`, and a backup of its brokers. Its certificates have expired, so the tests run with the clock of the
 //! recording. The first release has a grant for `shop/invoices`. The second has had a drill with HTTP faults, and has
-//! fetched the keys of an issuer for that service.
+//! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -18,6 +18,7 @@ use crate::{AKS, EKS, GKE};
 /// Commit and time of the recording, seconds since the Unix epoch.
 const RELEASE: (&str, u64) = ("38f2513", 1_797_982_745);
 const RELEASE_WITH_MESH: (&str, u64) = ("51573a5", 1_798_307_027);
+const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -68,8 +69,22 @@ fn the_keys_that_an_earlier_release_has_fetched_stay_valid() {
 }
 
 #[test]
+fn operators_settings_and_chains_of_an_earlier_release_stay() {
+    let mut clusterset = Clusterset::stored_by(RELEASE_WITH_EDGE.0, RELEASE_WITH_EDGE.1);
+    clusterset.up();
+    let operators = clusterset.json(&["operator", "list"]);
+    assert_eq!(operators["items"][1]["name"], "wall.read-only");
+    let clusters = clusterset.json(&["get", "clusters"]);
+    let gke = &clusters["items"][2];
+    assert_eq!((&gke["id"], &gke["weight"]), (&json!(GKE), &json!(250)));
+    let chains = &clusterset.json(&["ca", "status"])["chains"];
+    assert_eq!(chains[0]["authority"], "CN=example-root");
+    assert_eq!(clusterset.json(&["status"])["findings"], json!([]));
+}
+
+#[test]
 fn a_backup_of_an_earlier_release_can_be_restored() {
-    for (release, time) in [RELEASE, RELEASE_WITH_MESH] {
+    for (release, time) in [RELEASE, RELEASE_WITH_MESH, RELEASE_WITH_EDGE] {
         restore(&Clusterset::stored_by(release, time));
     }
 }
