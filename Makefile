@@ -24,6 +24,8 @@ RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
 # Runs a command only on processors that nothing else needs.
 IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
+NETWORK_TEST := $(TARGET)/debug/tombolo-chaos network
+NETWORK_SEEDS ?= 0 1 2
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 ORACLE_ENV := $(CACHE)/istio-oracle
 ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
@@ -35,6 +37,8 @@ EARLIER := $(CACHE)/earlier-38f2513/tombolo
 EARLIER_SIDECARS := $(CACHE)/earlier-564efce/tombolo
 # The first release with the mesh.
 EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
+# The last release whose flows have no credit.
+EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
 
 # Runs the targets $(1) one after the other, and prints how long each took. After a failure it does $(2): `exit 1` or `failed=1`.
 define timed
@@ -62,7 +66,7 @@ local+control-planes api-servers+programs:
 
 .PHONY: local
 local: ## The tests that need no Kubernetes
-	$(call timed,unit sim e2e istio-replay chaos,exit 1)
+	$(call timed,unit sim e2e istio-replay chaos network,exit 1)
 
 .PHONY: tools
 tools: ## Install what the tests need, from Debian
@@ -158,6 +162,10 @@ chaos: build ## Stories of failure in network namespaces, under traffic: those o
 	@# With the whole traffic, the debug binary needs both processors of a small machine, and its calls wait for them.
 	$(CHAOS) --share every --traffic-percent 30
 
+.PHONY: network
+network: build ## Tombolo beside plain TCP on imperfect links, for NETWORK_SEEDS; see docs/chaos.md; needs root
+	$(NETWORK_TEST) $(NETWORK_SEEDS)
+
 .PHONY: release
 release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
@@ -172,7 +180,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier dist-test bench-smoke
 
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
@@ -189,6 +197,15 @@ transparency: build release ## 2,000 generated scripts of clients and a server, 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak
 	$(RELEASED) $(CHAOS) --share nightly
+
+.PHONY: network-seeds network-seeds-0 network-seeds-50
+network-seeds: network-seeds-0 network-seeds-50 ## 100 seeds of the same test as `network`
+network-seeds-0 network-seeds-50: network-seeds-%: build release
+	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 49)))
+
+.PHONY: crowd
+crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others
+	$(RELEASED) $(NETWORK_TEST) crowd
 
 .PHONY: soak
 soak: build release ## A day of churn in 18 minutes: memory, file descriptors and disk stay flat
@@ -324,11 +341,15 @@ istio-tools: $(ORACLE_PYTHON)
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
 .PHONY: earlier
-earlier: build release $(EARLIER) $(EARLIER_MESH) ## Clusters of this version and of the earlier release fail over to each other, and their sidecars call each other
-	for cluster in aks-westeurope gke-us-central1; do \
-	    TOMBOLO_EARLIER_BIN=$(EARLIER) TOMBOLO_EARLIER_CLUSTER=$$cluster \
-	        $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
+earlier: build release $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
+	for earlier in $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS); do \
+	    for cluster in aks-westeurope gke-us-central1; do \
+	        TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=$$cluster \
+	            $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
+	    done; \
 	done
+	TOMBOLO_EARLIER_BIN=$(EARLIER_TUNNELS) \
+	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored earlier::earlier_sidecars_and_new_ones
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 earlier::
 

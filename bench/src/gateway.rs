@@ -34,6 +34,7 @@ use crate::samples::{Samples, in_turns};
 use crate::tools::Tool;
 
 pub(crate) use self::edge::run as run_edge;
+pub(crate) use self::peers::HAPROXY;
 pub(crate) use self::policies::run as run_policies;
 pub(crate) use self::profile::{Load, profile};
 pub(crate) use self::relay::relay;

@@ -14,6 +14,7 @@ mod curve;
 mod dns;
 mod gateway;
 mod mesh;
+mod network;
 mod process;
 mod report;
 mod row;
@@ -58,6 +59,12 @@ const WORKS: &[Work] = &[
         about: "connections through a pair of gateways on one core, compared with Envoy and HAProxy",
         tools: gateway::TOOLS,
         run: gateway::run,
+    },
+    Work {
+        name: "network",
+        about: "calls and downloads between clusters with delay and loss, compared with HAProxy",
+        tools: network::TOOLS,
+        run: network::run,
     },
     Work {
         name: "sidecar",
@@ -132,6 +139,13 @@ enum Command {
     /// Run an echo server, the lower limit for any DNS server
     #[command(hide = true)]
     Echo { listen: SocketAddr },
+    /// Measure in the namespaces of the benchmark `network`
+    #[command(hide = true)]
+    NetworkLab {
+        folder: PathBuf,
+        rounds: usize,
+        millis: u64,
+    },
     /// Run a plain relay, the lower limit for any gateway
     #[command(hide = true)]
     Relay { listen: SocketAddr, target: SocketAddr },
@@ -150,6 +164,11 @@ fn main() -> Result<()> {
             gateway::profile(&Bed::prepare(&repository().join("target/profile"))?, load)
         }
         Command::Install { works } => tools::install(&needed(&chosen(&works)?)),
+        Command::NetworkLab {
+            folder,
+            rounds,
+            millis,
+        } => network::measure(&folder, rounds, std::time::Duration::from_millis(millis)),
         Command::Echo { listen } => dns::echo(listen),
         Command::Relay { listen, target } => gateway::relay(listen, target),
     }

@@ -14,7 +14,7 @@ use crate::bed::{Bed, SERVER_CORE};
 use crate::process::{Process, pinned};
 use crate::tools::Tool;
 
-pub(super) const HAPROXY: Tool = Tool {
+pub(crate) const HAPROXY: Tool = Tool {
     program: "haproxy",
     package: "haproxy",
     why: "comparison for the gateways",

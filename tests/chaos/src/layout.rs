@@ -143,7 +143,7 @@ pub fn put(path: &Path, text: &str) -> Result<()> {
 }
 
 /// `broker.toml` of the first broker.
-fn broker_toml(node: Node, profile: Profile) -> String {
+pub(crate) fn broker_toml(node: Node, profile: Profile) -> String {
     format!(
         "id = {}\nbootstrap = true\nclusterset = \"chaos\"\napi = \"{}\"\npeer = \"{}\"\nadmin = \"{}\"\ndata_dir = \"data\"\nprofile = \"{}\"\n",
         node.broker_id(),

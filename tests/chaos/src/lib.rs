@@ -8,6 +8,7 @@
 //! - Modules with I/O: [`sandbox`], [`wide_area`], [`fleet`], [`testbed`], [`load`], [`propagation`],
 //!   [`cluster_observer`], [`resources`].
 //! - [`stories`] has the steps of each story. [`harness`] runs them.
+//! - [`network`] compares Tombolo with plain TCP on generated links.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -23,6 +24,7 @@ pub mod harness;
 pub mod http;
 pub mod layout;
 pub mod load;
+pub mod network;
 pub mod others;
 pub mod outcome;
 pub mod propagation;

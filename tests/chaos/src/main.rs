@@ -1,5 +1,7 @@
 //! Runs the stories one after the other, and writes the report.
 
+mod network_command;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -45,6 +47,8 @@ enum Command {
         #[command(flatten)]
         scale: Scale,
     },
+    /// Compare the way between two clusters with plain TCP
+    Network(network_command::Args),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -93,6 +97,7 @@ fn main() -> Result<ExitCode> {
             out,
             scale,
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
+        Command::Network(args) => network_command::run(args),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }

@@ -16,7 +16,7 @@ mod namespaces;
 mod node;
 mod relay;
 
-pub use delay::{Delays, Latency};
+pub use delay::{Delays, Latency, Shape};
 pub use fault::{Fault, Faults};
 pub use namespaces::{WideArea, join_thread, thread_within};
 pub use node::{AKS, BROKERS, CLUSTERS, EKS, GKE, Node, OBSERVER};

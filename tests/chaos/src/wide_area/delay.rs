@@ -1,4 +1,4 @@
-//! Computes the delay of packets.
+//! Computes the delay of packets, and which of them a link loses.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,12 +27,26 @@ impl Latency {
     }
 }
 
+/// The imperfections of one direction of a link. The default has none.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Shape {
+    /// The part of the packets that is lost at random, 0 to 1.
+    pub loss: f64,
+    /// The rate, Mbit/s. None: any.
+    pub megabits: Option<u32>,
+    /// How long a packet may wait for that rate. Further ones are dropped.
+    pub queue: Duration,
+}
+
 /// The latency between any two nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Delays {
     between: BTreeMap<(u8, u8), Latency>,
     /// When the last packet of each direction arrives. Packets of one direction stay in order, despite the jitter.
     last: BTreeMap<(u8, u8), Instant>,
+    shapes: BTreeMap<(u8, u8), Shape>,
+    /// When the queue of each direction is empty.
+    free_at: BTreeMap<(u8, u8), Instant>,
 }
 
 impl Delays {
@@ -41,6 +55,35 @@ impl Delays {
         for direction in [(a.number, b.number), (b.number, a.number)] {
             self.between.insert(direction, latency);
         }
+    }
+
+    /// Sets the shape of one direction.
+    pub fn shape(&mut self, from: Node, to: Node, shape: Shape) {
+        self.shapes.insert((from.number, to.number), shape);
+    }
+
+    /// When a packet of `len` bytes leaves the queue of its direction. None if it is lost.
+    pub fn departure(
+        &mut self,
+        from: u8,
+        to: u8,
+        len: usize,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) -> Option<Instant> {
+        let Some(shape) = self.shapes.get(&(from, to)) else {
+            return Some(now);
+        };
+        let free_at = self.free_at.entry((from, to)).or_insert(now);
+        if rng.random_bool(shape.loss) || *free_at > now + shape.queue {
+            return None;
+        }
+
+        let nanos = shape
+            .megabits
+            .map_or(0, |megabits| len as u64 * 8_000 / u64::from(megabits));
+        *free_at = now.max(*free_at) + Duration::from_nanos(nanos);
+        Some(*free_at)
     }
 
     /// When a packet from node `from` to node `to`, seen at `now`, arrives.
@@ -81,6 +124,24 @@ mod tests {
             assert!(arrival >= before, "packet {sent} arrives too early");
             before = arrival;
         }
+    }
+
+    #[test]
+    fn a_full_queue_drops_packets() {
+        let mut delays = Delays::default();
+        let shape = Shape {
+            loss: 0.0,
+            megabits: Some(8),
+            queue: Duration::from_millis(2),
+        };
+        delays.shape(AKS, GKE, shape);
+        let now = Instant::now();
+        let mut rng = StdRng::seed_from_u64(1);
+
+        let waits = [(); 4].map(|()| {
+            Some((delays.departure(AKS.number, GKE.number, 1_000, now, &mut rng)? - now).as_millis())
+        });
+        assert_eq!(waits, [Some(1), Some(2), Some(3), None]);
     }
 
     #[test]

@@ -90,6 +90,11 @@ impl WideArea {
         });
     }
 
+    /// Changes the paths for new packets.
+    pub fn change_paths(&self, change: impl FnOnce(&mut Delays)) {
+        self.relay.delay(change);
+    }
+
     /// Packets that the relay dropped because of an overload, which makes a story unreliable.
     #[must_use]
     pub fn dropped(&self) -> u64 {

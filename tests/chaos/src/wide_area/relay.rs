@@ -138,7 +138,10 @@ impl Shared {
             packets,
             next,
         } = &mut *in_flight;
-        let due = delays.arrival(from, to, now, rng);
+        let Some(departure) = delays.departure(from, to, bytes.len(), now, rng) else {
+            return;
+        };
+        let due = delays.arrival(from, to, departure, rng);
         let is_first = packets.peek().is_none_or(|Reverse(first)| due < first.due);
         packets.push(Reverse(Packet {
             due,

@@ -1,0 +1,127 @@
+//! A gateway with many idle connections and stopped readers stays within its memory, resets nothing, and serves others.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, interval};
+
+use super::clients::{ENDLESS, is_open};
+use super::exchange::{call, connect, request};
+use super::lab::{CALLER, Gateways, Lab, Link, SERVER, Way, as_client};
+use crate::command;
+use crate::fleet::Role;
+use crate::wide_area::Shape;
+
+const IDLE: usize = 10_000;
+const STOPPED: usize = 1_000;
+
+/// Connections that are opened at once.
+const AT_ONCE: usize = 200;
+
+/// What the guide says that a gateway needs: its default buffer, 16 KiB for each flow, and 64 MiB for itself.
+const MEMORY_MAX_MIB: usize = 512 + (IDLE + STOPPED) * 16 / 1024 + 64;
+
+/// How long the other client calls. The windows of the stopped readers fill meanwhile.
+const CALLING: Duration = Duration::from_secs(20);
+
+/// The longest call of the other client in the second half of that time.
+const CALL_MAX: Duration = Duration::from_secs(1);
+
+/// Runs the test in `lab`, which is not started yet. Returns a line with the figures.
+///
+/// # Errors
+/// Names what did not hold.
+pub async fn run(lab: &Lab, transport: &'static str) -> Result<String> {
+    // With the usual limits, the readers would stop only after the link has carried several gigabytes into the kernel.
+    for node in [CALLER, SERVER] {
+        let limit = "echo 4096 65536 262144 | tee /proc/sys/net/ipv4/tcp_rmem /proc/sys/net/ipv4/tcp_wmem";
+        command::run("ip", &["netns", "exec", node.name, "sh", "-c", limit])?;
+    }
+
+    lab.set_link(
+        Link {
+            rtt_ms: 10,
+            shape: Shape::default(),
+        },
+        &[],
+    );
+    lab.start(Gateways {
+        transport,
+        has_replicas: false,
+        is_reversed: false,
+    })
+    .await?;
+    let address = lab.address(Way::Gateways).await?;
+
+    let longest = as_client(move || crowd(address)).await?;
+    ensure!(longest <= CALL_MAX, "a call beside the crowd took {longest:?}");
+    let resets = lab.resets().await?;
+    ensure!(resets.is_empty(), "{resets:?}");
+
+    let caller = peak_memory_mib(lab.pid((CALLER, Role::Gateway))?)?;
+    let server = peak_memory_mib(lab.pid((SERVER, Role::Gateway))?)?;
+    let figures = format!(
+        "{transport}: the gateways took {caller} and {server} MiB, and another call at most {longest:.0?}"
+    );
+    ensure!(
+        caller.max(server) <= MEMORY_MAX_MIB,
+        "{figures}; the limit is {MEMORY_MAX_MIB} MiB"
+    );
+    Ok(figures)
+}
+
+/// Returns the longest call of another client.
+async fn crowd(address: SocketAddr) -> Result<Duration> {
+    let mut idle = open(address, IDLE).await?;
+    let mut stopped = open(address, STOPPED).await?;
+    for stream in &mut stopped {
+        request(stream, 0, 0, ENDLESS).await?;
+    }
+
+    let began = Instant::now();
+    let mut longest = Duration::ZERO;
+    let mut ticks = interval(Duration::from_millis(100));
+    while began.elapsed() < CALLING {
+        ticks.tick().await;
+        let call_began = Instant::now();
+        call(&mut connect(address).await?, 0, 100, 20_000).await?;
+        if began.elapsed() > CALLING / 2 {
+            longest = longest.max(call_began.elapsed());
+        }
+    }
+
+    stopped.iter().try_for_each(is_open).context("a stopped reader")?;
+    let calls = stream::iter(&mut idle).map(|stream| call(stream, 0, 1, 1));
+    calls
+        .buffer_unordered(AT_ONCE)
+        .try_collect::<()>()
+        .await
+        .context("an idle connection")?;
+    Ok(longest)
+}
+
+/// Connections that have been used once.
+async fn open(address: SocketAddr, count: usize) -> Result<Vec<TcpStream>> {
+    let one = async |_| {
+        let mut stream = connect(address).await?;
+        call(&mut stream, 0, 1, 1).await.context("a new connection")?;
+        Ok(stream)
+    };
+    stream::iter(0..count)
+        .map(one)
+        .buffer_unordered(AT_ONCE)
+        .try_collect()
+        .await
+}
+
+fn peak_memory_mib(pid: nix::unistd::Pid) -> Result<usize> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .context("no VmHWM")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<usize>()? / 1024)
+}

@@ -1,0 +1,123 @@
+//! What clients and the server say. Both check every byte.
+//!
+//! A request has three numbers of 32 bits: a key and the lengths of upload and download. The upload follows, and the server
+//! answers with the download. The key chooses the bytes of both.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::LazyLock;
+
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+/// The bytes repeat after so many. It is a prime, so that a lost or repeated buffer shows.
+const PERIOD: usize = 65_521;
+
+/// The most bytes of one read or write.
+const PIECE: usize = 32 * 1024;
+
+static PATTERN: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut bytes = vec![0; PERIOD];
+    StdRng::seed_from_u64(1).fill_bytes(&mut bytes);
+    bytes.extend_from_within(..PIECE);
+    bytes
+});
+
+/// A place in the bytes of an upload or download.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Content(usize);
+
+impl Content {
+    fn next(&mut self, len: usize) -> &'static [u8] {
+        let start = self.0 % PERIOD;
+        self.0 = start + len;
+        &PATTERN[start..start + len]
+    }
+
+    async fn write(&mut self, stream: &mut TcpStream, mut left: usize) -> io::Result<()> {
+        while left > 0 {
+            let len = left.min(PIECE);
+            stream.write_all(self.next(len)).await?;
+            left -= len;
+        }
+        Ok(())
+    }
+
+    /// Reads and checks so many bytes.
+    pub(super) async fn read(&mut self, stream: &mut TcpStream, mut left: usize) -> io::Result<()> {
+        let mut buffer = vec![0; left.min(PIECE)];
+        while left > 0 {
+            let len = stream.read(&mut buffer[..left.min(PIECE)]).await?;
+            if len == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if buffer[..len] != *self.next(len) {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "wrong bytes have arrived",
+                ));
+            }
+            left -= len;
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Sends a request, and returns what its download must be.
+pub(super) async fn request(
+    stream: &mut TcpStream,
+    key: u16,
+    upload: u32,
+    download: u32,
+) -> io::Result<Content> {
+    let head = [key.into(), upload, download].map(u32::to_be_bytes);
+    stream.write_all(head.as_flattened()).await?;
+
+    let mut content = Content(key.into());
+    content.write(stream, upload as usize).await?;
+    Ok(content)
+}
+
+/// A request and its whole answer.
+pub(super) async fn call(stream: &mut TcpStream, key: u16, upload: u32, download: u32) -> io::Result<()> {
+    let mut content = request(stream, key, upload, download).await?;
+    content.read(stream, download as usize).await
+}
+
+/// Answers requests over TCP, and returns datagrams as they came.
+pub(super) async fn serve(listener: TcpListener, socket: UdpSocket) -> io::Result<()> {
+    let mut datagram = [0; 2048];
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => {
+                // A failure closes the connection, which its client reports.
+                tokio::spawn(answer(accepted?.0));
+            }
+            received = socket.recv_from(&mut datagram) => {
+                let (len, client) = received?;
+                socket.send_to(&datagram[..len], client).await?;
+            }
+        }
+    }
+}
+
+async fn answer(mut stream: TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    loop {
+        let mut head = [[0; 4]; 3];
+        stream.read_exact(head.as_flattened_mut()).await?;
+        let [key, upload, download] = head.map(|number| u32::from_be_bytes(number) as usize);
+
+        let mut content = Content(key);
+        content.read(&mut stream, upload).await?;
+        content.write(&mut stream, download).await?;
+    }
+}
