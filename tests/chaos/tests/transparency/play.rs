@@ -41,7 +41,7 @@ pub(super) type Journal = BTreeMap<usize, Notes>;
 pub(super) struct Notes {
     client: Vec<String>,
     server: Vec<String>,
-    /// The headers `X-Forwarded-*` of the request.
+    /// The headers `X-Forwarded-*` and `X-Request-Id` of the request.
     forwarding: Fields,
     has_ended: bool,
 }
@@ -51,7 +51,7 @@ impl Notes {
         !self.has_ended
     }
 
-    /// The notes without what the edge changes of a request: it normalises the path, and writes the scheme and the headers `X-Forwarded-*`.
+    /// The notes without what the edge changes of a request: it normalises the path, and writes the scheme and the headers in `forwarding`.
     pub(super) fn without_changes_of_edge(&self) -> Self {
         let mut notes = self.clone();
         if let Some(head) = notes.server.first_mut() {

@@ -121,9 +121,14 @@ async fn serve(stage: &Stage, mut channel: Channel<'_>, mut request: Head, user:
     };
     let note = |text: String| stage.note(call, |notes| notes.server.push(text));
     let is_forwarding = |name: &str| {
-        ["for", "proto", "host"]
-            .iter()
-            .any(|own| name.eq_ignore_ascii_case(&format!("x-forwarded-{own}")))
+        [
+            "x-forwarded-for",
+            "x-forwarded-proto",
+            "x-forwarded-host",
+            "x-request-id",
+        ]
+        .iter()
+        .any(|own| name.eq_ignore_ascii_case(own))
     };
     let forwarding = request.fields.extract_if(.., |(name, _)| is_forwarding(name));
     stage.note(call, |notes| notes.forwarding = forwarding.collect());
