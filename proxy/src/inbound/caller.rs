@@ -17,6 +17,7 @@ use tombolo_observability::call::{Direction, Labels};
 use tombolo_traffic::access::Peer;
 use tombolo_trust::{CertificateDer, TrustError, denied_in_chain};
 use tombolo_tunnel::limits::TRUST_CHECK_EVERY;
+use tombolo_tunnel::liveness::SILENCE_MAX;
 use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
 use super::policy::InboundPolicy;
@@ -72,7 +73,7 @@ impl Caller {
                     .map(Self::of_session),
             }
         };
-        Self::in_time(handshake).await
+        Self::within(HANDSHAKE_TIMEOUT, handshake).await
     }
 
     /// Accepts the TLS connection of a caller that a gateway passes on within `stream`.
@@ -80,13 +81,16 @@ impl Caller {
         process: &Process,
         stream: Stream,
     ) -> Result<(Stream, Self), FlowError> {
-        Self::in_time(mtls::nested::accept(&process.identity, stream).map_ok(Self::of_session)).await
+        // It crosses the link between the clusters, so it may take as long as a flow may be silent.
+        let handshake = mtls::nested::accept(&process.identity, stream);
+        Self::within(SILENCE_MAX, handshake.map_ok(Self::of_session)).await
     }
 
-    async fn in_time(
+    async fn within(
+        limit: Duration,
         handshake: impl Future<Output = io::Result<(Stream, Self)>>,
     ) -> Result<(Stream, Self), FlowError> {
-        let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let handshake = timeout(limit, handshake).await;
         handshake.map_err(io::Error::from).flatten().map_err(|error| {
             let kind = match error.kind() {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => ErrorKind::PortCheck,
