@@ -70,7 +70,7 @@ pub struct EndpointConfig {
     pub ping_every: Duration,
     /// Default: [`RESET_AFTER`].
     pub reset_after: Duration,
-    /// The best flow control to offer. Default: credit. Tests choose the other one to stand in for an earlier release.
+    /// The best flow control to offer. Default: credit. Tests use fixed windows to simulate an earlier release.
     pub flow_control: FlowControl,
     /// Default: [`Limits::default`].
     pub limits: Limits,

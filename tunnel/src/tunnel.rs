@@ -496,7 +496,7 @@ fn udp_share(context: &TunnelContext) -> usize {
     own_flows_max(context) / 2
 }
 
-/// At least 1, because 0 stands for no value.
+/// The time in microseconds. The result is at least 1, because 0 means that nothing was measured.
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }

@@ -21,7 +21,7 @@ const REQUEST_ID: &str = "x-request-id";
 
 /// What a request says about its way to the edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Forwarded {
+pub(super) struct ForwardingInfo {
     /// The address behind all trusted proxies.
     pub(super) client: IpAddr,
     /// The port that the client has called. None unless a trusted proxy has named the scheme, to which it belongs.
@@ -29,7 +29,12 @@ pub(super) struct Forwarded {
 }
 
 /// Rewrites the head of a request from `peer`.
-pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxies: &[IpNet]) -> Forwarded {
+pub(super) fn prepare(
+    head: &mut RequestHead,
+    peer: IpAddr,
+    has_tls: bool,
+    proxies: &[IpNet],
+) -> ForwardingInfo {
     let is_proxy = is_trusted(peer, proxies);
     let client = client_address(peer, &head.headers.merged(FOR).unwrap_or_default(), proxies);
     let believed = |name| {
@@ -70,7 +75,7 @@ pub(super) fn prepare(head: &mut RequestHead, peer: IpAddr, has_tls: bool, proxi
     // The next hop is plain, or has the TLS of the mesh.
     head.is_https = false;
 
-    Forwarded { client, port: called }
+    ForwardingInfo { client, port: called }
 }
 
 /// Gives a request without an id a random UUID (RFC 9562 §5.4), by which the logs of its backends can be joined.

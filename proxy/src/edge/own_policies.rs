@@ -15,11 +15,11 @@ use crate::policies::PolicySet;
 #[derive(Debug)]
 pub(super) struct OwnPolicies {
     objects: Vec<Object>,
-    last: ArcSwap<Compiled>,
+    last: ArcSwap<PolicyCache>,
 }
 
 #[derive(Debug)]
-struct Compiled {
+struct PolicyCache {
     /// The policies of the snapshot that `key_sets` is from.
     of_snapshot: Option<Arc<PolicySet>>,
     key_sets: KeySets,
@@ -35,7 +35,7 @@ impl OwnPolicies {
             .as_deref()
             .map(PolicySet::fetched_keys)
             .unwrap_or_default();
-        let compiled = Compiled {
+        let compiled = PolicyCache {
             policies: Arc::new(PolicySet::of_objects(&objects, &key_sets)),
             key_sets,
             of_snapshot,
@@ -64,7 +64,7 @@ impl OwnPolicies {
             false => Arc::new(PolicySet::of_objects(&self.objects, &key_sets)),
         };
 
-        self.last.store(Arc::new(Compiled {
+        self.last.store(Arc::new(PolicyCache {
             of_snapshot: Some(of_snapshot),
             key_sets,
             policies: Arc::clone(&policies),

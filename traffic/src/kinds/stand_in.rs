@@ -16,7 +16,7 @@ use crate::finding::{Finding, Severity};
 use crate::hosts::{Host, external_name};
 use crate::object::{Kind, Object};
 
-/// Stand for the ports of a ServiceEntry that cannot be read.
+/// These ports are assumed if the ports of a ServiceEntry cannot be read.
 const USUAL_PORTS: [u16; 2] = [80, 443];
 
 /// The host of a ServiceEntry of which only `addresses` can be read.

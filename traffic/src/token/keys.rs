@@ -1,7 +1,7 @@
 //! Keys that verify the signatures of tokens (RFC 7515, RFC 7517).
 //!
-//! The key decides about the algorithm, so that nobody can choose a weaker check. Only an RSA key without `alg` has several, which are
-//! equally strong.
+//! The key sets the algorithm, so a token cannot choose a weaker one. An RSA key without `alg` allows several algorithms of equal
+//! strength.
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use data_encoding::BASE64URL_NOPAD;

@@ -406,7 +406,7 @@ fn another_line_of_a_header_hides_no_token() {
     }
 }
 
-/// `FIRST` and `SECOND` stand for valid tokens of two issuers, and `FORGED` for one with a wrong signature.
+/// `FIRST` and `SECOND` are placeholders for valid tokens of two issuers. `FORGED` is a token with a wrong signature.
 fn refusal_of(tokens: &Tokens, query: &str, headers: &[(&'static str, &str)]) -> Option<Invalid> {
     let wrong_key = EncodingKey::from_secret(&[8; 32]).unwrap();
     let forged = encode(

@@ -28,7 +28,7 @@ pub(crate) struct Heartbeats(Mutex<HeartbeatTable>);
 
 #[derive(Debug, Default)]
 struct HeartbeatTable {
-    /// By identity and replica. None stands for all gateways of a cluster, which share their identity.
+    /// The key is identity and replica. The entry without a replica counts all gateways of a cluster, which share one identity.
     counters: HashMap<(SpiffeId, Option<u64>), Weak<AtomicU64>>,
     size_after_cleaning: usize,
 }

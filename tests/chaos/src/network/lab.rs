@@ -103,7 +103,7 @@ impl Lab {
             network.add_address(SERVER, host)?;
         }
         for node in [CALLER, SERVER] {
-            // Most nodes use Cubic, whatever this machine does.
+            // TCP in the lab uses Cubic, as most Kubernetes nodes do. This machine may have another default.
             let route = format!("route change default via {OBSERVER} dev eth0 congctl cubic\n");
             command::ip(Some(node), &route)?;
         }
@@ -360,7 +360,8 @@ async fn serve(ready: mpsc::Sender<()>) -> Result<()> {
     let listener = TcpSocket::new_v4()?;
     listener.bind(address)?;
 
-    let (listener, socket) = (listener.listen(BACKLOG)?, UdpSocket::bind(address).await?);
+    let listener = listener.listen(BACKLOG)?;
+    let socket = UdpSocket::bind(address).await?;
     ready.send(())?;
 
     let served = exchange::serve(listener, socket).await;
