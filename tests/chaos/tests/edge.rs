@@ -3,6 +3,7 @@
 mod browser;
 mod changes;
 mod clients;
+mod logins;
 mod mistakes;
 mod responses;
 mod site;
