@@ -5,12 +5,12 @@ import (
 	"slices"
 	"strings"
 
+	accesslog "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
 	base "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listener "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	route "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	hcm "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcp "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
-	tls "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 
 	"istio.io/istio/pilot/pkg/model"
 	"istio.io/istio/pilot/pkg/networking/core"
@@ -27,6 +27,10 @@ var explanations = []*base.HeaderValueOption{
 	{Header: &base.HeaderValue{Key: "x-istio-details", Value: "%RESPONSE_CODE_DETAILS%"}},
 }
 
+var everyRequest = &accesslog.AccessLogFilter{
+	FilterSpecifier: &accesslog.AccessLogFilter_NotHealthCheckFilter{NotHealthCheckFilter: &accesslog.NotHealthCheckFilter{}},
+}
+
 // listeners has, at each address, the listener to which Istio would redirect its connections.
 func (s *sidecar) listeners(istio *core.ConfigGenTest, proxy *model.Proxy) (all []*listener.Listener) {
 	generated := istio.Listeners(proxy)
@@ -35,7 +39,11 @@ func (s *sidecar) listeners(istio *core.ConfigGenTest, proxy *model.Proxy) (all 
 		tables[table.Name] = table
 	}
 	for _, address := range s.Listen {
-		original := protomarshal.Clone(s.responsible(generated, address))
+		responsible := s.responsible(generated, address)
+		if responsible == nil {
+			continue
+		}
+		original := protomarshal.Clone(responsible)
 		chains := slices.DeleteFunc(original.FilterChains, func(chain *listener.FilterChain) bool {
 			return s.Application != "" && chain.FilterChainMatch.GetDestinationPort().GetValue() != uint32(address.Port())
 		})
@@ -60,6 +68,7 @@ func (s *sidecar) listeners(istio *core.ConfigGenTest, proxy *model.Proxy) (all 
 }
 
 // responsible finds the listener for an address: its own, that of its port, or that of all other connections.
+// A gateway has none at a port without a server.
 func (s *sidecar) responsible(generated []*listener.Listener, address netip.AddrPort) *listener.Listener {
 	names := []string{model.VirtualInboundListenerName}
 	if s.Application == "" {
@@ -71,13 +80,16 @@ func (s *sidecar) responsible(generated []*listener.Listener, address netip.Addr
 			return generated[at]
 		}
 	}
-	panic("Istio has no listener for " + address.String())
+	return nil
 }
 
 // makeStatic gives a chain its routes and certificates, and removes the filters that only Istio's build of Envoy has.
 func (s *sidecar) makeStatic(chain *listener.FilterChain, tables map[string]*route.RouteConfiguration) {
-	if chain.TransportSocket != nil {
+	if chain.TransportSocket != nil && !s.IsGateway {
 		s.useFiles(chain.TransportSocket)
+	} else if chain.TransportSocket != nil && !s.useSecrets(chain.TransportSocket) {
+		// Envoy closes the connections of this chain, as it does while it waits for a secret.
+		chain.TransportSocket, chain.Filters = nil, nil
 	}
 	chain.Filters = slices.DeleteFunc(chain.Filters, func(filter *listener.Filter) bool { return isPrivate(filter.Name) })
 	for _, filter := range chain.Filters {
@@ -91,6 +103,7 @@ func (s *sidecar) makeStatic(chain *listener.FilterChain, tables map[string]*rou
 			table = tables[rds.RouteConfigName]
 		}
 		table.ResponseHeadersToAdd = explanations
+		manager.LocalReplyConfig = &hcm.LocalReplyConfig{Mappers: []*hcm.ResponseMapper{{Filter: everyRequest, HeadersToAdd: explanations}}}
 		manager.RouteSpecifier = &hcm.HttpConnectionManager_RouteConfig{RouteConfig: table}
 		manager.HttpFilters = slices.DeleteFunc(manager.HttpFilters, func(filter *hcm.HttpFilter) bool { return isPrivate(filter.Name) })
 		filter.ConfigType = &listener.Filter_TypedConfig{TypedConfig: protoconv.MessageToAny(manager)}
@@ -112,21 +125,4 @@ func (s *sidecar) actAsKubeProxy(chain *listener.FilterChain, address netip.Addr
 
 func isPrivate(filter string) bool {
 	return strings.HasPrefix(filter, "istio")
-}
-
-// useFiles replaces the certificates that Istio's agent would send.
-func (s *sidecar) useFiles(socket *base.TransportSocket) {
-	file := func(name string) *base.DataSource {
-		return &base.DataSource{Specifier: &base.DataSource_Filename{Filename: name}}
-	}
-	context := &tls.DownstreamTlsContext{}
-	check(socket.GetTypedConfig().UnmarshalTo(context))
-	context.CommonTlsContext = &tls.CommonTlsContext{
-		AlpnProtocols:   context.CommonTlsContext.AlpnProtocols,
-		TlsCertificates: []*tls.TlsCertificate{{CertificateChain: file(s.Certificate), PrivateKey: file(s.Key)}},
-		ValidationContextType: &tls.CommonTlsContext_ValidationContext{
-			ValidationContext: &tls.CertificateValidationContext{TrustedCa: file(s.Trusted)},
-		},
-	}
-	socket.ConfigType = &base.TransportSocket_TypedConfig{TypedConfig: protoconv.MessageToAny(context)}
 }

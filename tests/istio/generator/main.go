@@ -16,6 +16,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"istio.io/istio/pilot/pkg/config/kube/crd"
+	"istio.io/istio/pilot/pkg/features"
 	"istio.io/istio/pilot/pkg/model"
 	"istio.io/istio/pilot/pkg/networking/core"
 	"istio.io/istio/pilot/pkg/serviceregistry/kube"
@@ -49,8 +50,12 @@ type sidecar struct {
 	IsGateway bool
 	// The sidecar's certificate, its key, and the certificates of its callers.
 	Certificate, Key, Trusted string
-	// Whether the mesh retries requests of rules without `retries`, as it does by default.
-	Retries bool
+	// Those in the namespace of a gateway.
+	Secrets []corev1.Secret
+	// The settings that differ from Istio's default MeshConfig.
+	Mesh json.RawMessage
+	// Whether a workload may have several providers of CUSTOM policies. By default it may not.
+	SeveralProviders bool
 }
 
 type answer struct {
@@ -102,10 +107,10 @@ func (q question) answer(t test.Failer) answer {
 }
 
 func (s *sidecar) envoy(t test.Failer, objects []config.Config) json.RawMessage {
-	options := core.TestOptions{Configs: objects, MeshConfig: mesh.DefaultMeshConfig()}
-	if !s.Retries {
-		check(protomarshal.ApplyJSON(`{"defaultHttpRetryPolicy": {"attempts": 0}}`, options.MeshConfig))
-	}
+	features.EnableMultipleCustomAuthzProviders = s.SeveralProviders
+	settings, err := mesh.ApplyMeshConfigDefaults(string(s.Mesh))
+	check(err)
+	options := core.TestOptions{Configs: objects, MeshConfig: settings}
 	for _, object := range s.Services {
 		service := kube.ConvertService(object, nil, domain, "", domain)
 		options.Services = append(options.Services, service)
@@ -127,6 +132,7 @@ func (s *sidecar) envoy(t test.Failer, objects []config.Config) json.RawMessage 
 		StaticResources: &bootstrap.Bootstrap_StaticResources{
 			Listeners: s.listeners(istio, proxy),
 			Clusters:  s.clusters(istio, proxy),
+			Secrets:   s.secrets(),
 		},
 	})
 	check(err)

@@ -9,7 +9,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from . import backends, stored, world
+from . import authorizers, backends, stored, world
 from .compare import Comparison
 from .generate import generate
 from .istio import Istio
@@ -70,6 +70,7 @@ def main() -> int:
     # The exception stops Envoy and Tombolo too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     backends.start()
+    authorizers.start()
     with ExitStack() as stack:
         return 0 if run(options, stack) else 1
 

@@ -19,10 +19,15 @@ import h2.config
 import h2.connection
 import h2.events
 
-from . import world
+from . import tokens, world
 from .case import Outcome
 
 SLOW_SECONDS = 1.0
+
+# The headers of a request that are compared.
+OF_TOKENS = ["authorization", "cookie", "x-token", "x-claim", "x-payload", "x-user"]
+OF_EDGE = ["x-forwarded-for", "x-forwarded-proto"]
+REQUEST_HEADERS = ["host", "x-a", "x-b", *OF_TOKENS, *OF_EDGE]
 
 
 @dataclass
@@ -38,6 +43,8 @@ class Visit:
 @dataclass
 class Notes:
     visits: list[Visit] = field(default_factory=list)
+    # What authorizers have seen of the request.
+    checks: list[Outcome] = field(default_factory=list)
     released: threading.Event = field(default_factory=threading.Event)
 
 
@@ -46,7 +53,7 @@ NOTES: defaultdict[str, Notes] = defaultdict(Notes)
 
 def chosen(headers: Iterable[tuple[str, str]], names: Iterable[str], label: str) -> Outcome:
     """The headers with one of `names`. How several values are joined does not matter."""
-    lines = [(name.lower(), value) for name, value in headers]
+    lines = [(name.lower(), tokens.abbreviated(value)) for name, value in headers]
     values = {name: [value for own, value in lines if own == name] for name in names}
     return {f"{label} {name}": ",".join(found).replace(", ", ",") for name, found in values.items() if found}
 
@@ -65,9 +72,9 @@ def serve(connection: socket.socket, protocol: str, path: str, headers: list[tup
     """Notes a request and waits as it asks. Returns how it must fail, or nothing."""
     named = {name.lower(): value for name, value in headers}
     backend, version = identity(connection)
-    seen: Outcome = {"backend": backend, "version": version, "path": path}
+    seen: Outcome = {"backend": backend, "version": version, "path": tokens.abbreviated(path)}
     notes = NOTES[named["x-id"]]
-    seen |= chosen(headers, ["host", "x-a", "x-b"], "request")
+    seen |= chosen(headers, REQUEST_HEADERS, "request")
     notes.visits.append(Visit(seen, connection.getsockname()[0], connection, protocol))
     failure, _, only = named.get("x-fail", "").partition("@")
     if failure == "slow":
@@ -151,6 +158,7 @@ def start() -> None:
     addresses = {
         (world.VAULT_APPLICATION if service is world.VAULT else "0.0.0.0", world.target_port(service, port))
         for service in world.SERVICES
+        if service is not world.AUTHORIZER
         for port in service.ports
     }
     for address in addresses:

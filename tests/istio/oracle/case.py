@@ -1,6 +1,9 @@
 """What is compared: cases, their requests, and outcomes."""
 
+from collections.abc import Mapping
 from typing import Any, Literal, NotRequired, TypedDict
+
+from . import tokens
 
 Json = dict[str, Any]
 
@@ -18,12 +21,24 @@ class Object(TypedDict):
     spec: Json
 
 
+class Handshake(TypedDict, total=False):
+    """What a client of the edge sends in its TLS handshake."""
+
+    name: str
+    # One of `certificates.CLIENTS`.
+    certificate: str
+    # Its highest version. The default is 1.3.
+    version: Literal["1.2", "1.3"]
+
+
 class Request(TypedDict):
+    """In its path and its headers, `<ann>` stands for this token of tokens.py."""
+
     # The header Host. It names the service and its port.
     to: str
     path: NotRequired[str]
     method: NotRequired[str]
-    # `x-fail` tells the backend what to do: see backends.py.
+    # `x-fail` tells the backend what to do: see backends.py. `x-decision` and `x-login` tell authorizers.py.
     headers: NotRequired[dict[str, str | list[str]]]
     # On the serving side: the namespace of a caller with a sidecar. Without it, the caller has none.
     caller: NotRequired[str]
@@ -31,6 +46,10 @@ class Request(TypedDict):
     form: NotRequired[Literal["grpc", "burst", "series", "stream"]]
     # The name in the TLS handshake with which a stream begins.
     sni: NotRequired[str]
+    # With it, the request goes to the edge's port for TLS.
+    tls: NotRequired[Handshake]
+    # The address from which the client connects.
+    source: NotRequired[str]
 
 
 class Case(TypedDict):
@@ -39,6 +58,8 @@ class Case(TypedDict):
     # The oldest comes first.
     objects: list[Object]
     requests: list[Request]
+    # `numTrustedProxies` of Istio's gateway.
+    proxies: NotRequired[int]
 
 
 SERVER = "server"
@@ -61,6 +82,28 @@ def has_state(request: Request) -> bool:
     return request.get("form") in ("burst", "series")
 
 
+def with_headers(request: Request, changes: Mapping[str, str | None]) -> Request:
+    """None removes a header."""
+    headers = {**request.get("headers", {}), **changes}
+    return {**request, "headers": {name: value for name, value in headers.items() if value is not None}}
+
+
+def specs_of(objects: list[Object], kind: str) -> list[Json]:
+    return [one["spec"] for one in objects if one["kind"] == kind]
+
+
+def servers_at(objects: list[Object], port: int) -> list[Json]:
+    """The servers of all Gateways at a port, the oldest first."""
+    servers = [server for spec in specs_of(objects, "Gateway") for server in spec["servers"]]
+    return [server for server in servers if server["port"]["number"] == port]
+
+
+def with_keys(spec: Json) -> Json:
+    """In a case, `jwks` has only the name of a key."""
+    rules = [{**rule, "jwks": tokens.key_set(rule["jwks"])} for rule in spec.get("jwtRules", [])]
+    return {**spec, "jwtRules": rules} if rules else spec
+
+
 def documents(objects: list[Object]) -> list[Json]:
     """The objects as users write them."""
     return [
@@ -72,7 +115,7 @@ def documents(objects: list[Object]) -> list[Json]:
                 "namespace": namespace_of(one),
                 "creationTimestamp": f"2026-01-{at + 1:02}T00:00:00Z",
             },
-            "spec": one["spec"],
+            "spec": with_keys(one["spec"]),
         }
         for at, one in enumerate(objects)
     ]

@@ -8,18 +8,18 @@ import ssl
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import h2.config
 import h2.connection
 import h2.events
 
-from . import world
-from .backends import NOTES, chosen
+from . import certificates, tokens, world
+from .backends import NOTES, OF_EDGE, chosen
 from .case import Outcome, Request, address_of
 
 CORS = ["allow-origin", "allow-methods", "allow-headers", "allow-credentials", "expose-headers", "max-age"]
-RESPONSE_HEADERS = ["location", "x-a", "x-b", *(f"access-control-{name}" for name in CORS)]
+RESPONSE_HEADERS = ["location", "set-cookie", "x-a", "x-b", *(f"access-control-{name}" for name in CORS)]
 
 # The status that a gRPC client derives from a response without one. All others are UNKNOWN.
 GRPC_OF_HTTP = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
@@ -46,8 +46,7 @@ class Way:
     settle: Callable[[], None] = lambda: None
     # Whether the response with these headers is followed by a copy for a mirror.
     is_mirrored: Callable[[dict[str, str]], bool] = lambda _: False
-    # 0: that of the request.
-    port: int = 0
+    is_edge: bool = False
 
 
 @dataclass
@@ -56,10 +55,18 @@ class Response:
     status: int = 0
     headers: list[tuple[str, str]] = field(default_factory=list)
     body: str = ""
+    # What the handshake with the edge has shown.
+    handshake: Outcome = field(default_factory=dict)
 
 
 def connect(way: Way, request: Request) -> socket.socket:
-    connection = socket.create_connection((way.address, way.port or address_of(request)[1]), world.DEADLINE_SECONDS)
+    port = world.edge_port(request) if way.is_edge else address_of(request)[1]
+    source = (request["source"], 0) if "source" in request else None
+    connection = socket.create_connection((way.address, port), world.DEADLINE_SECONDS, source)
+
+    if (handshake := request.get("tls")) is not None:
+        context = certificates.client(handshake.get("certificate"), handshake.get("version", "1.3"))
+        return context.wrap_socket(connection, server_hostname=handshake.get("name"))
     return way.tls.wrap_socket(connection) if way.tls else connection
 
 
@@ -73,7 +80,7 @@ def send_http1(connection: socket.socket, request: Request, identifier: str) -> 
     headers = [("host", request["to"]), ("content-length", "0"), *lines(request, identifier)]
     head = [f"{method} {request.get('path', '/')} HTTP/1.1", *(f"{name}: {value}" for name, value in headers)]
     try:
-        connection.sendall("\r\n".join([*head, "", ""]).encode())
+        connection.sendall(tokens.expanded("\r\n".join([*head, "", ""])).encode())
         with contextlib.closing(http.client.HTTPResponse(connection, method=method)) as response:
             response.begin()
             return Response(response.status, response.getheaders(), response.read().decode())
@@ -105,7 +112,22 @@ def send_grpc(connection: socket.socket, request: Request, identifier: str) -> R
                 return response
 
 
+def send_https(way: Way, request: Request, identifier: str) -> Response:
+    """A refused handshake counts as a connection that has ended. In TLS 1.3, a client learns of it only when it reads."""
+    try:
+        with connect(way, request) as connection:
+            assert isinstance(connection, ssl.SSLSocket)
+            handshake = certificates.negotiated(connection)
+            response = send_http1(connection, request, identifier)
+    except (ssl.SSLError, ConnectionError):
+        return Response()
+
+    return replace(response, handshake=handshake) if response.status else response
+
+
 def send(way: Way, request: Request, identifier: str) -> Response:
+    if "tls" in request:
+        return send_https(way, request, identifier)
     with connect(way, request) as connection:
         return (send_grpc if request.get("form") == "grpc" else send_http1)(connection, request, identifier)
 
@@ -122,7 +144,9 @@ def single(way: Way, request: Request) -> Observed:
     visits = NOTES[identifier].visits
     response = send(way, request, identifier)
     headers = {name.lower(): value for name, value in response.headers}
-    outcome = chosen(response.headers, RESPONSE_HEADERS, "response")
+    outcome = chosen(response.headers, RESPONSE_HEADERS, "response") | response.handshake
+    if checks := NOTES[identifier].checks:
+        outcome |= {**checks[0], "authorizer checks": len(checks)}
     # An empty list allows as little as none.
     if outcome.get("response access-control-allow-headers") == "":
         del outcome["response access-control-allow-headers"]
@@ -142,6 +166,9 @@ def single(way: Way, request: Request) -> Observed:
     outcome |= {f"mirror {name}": value for copy in copies() for name, value in copy.items()}
     if tries:
         outcome |= {**tries[-1], "tries": len(tries)}
+    # Only Istio's sidecars write these headers too.
+    for name in [] if way.is_edge else OF_EDGE:
+        outcome = {own: value for own, value in outcome.items() if not own.endswith(name)}
     # It is chance which endpoint gets the last try.
     if "x-fail" in request.get("headers", {}):
         outcome.pop("version", None)

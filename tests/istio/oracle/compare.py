@@ -4,10 +4,11 @@ import json
 from collections import Counter
 from dataclasses import dataclass, field
 
-from . import differences
-from .case import Case, Object, Outcome, Request
+from . import differences, world
+from .case import EDGE, Case, Object, Outcome, Request, servers_at
 from .differences import Expectation
-from .istio import Istio, Question, Unusable
+from .envoy import Unusable
+from .istio import Istio, Question
 from .shrink import shrink
 from .tombolo import Tombolo
 
@@ -71,16 +72,18 @@ class Comparison:
             print(f"{title}: (Istio, Tombolo) {result.wrong_fields()}\n{json.dumps(example)}", flush=True)
 
     def results(self, case: Case) -> list[Result]:
-        question, requests = Question(case["side"], case["objects"]), case["requests"]
-        self.istio.load(question, requests)
+        question, requests = Question.of(case), case["requests"]
+        self.istio.begin(case)
         self.tombolo.load(case)
         answers = [self.istio.ask(question, request) for request in requests]
         results = []
         for request, answer in zip(requests, answers):
             found = self.tombolo.observe(case["side"], request, expects_copy(answer.outcomes))
             expected = Expectation(answer.outcomes, [])
-            if not expected.is_met_by(found):
-                expected = differences.expectation(self.istio, question, request, answer)
+            # Tombolo promises to refuse more forged tokens than Istio, so it is not enough that both let one pass.
+            has_passed = "<forged>" in json.dumps(request) and "backend" in found[0]
+            if not expected.is_met_by(found) or has_passed:
+                expected = differences.expectation(self.istio, answer)
             if expects_copy(expected.outcomes) and not expects_copy(answer.outcomes):
                 found = self.tombolo.observe(case["side"], request, is_mirrored=True)
             results.append(Result(request, expected, found))
@@ -119,6 +122,8 @@ class Comparison:
             objects = less["objects"]
             # Without its Gateway, an edge has no listener.
             if any(one["kind"] == "Gateway" and one not in objects for one in case["objects"]):
+                return False
+            if less["side"] == EDGE and not servers_at(objects, world.edge_port(less["requests"][0])):
                 return False
             if any(self.istio.refusals(objects)) or any(found.problems for found in self.tombolo.check(objects)):
                 return False

@@ -5,29 +5,51 @@ import json
 import re
 import ssl
 import subprocess
-import urllib.request
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from . import client, world
-from .case import EDGE, SERVER, Json, Object, Outcome, Request, address_of, documents, has_state
+from . import authorizers, certificates, client, world
+from .case import EDGE, SERVER, Case, Json, Object, Outcome, Request, address_of, documents, has_state
+from .envoy import Envoy, reroute_after_policies, route_every_request
 
-# The serving Envoy listens here, because Tombolo's sidecar has the address of the pod.
-INBOUND = "127.12.0.1"
-ADMIN = ("127.12.0.1", 15000)
 CALLER = "127.11.3.1"
 
 
 @dataclass(frozen=True)
 class Question:
+    """The defaults are those of Istio."""
+
     side: str
     objects: list[Object]
+    # How many proxies are in front of the gateway.
+    proxies: int = 0
     # Whether the mesh retries the requests of rules without `retries`.
     retries: bool = True
+    # Whether a workload may have several authorizers.
+    several_providers: bool = False
+    # Whether the gateway chooses the route again after its policies.
+    reroutes: bool = False
+    # Whether the gateway has a route for every request.
+    routes_all: bool = False
+    # Whether the Secrets have their revocation lists.
+    revokes: bool = True
+
+    @staticmethod
+    def of(case: Case) -> "Question":
+        return Question(case["side"], case["objects"], case.get("proxies", 0))
+
+    def mesh(self) -> Json:
+        """The fields of Istio's MeshConfig."""
+        topology = {"gatewayTopology": {"numTrustedProxies": self.proxies}}
+        settings = {"extensionProviders": authorizers.extension_providers(), "defaultConfig": topology}
+        return settings if self.retries else {**settings, "defaultHttpRetryPolicy": {"attempts": 0}}
 
 
-@dataclass
+@dataclass(frozen=True)
 class Answer:
+    question: Question
+    request: Request
     # One for each endpoint that Envoy has chosen.
     outcomes: list[Outcome]
     # Whether a VirtualService routes the port.
@@ -38,19 +60,34 @@ class Answer:
     # Envoy's word for the origin of the response.
     details: str = ""
 
+    @property
+    def refuses_token(self) -> bool:
+        return self.details.startswith("jwt_authn")
 
-class Unusable(Exception):
-    """Envoy refuses the configuration that Istio has generated."""
+    @property
+    def is_refusal(self) -> bool:
+        """Whether a policy has answered the request."""
+        return self.refuses_token or self.details.startswith(("rbac", "ext_authz"))
+
+    def edited(self, edit: Callable[[Outcome], Outcome]) -> "Answer":
+        return replace(self, outcomes=[edit(outcome) for outcome in self.outcomes])
+
+    def with_fields_of(self, other: "Answer", *prefixes: str) -> "Answer":
+        """Takes the fields whose names begin with one of `prefixes` from another answer."""
+        taken = {name: value for name, value in other.outcomes[0].items() if name.startswith(prefixes)}
+        return self.edited(lambda own: {name: own[name] for name in own if not name.startswith(prefixes)} | taken)
+
+
+Ask = Callable[[Question, Request], Answer]
 
 
 class Istio:
     def __init__(self, generator: Path, envoy: Path, folder: Path) -> None:
         self.program, self.folder = envoy, folder
         self.generator = subprocess.Popen([generator], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self.envoy: subprocess.Popen[bytes] | None = None
-        self.loaded: Question | None = None
-        self.listening: set[tuple[str, int]] = set()
-        self.accepts_mtls = False
+        # An Envoy for each question about the current case.
+        self.running: list[tuple[Question, Envoy]] = []
+        self.requests: list[Request] = []
         self.callers = {namespace: self.issue(namespace) for namespace in world.ACCOUNTS}
         (folder / "trusted.pem").write_text("".join((folder / f"{name}.pem").read_text() for name in self.callers))
 
@@ -58,7 +95,7 @@ class Istio:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.stop_envoy()
+        self.stop_envoys()
         self.generator.communicate(timeout=world.DEADLINE_SECONDS)
 
     def issue(self, namespace: str) -> ssl.SSLContext:
@@ -84,18 +121,34 @@ class Istio:
         refused = self.generate(objects)["refused"]
         return [" ".join(refused.get(str(at), "").split()) for at in range(len(objects))]
 
-    def stop_envoy(self) -> None:
-        if self.envoy:
-            self.envoy.kill()
-            self.envoy.wait()
-        self.envoy = self.loaded = None
+    def stop_envoys(self) -> None:
+        while self.running:
+            self.running.pop()[1].stop()
 
-    def load(self, question: Question, requests: list[Request]) -> None:
-        """Starts a new Envoy with listeners for `requests`."""
-        self.stop_envoy()
-        self.listening = {address(question, request) for request in requests}
+    def begin(self, case: Case) -> None:
+        """Further questions are about the requests of this case."""
+        self.stop_envoys()
+        self.requests = case["requests"]
+
+    def envoy_for(self, question: Question) -> Envoy:
+        for known, envoy in self.running:
+            if known == question:
+                return envoy
+
+        # Only one calling sidecar can have the addresses of the Services.
+        if question.side not in (SERVER, EDGE):
+            self.stop_envoys()
+
+        # Tombolo's sidecar has the address of the pod.
+        own = f"127.12.0.{len(self.running) + 1}"
+        envoy = Envoy(self.program, self.folder, own, self.configuration(question, own))
+        self.running.append((question, envoy))
+        return envoy
+
+    def configuration(self, question: Question, own: str) -> Json:
         serves, is_gateway = question.side == SERVER, question.side == EDGE
         namespace = world.VAULT.namespace if serves else question.side
+        addresses = {address(question, request, own) for request in self.requests}
         sidecar = {
             "services": world.services(),
             "slices": world.slices(0),
@@ -103,73 +156,55 @@ class Istio:
             "labels": world.EDGE_LABELS if is_gateway else {"app": world.ACCOUNTS[namespace], "version": world.VERSION},
             "isGateway": is_gateway,
             "pod": world.VAULT_SIDECAR if serves else CALLER,
-            "listen": [f"{host}:{port}" for host, port in self.listening],
+            "listen": [f"{host}:{port}" for host, port in addresses],
             "application": world.VAULT_APPLICATION if serves else "",
             "certificate": f"{namespace}.pem",
             "key": f"{namespace}.key",
             "trusted": "trusted.pem",
-            "retries": question.retries,
+            "secrets": certificates.secrets(question.revokes) if is_gateway else [],
+            "mesh": question.mesh(),
+            "severalProviders": question.several_providers,
         }
+
         generated = self.generate(with_names(question.objects), sidecar)
         if generated["refused"]:
             raise ValueError(f"Istio refuses a part of {question}: {generated['refused']}")
-        admin = {"address": {"socket_address": {"address": ADMIN[0], "port_value": ADMIN[1]}}}
-        configuration = json.dumps({**generated["envoy"], "admin": admin})
-        self.accepts_mtls = "transport_socket" in configuration
-        self.start_envoy(configuration)
-        self.loaded = question
 
-    def start_envoy(self, configuration: str) -> None:
-        (self.folder / "envoy.json").write_text(configuration)
-        command = [
-            str(self.program),
-            "-c",
-            "envoy.json",
-            "--concurrency",
-            "1",
-            "--disable-hot-restart",
-            "-l",
-            "critical",
-        ]
-        with (self.folder / "envoy.log").open("w") as log:
-            self.envoy = envoy = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log)
-        addresses = [*self.listening, ADMIN]
-        world.wait_until(
-            "Envoy listens", lambda: envoy.poll() is not None or all(client.is_listening(*one) for one in addresses)
-        )
-        if envoy.poll() is not None:
-            raise Unusable(" ".join((self.folder / "envoy.log").read_text().split())[-300:])
+        if question.reroutes:
+            reroute_after_policies(generated["envoy"])
+        if question.routes_all:
+            route_every_request(generated["envoy"])
+        return dict(generated["envoy"])
 
     def ask(self, question: Question, request: Request) -> Answer:
-        if question != self.loaded or address(question, request) not in self.listening:
-            self.load(question, [request])
-        caller = request.get("caller") if self.accepts_mtls else None
+        envoy = self.envoy_for(question)
+        caller = request.get("caller") if envoy.accepts_tls else None
         way = client.Way(
-            address(question, request)[0],
+            address(question, request, envoy.address)[0],
             self.callers[caller] if caller else None,
-            settle,
+            envoy.settle,
             lambda headers: "mirror" in matched(question, headers)[0],
-            address(question, request)[1],
+            question.side == EDGE,
         )
+
         observed = [client.observe(way, request) for _ in range(client.repetitions(request))]
         if has_state(request):
-            self.stop_envoy()
+            self.stop_envoys()
+
         headers = observed[0][1]
         is_routed = headers.get("x-istio-route") != "default"
         outcomes = [outcome for outcome, _ in observed]
-        return Answer(outcomes, is_routed, *matched(question, headers), headers.get("x-istio-details", ""))
+        # Only the answer to a preflight has no explanation.
+        details = headers.get("x-istio-details", "cors_response" if "access-control-allow-origin" in headers else "")
+        return Answer(question, request, outcomes, is_routed, *matched(question, headers), details)
 
 
-def address(question: Question, request: Request) -> tuple[str, int]:
+def address(question: Question, request: Request, own: str) -> tuple[str, int]:
+    """Where a request reaches the Envoy with the address `own`."""
     if question.side == EDGE:
-        return INBOUND, world.EDGE_PORT
+        return own, world.edge_port(request)
     name, port = address_of(request)
-    return INBOUND if question.side == SERVER else world.service_named(name).cluster_ip, port
-
-
-def settle() -> None:
-    """Envoy ejects endpoints in its main thread, which also serves the admin port."""
-    urllib.request.urlopen(f"http://{ADMIN[0]}:{ADMIN[1]}/ready", timeout=world.DEADLINE_SECONDS).close()
+    return own if question.side == SERVER else world.service_named(name).cluster_ip, port
 
 
 def with_names(objects: list[Object]) -> list[Object]:

@@ -73,11 +73,11 @@ def is_unclear(compare: Callable[[str, Request], Verdict], patterns: list[str], 
 
 
 def decided_against_caller(objects: list[Object], request: Request) -> list[Object]:
-    """The objects in which each unclear condition always holds if its policy denies, and otherwise never."""
+    """The objects in which each unclear condition always holds if its policy denies or asks, and otherwise never."""
     changed = copy.deepcopy(objects)
     for policy in (one["spec"] for one in changed if one["kind"] == "AuthorizationPolicy"):
         for rule in policy.get("rules", []):
-            decide(rule, request, holds=policy.get("action") == "DENY")
+            decide(rule, request, holds=policy.get("action") in ("DENY", "CUSTOM"))
     return changed
 
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 # Without these fields, a value would be no object or request at all.
-KEPT = ("kind", "spec", "hosts", "host", "key", "form")
+KEPT = ("kind", "spec", "hosts", "host", "key", "form", "jwks")
 
 
 def smaller(value: Any) -> Iterator[Any]:

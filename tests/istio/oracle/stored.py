@@ -32,11 +32,11 @@ def distinct(outcomes: list[Outcome]) -> list[Outcome]:
 
 
 def ask(istio: Istio, case: Case) -> list[Answer]:
-    question, answers = Question(case["side"], case["objects"]), []
-    istio.load(question, case["requests"])
+    question, answers = Question.of(case), []
+    istio.begin(case)
     for request in case["requests"]:
         answer = istio.ask(question, request)
-        expected = differences.expectation(istio, question, request, answer)
+        expected = differences.expectation(istio, answer)
         stored: Answer = {"istio": distinct(answer.outcomes)}
         if expected.differences:
             stored |= {"differences": expected.differences, "tombolo": distinct(expected.outcomes)}

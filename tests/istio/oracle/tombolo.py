@@ -8,20 +8,21 @@ import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import client, world
+from . import authorizers, certificates, client, world
 from .backends import NOTES
 from .case import EDGE, SERVER, Case, Json, Object, Outcome, Request, address_of, documents, has_state
 
 ADMINS = {"staff": "127.11.0.3:7442", "library": "127.11.0.4:7442"}
 # The first address of its range.
 EDGE_ADDRESS = "127.11.48.1"
+EDGE_ADMIN = "127.11.0.9:7462"
 
 CONFIGURATION = f"""
 cluster = "east"
 agent = {{ manifests = "manifests", vip_range = "127.11.64.0/20", admin = "127.11.0.1:7412" }}
 gateway = {{ listen = "127.11.0.2:7443", admin = "127.11.0.2:7422" }}
 dns = {{ listen = "127.11.0.10:5353", admin = "127.11.0.10:7432" }}
-edge = {{ range = "127.11.48.0/24", admin = "127.11.0.9:7462" }}
+edge = {{ range = "127.11.48.0/24", admin = "{EDGE_ADMIN}", trusted_proxies = {[f"{one}/32" for one in world.PROXIES]} }}
 
 [[sidecar]]
 namespace = "staff"
@@ -102,8 +103,9 @@ class Tombolo:
         # In the caller's namespace, it comes before all routes of the case.
         spec = {"hosts": [world.MARKER.host], "http": [rule]}
         markers: list[Object] = [{"kind": "VirtualService", "namespace": own, "spec": spec} for own in ADMINS]
-        markers += self.markers_of_edge(mark) if case["side"] == EDGE else []
-        policies = documents([*case["objects"], *markers])
+        markers += self.markers_of_edge() if case["side"] == EDGE else []
+        policies = documents([*case["objects"], *markers]) + authorizers.access_policies(case["objects"])
+        policies += certificates.secrets() if case["side"] == EDGE else []
         self.write(
             self.manifests / "all.yaml", [*world.services(), *exports(), *world.slices(self.generation), *policies]
         )
@@ -112,11 +114,11 @@ class Tombolo:
         if case["side"] == EDGE:
             world.wait_until("the edge has the case", self.has_edge_loaded)
 
-    def markers_of_edge(self, mark: Json) -> list[Object]:
+    def markers_of_edge(self) -> list[Object]:
         """The edge reads routes from the manifests, and gets subsets from the agent. This route needs both."""
         subset = f"load-{self.loads}"
-        server = {"port": {"number": 9090, "name": "marker", "protocol": "HTTP"}, "hosts": ["*"]}
-        rule = {"route": [{"destination": {"host": world.MARKER.host, "subset": subset}}], **mark}
+        server = {"port": {"number": 9090, "name": subset, "protocol": "HTTP"}, "hosts": ["*"]}
+        rule = {"route": [{"destination": {"host": world.MARKER.host, "subset": subset}}]}
         specs: dict[str, Json] = {
             "Gateway": {"selector": world.EDGE_LABELS, "servers": [server]},
             "VirtualService": {"hosts": ["*"], "gateways": ["marker"], "http": [rule]},
@@ -125,10 +127,13 @@ class Tombolo:
         return [{"kind": kind, "namespace": "oracle", "name": "marker", "spec": spec} for kind, spec in specs.items()]
 
     def has_edge_loaded(self) -> bool:
-        if not all(client.is_listening(EDGE_ADDRESS, port) for port in (9090, world.EDGE_PORT)):
-            return False
+        """The edge lists a listener when it has opened all ports. The policies of a case may refuse the marker."""
+        with urllib.request.urlopen(f"http://{EDGE_ADMIN}/gateways", timeout=world.DEADLINE_SECONDS) as gateways:
+            if f'"load-{self.loads}"' not in gateways.read().decode():
+                return False
+
         response = client.send(client.Way(EDGE_ADDRESS), {"to": "marker:9090"}, next(client.IDS))
-        return response.status == 200 and ("x-load", str(self.loads)) in response.headers
+        return response.status in (200, 401, 403)
 
     def has_loaded(self, namespace: str) -> bool:
         if any((namespace, service.name) not in self.listeners for service in world.SERVICES):
@@ -147,10 +152,10 @@ class Tombolo:
     def observe(self, side: str, request: Request, is_mirrored: bool) -> list[Outcome]:
         caller = request.get("caller") if side == SERVER else side
         if side == EDGE:
-            address, port = EDGE_ADDRESS, world.EDGE_PORT
+            address = EDGE_ADDRESS
         else:
-            address, port = self.listeners[caller, address_of(request)[0]] if caller else world.VAULT_SIDECAR, 0
-        way = client.Way(address, is_mirrored=lambda _: is_mirrored, port=port)
+            address = self.listeners[caller, address_of(request)[0]] if caller else world.VAULT_SIDECAR
+        way = client.Way(address, is_mirrored=lambda _: is_mirrored, is_edge=side == EDGE)
         outcomes = [client.observe(way, request)[0] for _ in range(client.repetitions(request))]
         time.sleep(SECONDS_PER_RETRY * sum(int(outcome.get("tries", 1)) - 1 for outcome in outcomes))
         return outcomes

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .case import Json
+from .case import Json, Request
 
 DEADLINE_SECONDS = 30
 
@@ -55,7 +55,8 @@ LEDGER = Service("ledger", "library", {7000: "tcp", 7001: "tcp", 7443: "tls"}, (
 ARCHIVE = Service("archive", "billing", {7000: "tcp"})
 # Its route tells which case a sidecar has.
 MARKER = Service("marker", "oracle", {9090: "http"})
-SERVICES = [BOOKS, NEXT, LOANS, COPIES, INDEX, STOCK, VAULT, LEDGER, ARCHIVE, MARKER]
+AUTHORIZER = Service("authorizer", "auth", {8090: "http", 9190: "grpc"})
+SERVICES = [BOOKS, NEXT, LOANS, COPIES, INDEX, STOCK, VAULT, LEDGER, ARCHIVE, MARKER, AUTHORIZER]
 
 VAULT_SIDECAR = "127.11.2.1"
 VAULT_APPLICATION = "127.11.2.2"
@@ -64,9 +65,17 @@ VAULT_APPLICATION = "127.11.2.2"
 ACCOUNTS = {"staff": "desk", "library": "vault"}
 VERSION = "v1"
 
-# The ingress gateway. All its requests go to one port, whatever their host says.
+# The ingress gateway. Its requests go to one of two ports, whatever their host says.
 EDGE_LABELS = {"istio": "ingressgateway"}
 EDGE_PORT = 8000
+EDGE_TLS_PORT = 8001
+
+# The balancers that Tombolo's edge trusts.
+PROXIES = ("127.11.9.1", "127.11.9.2")
+
+
+def edge_port(request: Request) -> int:
+    return EDGE_TLS_PORT if "tls" in request else EDGE_PORT
 
 
 def service_named(name: str) -> Service:

@@ -1,7 +1,7 @@
 """Generates cases. They seek corners, so their figures say nothing about real traffic."""
 
 from ..case import Case
-from . import access, calls, gateways, routes, settings, streams
+from . import access, calls, combinations, gateways, routes, settings, streams
 from .dice import Dice
 
 SUBJECTS = {
@@ -14,6 +14,8 @@ SUBJECTS = {
     settings.connections: 2,
     streams.case: 8,
     gateways.case: 15,
+    combinations.sidecar: 30,
+    combinations.edge: 55,
 }
 
 

@@ -1,18 +1,14 @@
-"""The table "Differences from Istio" of docs/guide/traffic.md.
-
-A difference excuses nothing. It changes the question to Istio, or one field of the answer. Tombolo must then give
-exactly this answer, so a difference cannot hide another one. Each has the subject of its row as its name.
-"""
+"""The differences in routes, access rules and the handling of failures."""
 
 import copy
 import json
 import re
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-from . import readings
-from .case import EDGE, SERVER, Json, Object, Outcome, Request, address_of, namespace_of
-from .istio import Answer, Istio, Question
+from .. import readings
+from ..case import EDGE, SERVER, Json, Object, Outcome, Request, address_of, namespace_of
+from ..istio import Answer, Istio, Question
+from ..tokens import NAME
 
 # A status of gRPC.
 DEADLINE_EXCEEDED = 4
@@ -84,20 +80,18 @@ def own_routes_first(istio: Istio, question: Question, request: Request) -> Ques
     return own if has_both and istio.ask(own, request).is_routed else question
 
 
-QUESTIONS: dict[str, Callable[[Istio, Question, Request], Question]] = {
-    "paths, hosts, methods and headers in access rules": unclear_conditions,
-    "retries without `retries`": no_default_retries,
-    "ejection without `outlierDetection`": default_ejection,
-    "`maxEjectionPercent` below one endpoint": one_ejection,
-    "`STRICT` behind an older PeerAuthentication without a mode": strict_is_not_hidden,
-    "the hosts `web.shop` and `web.shop.svc`": full_hosts,
-    "several VirtualServices for a host": own_routes_first,
-}
-
-
 def path_as_written(answer: Answer, request: Request, outcome: Outcome) -> Outcome:
+    """Both sides remove the same tokens from the query."""
+    if answer.question.side == EDGE:
+        return outcome
+
+    path, _, query = request.get("path", "/").partition("?")
+    kept = [pair for pair in query.split("&") if not NAME.search(pair) or pair in str(outcome.get("path"))]
+    written = f"{path}?{'&'.join(kept)}".removesuffix("?")
+
     paths = [name for name in ("path", "mirror path") if name in outcome and "rewrite" not in answer.rule]
-    return outcome | {name: request.get("path", "/") for name in paths}
+    asked = {name: request.get("path", "/") for name in outcome if name == "authorizer path"}
+    return outcome | dict.fromkeys(paths, written) | asked
 
 
 def single_slash(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
@@ -123,7 +117,7 @@ def https_port(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
 
 
 def own_responses(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
-    if "directResponse" in answer.rule:
+    if "directResponse" in answer.rule and not answer.is_refusal:
         return {name: value for name, value in outcome.items() if name != "response location"}
     if "grpc" in outcome:
         return outcome | {"grpc": DEADLINE_EXCEEDED} if answer.details.endswith("_timeout") else outcome
@@ -133,59 +127,5 @@ def own_responses(answer: Answer, _: Request, outcome: Outcome) -> Outcome:
         )
     if answer.details.startswith("upstream_reset_before_response_started{connection_termination"):
         return outcome | {"status": 502}
-    return outcome | {"status": 403} if outcome.get("status") == NO_RESPONSE else outcome
-
-
-ANSWERS: dict[str, Callable[[Answer, Request, Outcome], Outcome]] = {
-    "the path that the application gets": path_as_written,
-    "`rewrite.uri: /` for the prefix `/a`": single_slash,
-    "a redirect with `port`, and another port in `authority`": one_port,
-    "`httpsRedirect` for a `Host` with a port": https_port,
-    "responses of the sidecar": own_responses,
-}
-
-# The rows about the validity of objects.
-APPLIED_WITH_WARNING = "some objects that Istio refuses"
-
-# Those about objects that only Istio accepts, each with the problem that Tombolo reports.
-REFUSED = {
-    "`connection.sni` and `:path` in `when`": r"key 'connection\.sni' is not known",
-    "the `redirectCode` 300, 304 to 306, and above 308": r"redirectCode is (300|30[4-69]|3[1-9]\d);",
-}
-
-NAMES = [*QUESTIONS, *ANSWERS, APPLIED_WITH_WARNING, *REFUSED]
-
-
-def row_of_problem(problem: str) -> str:
-    """The row that allows Tombolo to report a problem in an object that Istio accepts, or nothing."""
-    return next((name for name, pattern in REFUSED.items() if re.search(pattern, problem)), "")
-
-
-@dataclass
-class Expectation:
-    """What Tombolo may do with a request."""
-
-    outcomes: list[Outcome]
-    # Why that is not what Istio does.
-    differences: list[str]
-
-    def is_met_by(self, outcomes: list[Outcome]) -> bool:
-        return all(outcome in self.outcomes for outcome in outcomes)
-
-
-def expectation(istio: Istio, question: Question, request: Request, answer: Answer) -> Expectation:
-    """Applies all differences to Istio's `answer`."""
-    names = []
-    for name, change in QUESTIONS.items():
-        if (changed := change(istio, question, request)) != question:
-            question, before = changed, answer
-            answer = istio.ask(question, request)
-            names += [name] * (not Expectation(before.outcomes, []).is_met_by(answer.outcomes))
-    outcomes = answer.outcomes
-    for name, correct in ANSWERS.items():
-        if question.side == EDGE and correct is path_as_written:
-            continue
-        if (corrected := [correct(answer, request, outcome) for outcome in outcomes]) != outcomes:
-            outcomes = corrected
-            names.append(name)
-    return Expectation(outcomes, names)
+    lacks_mtls = outcome.get("status") == NO_RESPONSE and answer.question.side != EDGE
+    return outcome | {"status": 403} if lacks_mtls else outcome

@@ -1,0 +1,67 @@
+"""The differences in the providers of CUSTOM policies."""
+
+from dataclasses import replace
+
+from ..authorizers import providers_of
+from ..case import EDGE, Outcome, Request, specs_of, with_headers
+from ..istio import Answer, Ask, Istio, Question
+
+
+def several_providers(_: Istio, question: Question, __: Request) -> Question:
+    names = {
+        spec["provider"]["name"] for spec in specs_of(question.objects, "AuthorizationPolicy") if "provider" in spec
+    }
+    return replace(question, several_providers=len(names) > 1)
+
+
+def asked_without_route(istio: Istio, question: Question, request: Request) -> Question:
+    lacks_route = question.side == EDGE and providers_of(question.objects) and not istio.ask(question, request).rule
+    return replace(question, routes_all=bool(lacks_route))
+
+
+def token_before_missing_provider(ask: Ask, answer: Answer) -> Answer:
+    objects = [one for one in answer.question.objects if one["spec"].get("provider", {}).get("name") != "missing"]
+    if objects == answer.question.objects or not answer.details.startswith("rbac"):
+        return answer
+
+    without = ask(replace(answer.question, objects=objects), answer.request)
+    return without if without.refuses_token else answer
+
+
+def decision(answer: Answer) -> int:
+    return int(str(answer.request.get("headers", {}).get("x-decision", 200)))
+
+
+def has_asked_over_http(answer: Answer) -> bool:
+    return answer.outcomes[0].get("authorizer protocol") == "http"
+
+
+def has_logged_in(answer: Answer) -> bool:
+    """Whether an authorizer has set a token."""
+    has_allowed = "authorizer protocol" in answer.outcomes[0] and decision(answer) < 300
+    return has_allowed and "x-login" in answer.request.get("headers", {})
+
+
+def each_success_allows(ask: Ask, answer: Answer) -> Answer:
+    if not has_asked_over_http(answer) or decision(answer) not in range(201, 300):
+        return answer
+    return ask(answer.question, with_headers(answer.request, {"x-decision": None}))
+
+
+def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
+    """A valid token of the client still gives its claims. An invalid one is gone before it can be refused."""
+    if not has_asked_over_http(answer):
+        return answer
+
+    request = with_headers(answer.request, {"x-user": None})
+    changed = ask(answer.question, request)
+    if has_logged_in(answer):
+        return changed
+
+    if changed.refuses_token:
+        changed = ask(answer.question, with_headers(request, {"authorization": None}))
+
+    def without_token(outcome: Outcome) -> Outcome:
+        return {name: value for name, value in outcome.items() if name != "request authorization"}
+
+    return changed.edited(without_token).with_fields_of(answer, "authorizer")
