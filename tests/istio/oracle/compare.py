@@ -98,7 +98,8 @@ class Comparison:
                 valid += [] if refusal else [one]
                 continue
             rows = [differences.row_of_problem(problem) for problem in findings.problems]
-            if rows and all(rows):
+            rows = rows or [differences.row_of_refusal(refusal)]
+            if all(rows):
                 self.counts["objects differ as the guide says"] += 1
                 self.differences.update(set(rows))
                 continue

@@ -63,7 +63,15 @@ REFUSED = {
     "the `redirectCode` 300, 304 to 306, and above 308": r"redirectCode is (300|30[4-69]|3[1-9]\d);",
 }
 
-NAMES = [*QUESTIONS, *REQUESTS, *ANSWERS, APPLIED_WITH_WARNING, *REFUSED]
+# Those about objects that only Tombolo accepts, each with Istio's reason.
+ACCEPTED = {"claims and identities in the rules of `CUSTOM`": "is currently not supported with CUSTOM action"}
+
+NAMES = [*QUESTIONS, *REQUESTS, *ANSWERS, APPLIED_WITH_WARNING, *REFUSED, *ACCEPTED]
+
+
+def row_of_refusal(refusal: str) -> str:
+    """The row that allows Tombolo to accept an object that Istio refuses, or nothing."""
+    return next((name for name, reason in ACCEPTED.items() if reason in refusal), "")
 
 
 def row_of_problem(problem: str) -> str:
