@@ -175,6 +175,12 @@ impl Externals {
         })
     }
 
+    /// The numbers of the ports that `host` has, for any protocol.
+    pub(crate) fn ports_of(&self, host: &ServiceName) -> impl Iterator<Item = u16> {
+        let all = names(&self.hosts, host).chain(names(&self.others, host));
+        all.flat_map(BTreeMap::keys).copied()
+    }
+
     /// Every port of every host.
     pub(crate) fn ports(&self) -> impl Iterator<Item = &Arc<ExternalPort>> {
         self.hosts.values().flat_map(BTreeMap::values)

@@ -10,7 +10,7 @@ pub(crate) mod egress;
 pub(crate) mod gateway_api;
 pub(crate) mod grpc_route;
 pub(crate) mod http_route;
-mod lenient;
+pub(crate) mod lenient;
 pub(crate) mod peer_authentication;
 pub(crate) mod selection;
 pub(crate) mod service_entry;
@@ -78,6 +78,8 @@ pub(crate) struct Routes {
     pub(crate) entries: Vec<Entry>,
     /// Those for connections without HTTP.
     pub(crate) connections: Vec<connection::Entry>,
+    /// Set for a stand-in: where its object would send requests. `entries` refuse them.
+    pub(crate) intended: Option<Vec<Entry>>,
 }
 
 /// Requests that a route concerns.

@@ -112,14 +112,8 @@ impl Object {
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
         let marks = GatewayName::marks(&metadata["labels"], &namespace).into_iter();
         let annotations = annotations.chain(marks.filter(|_| kind == Kind::ServiceEntry));
-        let mut spec = document.remove("spec").unwrap_or_else(|| json!({}));
+        let mut spec = take_spec(&mut document, kind, &mut findings);
         schema::rename_aliases(&mut spec, kind.fields());
-        for name in document.keys() {
-            if !matches!(name.as_str(), "apiVersion" | "kind" | "status") {
-                let text = "is not a field here; did you mean a field of `spec`?";
-                findings.problem(name, text);
-            }
-        }
         let mut object = Self {
             name: ObjectName {
                 kind,
@@ -142,7 +136,8 @@ impl Object {
         schema::check(&self.spec, kind.fields(), "spec", findings);
         schema::remove_mistaken(&mut self.spec, kind.fields());
         if !findings.has_problems() {
-            return kinds::check(self, findings);
+            kinds::check(self, findings);
+            return kinds::stand_in::check_target(self, findings);
         }
         // The other fields can have mistakes too. What only follows from a known one is left out.
         let rest = Self {
@@ -200,8 +195,8 @@ impl Object {
         })
     }
 
-    /// Whether the object takes the place of a DestinationRule, a ServiceEntry or a PeerAuthentication with a problem. It then refuses the
-    /// calls that could lose their TLS or avoid their gateway.
+    /// Whether the object takes the place of a DestinationRule, a VirtualService, a ServiceEntry or a PeerAuthentication with a problem. It
+    /// then refuses the calls that could lose their TLS or avoid their gateway.
     #[must_use]
     pub fn is_stand_in(&self) -> bool {
         self.name.kind.has_stand_in() && self.annotations.contains_key(PROBLEMS_ANNOTATION)
@@ -212,9 +207,12 @@ impl Object {
     pub fn consequence_of_problems(&self) -> &'static str {
         match self.name.kind {
             Kind::DestinationRule => "the requests to its host are refused",
+            Kind::VirtualService => {
+                "it does not apply, and requests are refused if it may give them TLS or a gateway on their way to an outside host"
+            }
             Kind::ServiceEntry if GatewayName::of(self).is_some() => "the calls to its hosts are refused",
             Kind::ServiceEntry => {
-                "it does not apply, and requests to its hosts are refused if a DestinationRule asks for TLS"
+                "it does not apply, and requests to its hosts are refused if a DestinationRule asks for TLS or a VirtualService sends them elsewhere"
             }
             Kind::PeerAuthentication => "the pods that it may mean refuse calls without mTLS",
             _ => "the calls that it concerns are denied",
@@ -340,6 +338,31 @@ impl Object {
         let (object, _) = Self::read(kind, document).ok()?;
         Some(Self { created_ms, ..object })
     }
+}
+
+/// The `spec` of a document without `metadata`. Any other field is a problem. It may be a misplaced part of `spec`, whose restrictions count.
+fn take_spec(document: &mut Map<String, Value>, kind: Kind, findings: &mut Findings) -> Value {
+    let mut spec = document.remove("spec").unwrap_or_else(|| json!({}));
+    for (name, value) in std::mem::take(document) {
+        if matches!(name.as_str(), "apiVersion" | "kind" | "status") {
+            continue;
+        }
+        findings.problem(&name, "is not a field here; did you mean a field of `spec`?");
+
+        let parts = match value {
+            Value::Object(fields) if kinds::lenient::resembles(&name, "spec") => fields,
+            value => Map::from_iter([(name, value)]),
+        };
+        let known = parts
+            .into_iter()
+            .filter(|(name, _)| kind.fields().iter().any(|field| field.name == name));
+        if let Some(fields) = spec.as_object_mut() {
+            for (name, value) in known {
+                fields.entry(name).or_insert(value);
+            }
+        }
+    }
+    spec
 }
 
 /// Reads a `creationTimestamp`.

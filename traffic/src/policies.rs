@@ -10,6 +10,7 @@ mod egress;
 mod entries;
 mod index;
 mod modes;
+mod protection;
 mod routes;
 mod settings;
 mod telemetry;
@@ -48,7 +49,7 @@ pub struct Policies {
     labels: BTreeMap<String, String>,
     /// The ServiceEntries that are exported to the callers, in the order of their precedence.
     entries: Arc<[service_entry::Entry]>,
-    /// Whether DestinationRules decide which of them count.
+    /// Whether DestinationRules and VirtualServices decide which of them count.
     entries_depend_on_rules: bool,
     externals: Arc<Externals>,
     egress_rules: List<kinds::egress::EgressRule>,
@@ -125,7 +126,8 @@ impl Policies {
     pub fn replaced(mut self, old: Option<&Object>, new: Option<&Object>) -> Option<Self> {
         let is_linked = |object: &Object| {
             matches!(object.name.kind, Kind::ServiceEntry | Kind::Sidecar)
-                || object.name.kind == Kind::DestinationRule && self.entries_depend_on_rules
+                || matches!(object.name.kind, Kind::DestinationRule | Kind::VirtualService)
+                    && self.entries_depend_on_rules
                 || kinds::egress::rule(object, &mut Findings::default()).is_some()
                 || ["authorizer", "provider", "egress"]
                     .iter()

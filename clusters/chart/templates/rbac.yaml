@@ -173,6 +173,7 @@ rules:
   resources:
   - destinationrules/status
   - serviceentries/status
+  - virtualservices/status
   verbs:
   - patch
 - apiGroups:

@@ -193,7 +193,11 @@ pub const AGENT: &[Permission] = &[
     Permission {
         scope: Scope::Cluster,
         group: "networking.istio.io",
-        resources: &["destinationrules/status", "serviceentries/status"],
+        resources: &[
+            "destinationrules/status",
+            "serviceentries/status",
+            "virtualservices/status",
+        ],
         names: &[],
         verbs: &["patch"],
         why: "names the problem of such an object, if `istio_kinds` is set",

@@ -122,6 +122,22 @@ mod tests {
     }
 
     #[test]
+    fn a_route_that_will_refuse_requests_is_named() {
+        let route = |host: &str| {
+            let to = json!([{ "destination": { "host": host, "port": { "number": 443 } } }]);
+            let spec = json!({ "hosts": [host], "http": [{ "route": to, "timeuot": "1s" }] });
+            warning(Kind::VirtualService, &spec)
+        };
+
+        assert!(
+            route("api.vendor.example")
+                .unwrap()
+                .contains("requests are refused")
+        );
+        assert_eq!(route("web"), None);
+    }
+
+    #[test]
     fn a_rule_that_could_begin_to_allow_is_named() {
         let table = [
             ("verified", "true", true),

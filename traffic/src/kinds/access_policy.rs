@@ -160,6 +160,12 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
             let text = "has neither `mtls` nor `rules` nor `tokens`, so the policy has no effect";
             findings.warning("spec", text);
         }
+        if spec.action.is_none() && spec.authorizer.is_some() && !spec.target_refs.is_empty() {
+            findings.warning(
+                "spec.authorizer",
+                "is not asked about the calls to `targetRefs`; add `action: Ask` and `rules`",
+            );
+        }
         if spec.action.is_some() {
             findings.problem("spec.action", "needs `rules`");
         }
@@ -185,6 +191,12 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
         findings.warning(
             "spec.rules",
             "is empty, so the policy denies nothing; `[{}]` denies everything",
+        );
+    }
+    if rules.is_empty() && action == Action::Ask {
+        findings.warning(
+            "spec.rules",
+            "is empty, so the authorizer is never asked; `[{}]` asks about everything",
         );
     }
     let rules = rules.iter().enumerate();

@@ -107,6 +107,7 @@ pub(crate) fn routes(object: &Object, findings: &mut Findings) -> Option<Routes>
         rule(object, at, spec, &mut entries, findings);
     }
     Some(Routes {
+        intended: None,
         connections: Vec::new(),
         parents,
         callers: Callers::default(),

@@ -54,7 +54,9 @@ impl Selection {
         let mut targets = self.target_refs.iter().chain(&self.target_ref);
         let mut labels = self.selector.match_labels.iter();
         targets.any(|target| target.kind == "Gateway")
-            || labels.any(|(name, value)| name == GATEWAY_LABEL || value.ends_with("ingressgateway"))
+            || labels.any(|(name, value)| {
+                name == GATEWAY_LABEL || name == "istio" || value.ends_with("ingressgateway")
+            })
     }
 
     /// The workloads that an object in `namespace` means.
@@ -88,6 +90,10 @@ impl Target {
             return None;
         }
         match (self.group.as_str(), self.kind.as_str()) {
+            (_, "Gateway" | "ServiceEntry") if self.name.is_empty() => {
+                findings.problem(PATH, "needs a `name`");
+                None
+            }
             ("" | "core", "Service") => match ServiceName::parse(&self.name) {
                 Ok(name) => Some(Covers::Service(ServiceKey::new(namespace.clone(), name), None)),
                 Err(error) => {

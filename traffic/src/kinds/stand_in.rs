@@ -1,8 +1,10 @@
-//! What takes the place of a DestinationRule, a ServiceEntry or a PeerAuthentication with a problem.
+//! What takes the place of a DestinationRule, a VirtualService, a ServiceEntry or a PeerAuthentication with a problem.
 //!
 //! Without such an object, calls could lose their TLS or avoid their gateway. Its stand-in is a valid object of the same kind with only the
 //! readable part of the target. It refuses the calls that the object restricts. Where the target cannot be read, it covers what a valid object
 //! could have covered.
+
+mod virtual_service;
 
 use std::net::IpAddr;
 
@@ -12,15 +14,19 @@ use tombolo_clusterset::Namespace;
 
 use super::lenient::{field, items, resembles, text, texts};
 use super::service_entry::PROTOCOLS;
-use crate::finding::{Finding, Severity};
+use crate::egress::GatewayName;
+use crate::finding::{Finding, Findings, Severity};
 use crate::hosts::{Host, external_name};
 use crate::object::{Kind, Object};
 
 /// These ports are assumed if the ports of a ServiceEntry cannot be read.
 const USUAL_PORTS: [u16; 2] = [80, 443];
 
-/// The host of a ServiceEntry of which only `addresses` can be read.
-const UNREADABLE_HOST: &str = "unreadable.invalid";
+/// The host of a ServiceEntry of which only `addresses` can be read, and of a destination that cannot be read.
+pub(crate) const UNREADABLE_HOST: &str = "unreadable.invalid";
+
+/// The port of a destination that may mean any.
+pub(crate) const UNREADABLE_PORT: u16 = 0;
 
 /// An object with its problems. These can name fields that the API server has dropped.
 struct Invalid<'o> {
@@ -40,16 +46,64 @@ pub(crate) fn spec(object: &Object, findings: &[Finding]) -> Option<Value> {
 
     match object.name.kind {
         Kind::DestinationRule => invalid.destination_rule(),
+        Kind::VirtualService => invalid.virtual_service(),
         Kind::ServiceEntry => invalid.service_entry(),
         Kind::PeerAuthentication => invalid.peer_authentication(),
         _ => None,
     }
 }
 
+/// Finds a target that an object without other problems misses. That is only a warning if the object restricts nothing.
+pub(crate) fn check_target(object: &Object, findings: &mut Findings) {
+    let has_exports = matches!(
+        object.name.kind,
+        Kind::DestinationRule | Kind::VirtualService | Kind::ServiceEntry
+    );
+    if !has_exports || object.is_stand_in() || findings.has_problems() {
+        return;
+    }
+    let restricts = || spec(object, &[]).is_some();
+
+    if let Some(written) = object.spec["host"].as_str()
+        && Host::parse(written, &object.name.namespace) == Host::Invalid
+        && let Some(host) = host_in(written)
+        && restricts()
+    {
+        findings.problem(
+            "spec.host",
+            format!("is no host, so the TLS settings would be lost; write {host}"),
+        );
+    }
+
+    // `~` is Istio's word for no namespace.
+    let exports: Vec<&str> = texts(&object.spec["exportTo"]).collect();
+    let is_unreadable = |to: &&&str| ![".", "~", "*"].contains(*to) && Namespace::parse(to).is_err();
+    let unreadable = exports.iter().filter(is_unreadable).count();
+    if unreadable == 0
+        || exports.contains(&"*")
+        || object.spec.get("workloadSelector").is_some()
+        || !restricts()
+    {
+        return;
+    }
+
+    if unreadable == exports.len() {
+        findings.problem(
+            "spec.exportTo",
+            "names no namespace, so calls could lose their TLS or their gateway",
+        );
+    } else if object.name.kind == Kind::DestinationRule || GatewayName::of(object).is_some() {
+        findings.unmet(
+            "spec.exportTo",
+            "has an entry that is no namespace, so the calls of that one lack their TLS or their gateway",
+        );
+    }
+}
+
 impl Invalid<'_> {
     fn destination_rule(&self) -> Option<Value> {
         let spec = &self.object.spec;
-        let host = text(spec, "host")?;
+        let host = self.readable_host(text(spec, "host")?).or(text(spec, "host"))?;
         let is_external = matches!(Host::parse(host, &self.object.name.namespace), Host::External(_));
         if !self.has_problem_in("tls") && !asks_for_tls(spec, is_external) {
             return None;
@@ -101,10 +155,21 @@ impl Invalid<'_> {
             || !written.is_object() && self.has_problem_in("portLevelMtls");
 
         let selector = self.selector("selector");
-        if lacks_port || self.has_problem_in("mtls") || may_be_strict(field(spec, "mtls")) {
+        let is_misplaced =
+            self.problems.contains(&"spec.mode") && may_be_strict(&json!({ "mode": spec["mode"] }));
+        if lacks_port || is_misplaced || self.has_problem_in("mtls") || may_be_strict(field(spec, "mtls")) {
             return Some(json!({ "selector": selector, "mtls": strict }));
         }
         (!ports.is_empty()).then(|| json!({ "selector": selector, "portLevelMtls": ports }))
+    }
+
+    /// A host may have been written with a scheme or a port.
+    fn readable_host<'w>(&self, written: &'w str) -> Option<&'w str> {
+        match Host::parse(written, &self.object.name.namespace) {
+            Host::Invalid => host_in(written),
+            Host::Any => None,
+            _ => Some(written),
+        }
     }
 
     /// The entries of `exportTo`. Empty, and so all namespaces, if one cannot be read.

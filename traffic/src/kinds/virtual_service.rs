@@ -16,13 +16,14 @@ use self::filters::{CorsSpec, DirectSpec, FaultSpec, Percentage, RedirectSpec, R
 use self::headers::{Changes, HeaderOperations};
 pub(crate) use self::schema::FIELDS;
 use super::callers::Callers;
-use super::{Entry, Parent, Routes, spec};
+use super::{Entry, Parent, Precedence, Routes, spec};
 use crate::duration::protobuf as duration;
 use crate::external::Externals;
 use crate::finding::Findings;
 use crate::hosts::Host;
-use crate::model::{Action, Backend, Mirror, Rule, Share, Timeouts};
+use crate::model::{Action, Backend, DirectResponse, HeaderChanges, Mirror, Rule, Share, Timeouts};
 use crate::object::Object;
+use crate::request::RequestMatch;
 
 /// The word in `gateways` that means sidecars.
 pub(super) const MESH: &str = "mesh";
@@ -110,12 +111,43 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
     let callers = Callers::exported_to(&spec.export_to, &object.name.namespace, findings);
     let source = Source { object, externals };
     let connections = connections::entries((&spec.tcp, &spec.tls), source, &parents, findings);
+    let intended = object
+        .is_stand_in()
+        .then(|| std::mem::replace(&mut entries, vec![refusal(object)]));
+
     Some(Routes {
         connections,
         parents,
         callers,
         entries,
+        intended,
     })
+}
+
+/// The entry by which a stand-in answers all requests.
+fn refusal(object: &Object) -> Entry {
+    let text = format!(
+        "{} has a problem, and without it the request could leave in plain text or past its gateway\n",
+        object.name
+    );
+    let rule = Rule {
+        object: object.name.clone(),
+        place: "spec".into(),
+        action: Action::Respond(DirectResponse {
+            status: 503,
+            body: text.into(),
+        }),
+        request: HeaderChanges::default(),
+        rewrite: None,
+        response: HeaderChanges::default(),
+        cors: None,
+        mirrors: Vec::new(),
+        fault: None,
+        timeouts: Timeouts::default(),
+        retry: None,
+    };
+
+    Entry::ranked(RequestMatch::default(), Precedence::default(), &Arc::new(rule))
 }
 
 fn parents(hosts: &[String], object: &Object, findings: &mut Findings) -> Vec<Parent> {

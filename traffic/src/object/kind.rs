@@ -177,7 +177,7 @@ impl Kind {
     pub fn has_stand_in(self) -> bool {
         matches!(
             self,
-            Self::DestinationRule | Self::ServiceEntry | Self::PeerAuthentication
+            Self::DestinationRule | Self::VirtualService | Self::ServiceEntry | Self::PeerAuthentication
         )
     }
 
@@ -226,6 +226,15 @@ impl Kind {
             visit(rules, "spec.rules", &mut found);
         }
         found
+    }
+
+    /// The kind with access rules that a document which [`Self::of`] refuses probably means.
+    #[must_use]
+    pub fn restricting_like(kind: &str) -> Option<Self> {
+        let meant = nearest(kind, &Self::ALL.map(Self::as_str))?;
+        Self::ALL
+            .into_iter()
+            .find(|known| known.as_str() == meant && known.restricts_access())
     }
 
     /// The kind of a document. None for objects that are not traffic policies.

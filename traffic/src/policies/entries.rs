@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::{Namespace, ServiceKey};
 
 use super::{Origin, ROOT_NAMESPACE, Settings};
-use crate::egress::GatewayName;
+use crate::egress::{GatewayName, ListedPort};
+use crate::external::Externals;
 use crate::finding::Findings;
-use crate::kinds::destination_rule;
+use crate::hosts::Host;
 use crate::kinds::service_entry::{self, Entry};
+use crate::kinds::{self, Routes, destination_rule};
+use crate::model::Backend;
 use crate::object::{Kind, Object};
 
 /// The entries in the order of their precedence: those of the caller's namespace come first, then the oldest.
@@ -21,7 +24,7 @@ pub(super) fn of(objects: &[&Object], caller: &Namespace) -> Arc<[Entry]> {
     let entries = written.filter_map(|object| {
         let is_fallback = depends_on_rules(object);
         let entry = match is_fallback {
-            true => part_with_tls(object, objects, caller)?,
+            true => protected_part(object, objects, caller)?,
             false => read(object)?,
         };
 
@@ -35,7 +38,7 @@ pub(super) fn of(objects: &[&Object], caller: &Namespace) -> Arc<[Entry]> {
 }
 
 /// Whether `object` is the stand-in of a ServiceEntry without a gateway. Such an entry restricts nothing itself, but DestinationRules begin
-/// TLS only to the hosts of an entry.
+/// TLS only to the hosts of an entry, and VirtualServices route only these.
 pub(super) fn depends_on_rules(object: &Object) -> bool {
     object.name.kind == Kind::ServiceEntry && object.is_stand_in() && GatewayName::of(object).is_none()
 }
@@ -45,8 +48,9 @@ fn read(object: &Object) -> Option<Entry> {
     service_entry::entry(object, &mut findings).filter(|_| !findings.has_problems())
 }
 
-/// The hosts and ports of `stand_in` whose requests would go out in plain text without it, although a rule asks for TLS.
-fn part_with_tls(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> Option<Entry> {
+/// The hosts and ports of `stand_in` whose requests would go out directly and in plain text without it, although a rule asks for TLS or a
+/// route sends them elsewhere.
+fn protected_part(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> Option<Entry> {
     let namespaces = [caller.as_str(), stand_in.name.namespace.as_str(), ROOT_NAMESPACE];
     let rules: Vec<Settings> = objects
         .iter()
@@ -56,6 +60,12 @@ fn part_with_tls(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> 
         .filter_map(|rule| destination_rule::settings(rule, &mut Findings::default()))
         .filter(|rule| rule.requires_tls() && rule.callers.are_in(caller))
         .collect();
+    let routes: Vec<Routes> = objects
+        .iter()
+        .filter(|route| route.name.kind == Kind::VirtualService)
+        .filter_map(|route| kinds::routes(route, &Externals::default(), &mut Findings::default()))
+        .filter(|routes| routes.callers.are_in(caller))
+        .collect();
 
     let with_hosts = |hosts: Vec<Value>| {
         let mut object = stand_in.clone();
@@ -64,7 +74,10 @@ fn part_with_tls(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> 
     };
     let has_rule = |host: &Value| {
         let listed = with_hosts(vec![host.clone()]).and_then(|entry| entry.listed.into_iter().next());
-        listed.is_some_and(|listed| rules.iter().any(|rule| rule.name_host_of(&listed)))
+        listed.is_some_and(|listed| {
+            rules.iter().any(|rule| rule.name_host_of(&listed))
+                || routes.iter().any(|routes| leads_away(routes, &listed))
+        })
     };
 
     let hosts = stand_in.spec["hosts"].as_array()?.iter();
@@ -75,4 +88,24 @@ fn part_with_tls(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> 
             .is_none_or(|protocol| protocol == EgressProtocol::Http)
     });
     Some(entry)
+}
+
+/// Whether `routes` send requests for a host of `listed` to another host or to a Service.
+fn leads_away(routes: &Routes, listed: &ListedPort) -> bool {
+    let entries = routes.intended.as_ref().unwrap_or(&routes.entries);
+    let backends = || entries.iter().flat_map(|entry| entry.rule.action.backends());
+
+    listed.hosts.iter().any(|name| {
+        let host = ServiceKey::new(listed.object.namespace.clone(), name.clone());
+        // Without its entry, a host such as `github.com` is read as a Service.
+        let is_same = |backend: &Backend| {
+            backend.service.name == *name || Host::Service(backend.service.clone()).covers(&host).is_some()
+        };
+
+        routes
+            .parents
+            .iter()
+            .any(|parent| parent.host.covers(&host).is_some())
+            && !backends().all(is_same)
+    })
 }

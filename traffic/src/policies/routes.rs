@@ -178,6 +178,12 @@ impl Policies {
             .iter()
             .filter_map(|parent| Some((!parent.is_import, parent.covers(called)?)));
         let (is_of_service, exactness) = parents.min()?;
+        if let Some(intended) = &routes.intended
+            && !self.would_protect(intended, called)
+        {
+            return None;
+        }
+
         let entries = routes.entries.iter().filter(|entry| {
             entry.port.is_none_or(|port| port == called.port)
                 && entry.callers.contain(&self.caller, &self.labels)
@@ -186,7 +192,8 @@ impl Policies {
             origin,
             exactness,
             is_of_import: !is_of_service,
-            is_public: routes.callers.namespaces.is_none(),
+            // A stand-in may have lost the `exportTo` that put its object before older ones.
+            is_public: routes.callers.namespaces.is_none() && routes.intended.is_none(),
             entries: entries.collect(),
         };
         let exists = match origin.name.kind {

@@ -4,12 +4,16 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::sample::Index;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use tombolo_traffic::access::{Call, Caller, Rules, decide};
+use tombolo_traffic::decide::Availability;
 use tombolo_traffic::mtls::Workload;
-use tombolo_traffic::{Kind, Object, ObjectName, Policies};
+use tombolo_traffic::policies::{Frontend, RouteTable};
+use tombolo_traffic::{Kind, Object, ObjectName, Policies, Verdict};
 
-use crate::world::{Get, policies};
+use crate::world::{Get, outcome, policies};
 
 const HOST: &str = "api.vendor.example";
 
@@ -37,6 +41,20 @@ const PLAIN_RULE: (Kind, &str) = (
     Kind::DestinationRule,
     "{host: api.vendor.example, trafficPolicy: {loadBalancer: {simple: RANDOM}}}",
 );
+
+const TWO_PORTS: (Kind, &str) = (
+    Kind::ServiceEntry,
+    "{hosts: [api.vendor.example], ports: [{number: 80, name: http, protocol: HTTP}, {number: 443, name: tls, protocol: HTTPS}]}",
+);
+const RULE_OF_TLS_PORT: (Kind, &str) = (
+    Kind::DestinationRule,
+    "{host: api.vendor.example, trafficPolicy: {portLevelSettings: [{port: {number: 443}, tls: {mode: SIMPLE}}]}}",
+);
+const ROUTE_TO_TLS: &str = "{hosts: [api.vendor.example], exportTo: ['.', pay], http: [{match: [{port: 80}], timeout: 3s, \
+    route: [{destination: {host: api.vendor.example, port: {number: 443}}, weight: 100}]}]}";
+const ROUTE_TO_GATEWAY: &str = "{hosts: [api.vendor.example], gateways: [mesh, exit], http: [\
+    {match: [{gateways: [mesh], port: 80}], route: [{destination: {host: exit.egress.svc.cluster.local, port: {number: 80}}}]}, \
+    {match: [{gateways: [exit], port: 80}], route: [{destination: {host: api.vendor.example}}], retries: {attempts: 2}}]}";
 
 const SAMPLES: &[Sample] = &[
     Sample {
@@ -142,6 +160,27 @@ const SAMPLES: &[Sample] = &[
                rules: [{paths: [/open], ports: [80]}]}",
         essential: &["/egress"],
         others: &[],
+    },
+    Sample {
+        kind: Kind::VirtualService,
+        labels: "{}",
+        spec: ROUTE_TO_TLS,
+        essential: &["/hosts", "/hosts/0"],
+        others: &[TWO_PORTS, RULE_OF_TLS_PORT],
+    },
+    Sample {
+        kind: Kind::VirtualService,
+        labels: "{}",
+        spec: ROUTE_TO_GATEWAY,
+        essential: &["/hosts", "/hosts/0", "/gateways", "/gateways/0"],
+        others: &[TWO_PORTS],
+    },
+    Sample {
+        kind: Kind::ServiceEntry,
+        labels: "{}",
+        spec: TWO_PORTS.1,
+        essential: &["/hosts", "/hosts/0"],
+        others: &[(Kind::VirtualService, ROUTE_TO_GATEWAY)],
     },
 ];
 
@@ -289,25 +328,42 @@ fn liberties(objects: &[Object]) -> BTreeSet<String> {
 fn outgoing(policies: &Policies) -> Vec<String> {
     let mut all = Vec::new();
     for (host, port) in [(HOST, 80), (HOST, 443), ("elsewhere.example", 80)] {
-        let Some((entry, service)) = policies.externals().find_any(host, port) else {
-            if policies.egress().is_none() {
-                all.extend(["directly", "in plain text"].map(|how| format!("calls {host}:{port} {how}")));
-            }
-            continue;
-        };
-
-        let policy = policies.settings(&service, port).policy;
-        if entry.gateway.is_none() && policy.refusal.is_none() {
-            all.push(format!("calls {host}:{port} directly"));
-            all.extend(
-                policy
-                    .tls
-                    .is_none()
-                    .then(|| format!("calls {host}:{port} in plain text")),
-            );
-        }
+        let ways = ways_out(policies, host, port).iter();
+        all.extend(ways.map(|how| format!("calls {host}:{port} {how}")));
     }
     all
+}
+
+/// How a call to `host` leaves the cluster without a gateway.
+fn ways_out(policies: &Policies, host: &str, port: u16) -> &'static [&'static str] {
+    const UNPROTECTED: &[&str] = &["directly", "in plain text"];
+    let externals = policies.externals();
+    let Some((called, service)) = externals.find_any(host, port) else {
+        return policies.egress().map_or(UNPROTECTED, |_| &[]);
+    };
+
+    // Routes apply only to ports for plain HTTP.
+    let routes = match externals.find(host, port) {
+        Some(_) => policies.routes(Frontend::of_service(&service, port)),
+        None => RouteTable::default(),
+    };
+    let mut rng = StdRng::seed_from_u64(1);
+    let decision = tombolo_traffic::decide(&routes, &Get::new("/"), |_| Availability::Ready, &mut rng);
+    let (host, port) = match decision.verdict {
+        Verdict::Passed => (host, port),
+        Verdict::Forward(backend) => (backend.service.name.as_str(), backend.port.unwrap_or(port)),
+        _ => return &[],
+    };
+
+    let Some((entry, service)) = externals.find_any(host, port) else {
+        return &[];
+    };
+    let policy = policies.settings(&service, port).policy;
+    match policy.tls {
+        _ if called.gateway.is_some() || entry.gateway.is_some() || policy.refusal.is_some() => &[],
+        Some(_) => &["directly"],
+        None => UNPROTECTED,
+    }
 }
 
 fn incoming(policies: &Policies, pod: &str) -> Vec<String> {
@@ -418,6 +474,14 @@ fn an_invalid_object_refuses_only_calls_that_it_restricts() {
             "{host: web, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}",
         ),
         (Kind::PeerAuthentication, "{mtls: {mode: PERMISSIVE}}"),
+        (
+            Kind::VirtualService,
+            "{hosts: [web], http: [{route: [{destination: {host: canary, port: {number: 443}}}]}]}",
+        ),
+        (
+            Kind::VirtualService,
+            "{hosts: [api.vendor.example], http: [{timeout: 1s, route: [{destination: {host: api.vendor.example}}]}]}",
+        ),
     ];
     for (kind, spec) in harmless {
         let sample = Sample {
@@ -439,6 +503,60 @@ fn an_invalid_object_refuses_only_calls_that_it_restricts() {
         ..SAMPLES[3]
     };
     assert_eq!(liberties(&alone.objects(&[&typo])), liberties(&[]));
+}
+
+#[test]
+fn an_invalid_route_refuses_only_requests_that_it_would_protect() {
+    let typo = Mistake::UnknownField(String::new());
+    let route = |spec, others| Sample {
+        kind: Kind::VirtualService,
+        spec,
+        others,
+        ..SAMPLES[0]
+    };
+
+    let without_tls = route(ROUTE_TO_TLS, &[TWO_PORTS]);
+    assert_eq!(
+        liberties(&without_tls.objects(&[&typo])),
+        liberties(&without_tls.others())
+    );
+
+    // `web.shop` could also be the name of an outside host.
+    let canary = route(
+        "{hosts: [web.shop], http: [{route: [{destination: {host: canary.shop}}]}]}",
+        &[],
+    );
+    assert_eq!(outcome(&canary.objects(&[&typo]), "/"), "passed");
+
+    let alias =
+        "{hosts: [web], http: [{route: [{destination: {host: api.vendor.example, port: {number: 443}}}]}]}";
+    let alias = route(alias, &[TWO_PORTS, RULE_OF_TLS_PORT]);
+    assert_eq!(outcome(&alias.objects(&[&typo]), "/"), "503");
+}
+
+#[test]
+fn a_restriction_in_the_wrong_place_or_with_a_missed_target_still_holds() {
+    let wrong = |place: &str, value: Value| Mistake::Value(place.to_owned(), value);
+    for (sample, mistake) in [
+        (&SAMPLES[0], wrong("/host", json!("api.vendor.example:443"))),
+        (&SAMPLES[0], wrong("/host", json!("https://api.vendor.example"))),
+        (&SAMPLES[0], wrong("/exportTo", json!(["Not A Namespace"]))),
+        (&SAMPLES[2], wrong("/exportTo", json!(["Not A Namespace"]))),
+        (&SAMPLES[5], wrong("", json!({ "mode": "STRICT" }))),
+        (
+            &SAMPLES[6],
+            wrong("/jwtRules/0", json!([yaml(SAMPLES[6].spec)["jwtRules"][0]])),
+        ),
+    ] {
+        assert_eq!(sample.gains(&[&mistake]), Vec::<String>::new(), "{mistake:?}");
+    }
+
+    let spec = yaml(TLS_RULE.1);
+    for mut document in [json!({ "sepc": spec }), spec.clone()] {
+        document["metadata"] = json!({ "name": "a" });
+        let (object, findings) = Object::read(Kind::DestinationRule, document).unwrap();
+        assert!(findings.has_problems() && object.with_problems(findings.all()).is_some());
+    }
 }
 
 #[test]

@@ -488,9 +488,6 @@ mod tests {
         let status = next(&read(&Value::Null)).unwrap();
         assert_eq!(status["conditions"][0]["reason"], "UnsupportedValue");
         assert_eq!(next(&read(&status)), None);
-        assert_eq!(
-            PolicyState::read(Kind::VirtualService, &metadata, &json!({})),
-            None
-        );
+        assert_eq!(PolicyState::read(Kind::Sidecar, &metadata, &json!({})), None);
     }
 }

@@ -473,6 +473,40 @@ async fn nothing_is_sent_in_plain_text_because_of_a_mistake() {
     assert_eq!(seen.load(Ordering::SeqCst), 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_sent_in_plain_text_because_of_a_mistake_in_the_route_to_tls() {
+    let (api, seen) = server("api", 0).await;
+    let ports = json!([
+        { "number": api.port(), "name": "http", "protocol": "HTTP" }, { "number": 443, "name": "tls", "protocol": "HTTPS" },
+    ]);
+    let tls = json!({ "portLevelSettings": [{ "port": { "number": 443 }, "tls": { "mode": "SIMPLE" } }] });
+    let mut snapshot = snapshot_with(&[
+        (
+            "shop",
+            Kind::ServiceEntry,
+            json!({ "hosts": [HOST], "ports": ports }),
+        ),
+        (
+            "shop",
+            Kind::DestinationRule,
+            json!({ "host": HOST, "trafficPolicy": tls }),
+        ),
+    ]);
+
+    let route = json!([{ "destination": { "host": HOST, "port": { "number": 443 } } }]);
+    let spec = json!({ "hosts": [HOST], "http": [{ "route": route, "timeuot": "1s" }] });
+    let document = json!({ "metadata": { "name": "a", "namespace": "shop" }, "spec": spec });
+    insert_as_agent(&mut snapshot, Kind::VirtualService, document);
+
+    let pod = Pod::serving(snapshot, Some(api)).await;
+    let (status, reason) = ask_host(pod.listen, HOST, "GET /secret HTTP/1.1", "").await;
+    assert!(
+        status == 503 && reason.starts_with("VirtualService/shop/a has a problem"),
+        "{status} {reason}"
+    );
+    assert_eq!(seen.load(Ordering::SeqCst), 0);
+}
+
 /// Adds what an agent sends of `document`, which may have problems.
 pub(super) fn insert_as_agent(snapshot: &mut Snapshot, kind: Kind, document: Value) {
     let (mut object, findings) = Object::read(kind, document).unwrap();
