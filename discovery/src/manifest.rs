@@ -23,9 +23,9 @@ use std::fmt;
 use tombolo_clusterset::name::excerpt;
 use tombolo_clusterset::pods::{AddressedPod, PodIndex, PodTable};
 use tombolo_clusterset::{ServiceKey, shortened_list};
-use tombolo_traffic::ObjectName;
 use tombolo_traffic::edge::{Document as EdgeDocument, is_only_for_gateways};
 use tombolo_traffic::foreign::Loss;
+use tombolo_traffic::{Finding, Object, ObjectName};
 
 pub use export::ExportManifest;
 pub use pod::PodManifest;
@@ -159,12 +159,14 @@ impl Manifests {
             let now = self.policies.get(&name);
             let is_usable = now.is_some_and(|now| now.problem.is_none() || policy.problem.is_some());
             if !is_usable {
-                // An egress gateway uses the same version as the sidecars.
+                // Edges and egress gateways use the same version as the sidecars.
                 if let Some(stand_in) = now.and_then(|now| EdgeDocument::of_egress(&now.object)) {
                     self.edge.remove(&stand_in.key());
                 }
-                self.edge
-                    .extend(EdgeDocument::of_egress(&policy.object).map(|read| (read.key(), read)));
+                let is_for_sidecars = !is_only_for_gateways(name.kind, &policy.object.spec);
+                let route = EdgeDocument::of_route(&policy.object).filter(|_| is_for_sidecars);
+                let for_edge = route.or_else(|| EdgeDocument::of_egress(&policy.object));
+                self.edge.extend(for_edge.map(|read| (read.key(), read)));
 
                 kept.push(name.to_string());
                 self.policies.insert(name, policy);
@@ -343,6 +345,8 @@ fn letters(text: &str) -> String {
 struct Parser {
     out: Manifests,
     documents: usize,
+    /// The keys of the routes for the edge in the current file.
+    routes_of_file: Vec<String>,
     /// Slices that mirror Endpoints.
     mirrored: BTreeMap<ServiceKey, Vec<SliceManifest>>,
     /// Where each object was first described. Used in the error for a duplicate.
@@ -380,16 +384,27 @@ impl Parser {
             let what = "a file without a document".to_owned();
             self.out.ignored.push((file.name.clone(), 1, what));
         }
+
+        self.routes_of_file.clear();
+        let mut lacks_policy = false;
         for part in parts {
             if self.documents > MAX_DOCUMENTS {
-                return;
+                break;
             }
-            let read = part
-                .parse()
-                .and_then(|document| self.document(&file.name, &document));
-            if let Err((line, reason)) = read {
+
+            let parsed = part.parse();
+            lacks_policy |= parsed.is_err() && policy::may_restrict(part.text);
+            if let Err((line, reason)) = parsed.and_then(|document| self.document(&file.name, &document)) {
                 self.error(&file.name, line, reason);
             }
+        }
+
+        if lacks_policy && !self.routes_of_file.is_empty() {
+            self.routes_of_file
+                .iter()
+                .for_each(|key| drop(self.out.edge.remove(key)));
+            let reason = "an access policy cannot be parsed, so the edge does not get the routes in this version of the file";
+            self.error(&file.name, 0, reason.to_owned());
         }
     }
 
@@ -456,21 +471,10 @@ impl Parser {
                     "apiVersion or kind is missing; write, for example, 'apiVersion: v1' and 'kind: Service'";
                 return Err((document.first_line(), reason.to_owned()));
             }
-            (version, kind) if let Some(kind) = policy::kind(document, version, kind)? => {
-                let policy = policy::read(document, kind, file)?;
-                let name = policy.object.name.clone();
-                if let Some(first) = self.out.policies.get(&name) {
-                    let PolicyManifest { file, line, .. } = first;
-                    let reason = format!("{name} is already defined at {file}:{line}; remove one of the two");
-                    return Err((policy.line, reason));
-                }
-                if let Some(problem) = &policy.problem {
-                    self.error(file, policy.line, format!("{name}: {problem}"));
-                }
-                let for_edge = EdgeDocument::of_route(&policy.object)
-                    .or_else(|| EdgeDocument::of_egress(&policy.object));
-                self.out.edge.extend(for_edge.map(|read| (read.key(), read)));
-                self.out.policies.insert(name, policy);
+            (version, kind) if let Some((kind, problem)) = policy::kind(document, version, kind)? => {
+                let (object, mut findings) = policy::object(document, kind)?;
+                findings.extend(problem);
+                self.policy(object, &findings, file, document.first_line())?;
             }
             (version, kind) => {
                 if let Some(reason) = misspelt(version, kind) {
@@ -491,6 +495,35 @@ impl Parser {
                 ));
             }
         }
+        Ok(())
+    }
+
+    fn policy(&mut self, object: Object, findings: &[Finding], file: &str, line: u32) -> Result<(), Problem> {
+        let name = object.name.clone();
+        if let Some(first) = self.out.policies.get(&name) {
+            let reason = format!(
+                "{name} is already defined at {}:{}; remove one of the two",
+                first.file, first.line
+            );
+            return Err((line, reason));
+        }
+
+        // The edge judges a route itself. Without one that has a problem, a broader route would get its requests.
+        if let Some(route) = EdgeDocument::of_route(&object) {
+            self.routes_of_file.push(route.key());
+            self.out.edge.insert(route.key(), route);
+        }
+
+        let policy = PolicyManifest::new(object, findings, file, line);
+        let policy = policy.map_err(|problems| (line, format!("{name}: {problems}")))?;
+        if let Some(problem) = &policy.problem {
+            self.error(file, line, format!("{name}: {problem}"));
+        }
+
+        self.out
+            .edge
+            .extend(EdgeDocument::of_egress(&policy.object).map(|read| (read.key(), read)));
+        self.out.policies.insert(name, policy);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tombolo_traffic::edge::review::Fault;
-use tombolo_traffic::edge::{Name, Settings};
+use tombolo_traffic::edge::{Ingress, Name, Settings};
 
 use crate::objects::Objects;
 
@@ -68,6 +68,16 @@ impl Parameters {
             gzip: self.gzip,
             send_timeout_seconds: self.send_timeout_seconds,
         }
+    }
+
+    /// Reads those in the entry of an ingress gateway for Istio's Gateways.
+    pub(crate) fn of_ingress(ingress: &Ingress) -> Result<Self, Fault> {
+        Self::deserialize(&ingress.parameters).map_err(|error| {
+            Fault::new(
+                "InvalidParameters",
+                format!("the parameters of {}: {error}", ingress.name),
+            )
+        })
     }
 
     /// Reads the ConfigMap that `reference` names, and adds it to `wanted`. The reference of a Gateway means its own `namespace`.

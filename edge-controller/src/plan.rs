@@ -81,7 +81,7 @@ impl Plan {
             .map(|(served, progress)| report(served, progress, objects, now));
         Self {
             writes,
-            reports: reports.collect(),
+            reports: reports.chain(built.unserved.iter().cloned()).collect(),
         }
     }
 }
@@ -169,13 +169,9 @@ fn report(
     let missing = served.review.routes.iter();
     let missing =
         missing.filter_map(|one| Some(format!("{}: {}", one.route, status::missing(one, objects)?.text)));
-    report.problems.extend(
-        progress
-            .delay
-            .iter()
-            .map(|fault| fault.text.clone())
-            .chain(missing),
-    );
+    let delay = progress.delay.as_ref().map(|fault| fault.text.clone());
+    let delay = delay.filter(|text| !report.problems.contains(text));
+    report.problems.extend(delay.into_iter().chain(missing));
     report
 }
 

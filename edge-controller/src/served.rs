@@ -8,15 +8,18 @@ use serde_json::Value;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_ADMIN_PORT};
 use tombolo_traffic::edge::feed::Feed;
+use tombolo_traffic::edge::report::GatewayReport;
 use tombolo_traffic::edge::review::{Fault, Review};
-use tombolo_traffic::edge::{self, Builder, CONTROLLER, Document, GATEWAY_API, Gateway, Name, short_name};
+use tombolo_traffic::edge::{
+    self, Builder, CONTROLLER, Document, GATEWAY_API, Gateway, Ingress, Ingresses, Name, short_name,
+};
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
 use crate::objects::{Object, Objects};
 use crate::parameters::{Parameters, ServiceType};
 
-/// Access rules name Istio's ingress gateway by this account.
+/// Access rules name Istio's usual ingress gateway by this account. Each other one has an account of its own name.
 const ISTIO_ACCOUNT: &str = "istio-ingressgateway-service-account";
 
 /// The feed for the pods of each namespace and account.
@@ -27,6 +30,8 @@ pub(crate) type Feeds = BTreeMap<(String, String), Arc<Feed>>;
 pub(crate) struct Built {
     /// The oldest comes first.
     pub(crate) served: Vec<ServedGateway>,
+    /// Istio's Gateways whose selector the user has not named, each with a warning that says how.
+    pub(crate) unserved: Vec<GatewayReport>,
     /// The parameters of Tombolo's classes.
     pub(crate) classes: BTreeMap<String, Result<Parameters, Fault>>,
     /// The Secrets and ConfigMaps that it depends on.
@@ -58,8 +63,20 @@ impl Built {
                 built.classes.insert(class.name.clone(), parameters);
             }
         }
-        let is_foreign =
-            |one: &Document| one.is(GATEWAY_API, "Gateway") && !built.classes.contains_key(class(one));
+
+        // Another ingress may serve a further selector, and a load balancer costs money. So only the user creates one.
+        built
+            .wanted
+            .extend(Ingresses::config_map().filter(|_| config.istio_kinds));
+        let ingresses = Ingresses::read(Ingresses::config_map().and_then(|name| objects.content(&name)));
+        let unserved = objects.documents().filter(|one| ingresses.lack(one));
+        built.unserved = unserved
+            .map(|one| GatewayReport::unserved(one, ingresses.advice(one)))
+            .collect();
+
+        let is_foreign = |one: &Document| {
+            ingresses.lack(one) || one.is(GATEWAY_API, "Gateway") && !built.classes.contains_key(class(one))
+        };
         let documents: Vec<Document> = objects
             .documents()
             .filter(|one| !is_foreign(one))
@@ -114,12 +131,19 @@ impl Built {
         let document = review.document.as_ref();
         let spec = document.map_or(&Value::Null, |own| &own.value()["spec"]);
         let class = document.map_or(edge::CLASS, class).to_owned();
-        let (name, account) = match document.and_then(|own| short_name(&format!("{}-{class}", own.name))) {
-            Some(name) => (name.to_string(), name.to_string()),
-            None => (gateway.name.name.to_string(), ISTIO_ACCOUNT.to_owned()),
+        let ingress = review.ingress.as_ref();
+        let name = document.and_then(|own| short_name(&format!("{}-{class}", own.name)));
+        let name = name.as_ref().unwrap_or(&gateway.name.name).to_string();
+        let account = match ingress.is_some_and(Ingress::is_usual) {
+            true => ISTIO_ACCOUNT.to_owned(),
+            false => name.clone(),
         };
+
         let namespace = gateway.name.namespace.as_str();
         let parameters = match &spec["infrastructure"]["parametersRef"] {
+            Value::Null if let Some(own) = ingress.filter(|own| !own.parameters.is_null()) => {
+                Parameters::of_ingress(own)
+            }
             Value::Null => self
                 .classes
                 .get(&class)

@@ -104,11 +104,19 @@ fn metadata(served: &ServedGateway) -> Value {
     };
     let mut labels = of_user("labels");
     let names = match document {
-        Some(own) => [
+        Some(own) => vec![
             (GATEWAY_LABEL, own.name.as_str()),
-            ("gateway.networking.k8s.io/gateway-class-name", &served.class),
+            (
+                "gateway.networking.k8s.io/gateway-class-name",
+                served.class.as_str(),
+            ),
         ],
-        None => [("istio", "ingressgateway"), ("app", &served.name)],
+        None => {
+            let selected = served.gateway.labels().iter();
+            selected
+                .map(|(key, value)| (key.as_str(), value.as_str()))
+                .collect()
+        }
     };
     let own = [
         (EDGE_LABEL, served.name.as_str()),

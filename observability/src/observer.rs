@@ -9,6 +9,7 @@ use prometheus_client::registry::Registry;
 use tombolo_clusterset::calls::CallsAnswer;
 use tombolo_clusterset::edges::{Edge, Edges, Security, Traffic};
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
+use tombolo_traffic::server::Server;
 use tombolo_traffic::telemetry::AccessLog;
 
 use crate::call::{Details, Direction, Labels, Measurements};
@@ -161,14 +162,20 @@ impl Observer {
     }
 
     /// Shows a call that has ended in the log, the taps and its trace.
-    pub fn show(&self, call: (&Labels, &Measurements, Details), log: Option<AccessLog>, span: Option<Span>) {
+    pub fn show(
+        &self,
+        call: (&Labels, &Measurements, Details),
+        log: Option<AccessLog>,
+        traced: Option<(Span, Server)>,
+    ) {
         let (labels, measured, details) = call;
+        let span = traced.as_ref().map(|(span, _)| *span);
         if span.is_some() || self.taps.are_open() {
             let entry = Entry::new(self, (labels, measured, &details), span);
             self.taps.offer(&entry);
-            if let Some(span) = span {
+            if let Some(traced) = traced {
                 self.spans
-                    .add(span, &details, labels.is_failure(), entry.into_owned());
+                    .add(traced, &details, labels.is_failure(), entry.into_owned());
             }
         }
         if let Some(AccessLog { is_text, .. }) = log.filter(|log| !log.only_errors || labels.is_error()) {

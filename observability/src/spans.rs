@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::Notify;
+use tombolo_traffic::server::Server;
 
 use crate::Observer;
 use crate::call::Details;
@@ -39,9 +40,21 @@ pub struct Spans {
     pub dropped: Counter,
 }
 
+/// Spans for one collector.
+#[derive(Debug)]
+pub struct Export {
+    /// Where they go.
+    pub collector: Server,
+    /// Their number.
+    pub count: u64,
+    /// The message for [`EXPORT_METHOD`].
+    pub message: Bytes,
+}
+
 #[derive(Debug)]
 struct SpanRecord {
     span: Span,
+    collector: Server,
     began: SystemTime,
     is_secure: bool,
     is_failure: bool,
@@ -49,7 +62,13 @@ struct SpanRecord {
 }
 
 impl Spans {
-    pub(crate) fn add(&self, span: Span, details: &Details, is_failure: bool, entry: Entry<'static>) {
+    pub(crate) fn add(
+        &self,
+        (span, collector): (Span, Server),
+        details: &Details,
+        is_failure: bool,
+        entry: Entry<'static>,
+    ) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= WAITING_MAX {
             self.dropped.inc();
@@ -57,6 +76,7 @@ impl Spans {
         }
         waiting.push_back(SpanRecord {
             span,
+            collector,
             began: details.began,
             is_secure: details.is_secure,
             is_failure,
@@ -67,6 +87,21 @@ impl Spans {
         }
     }
 
+    /// Removes the oldest span, and the next ones for the same collector.
+    fn take_batch(&self) -> Option<(Server, Vec<SpanRecord>)> {
+        let mut waiting = self.waiting.lock();
+        let collector = waiting.front()?.collector.clone();
+
+        let mut batch = Vec::new();
+        for record in std::mem::take(&mut *waiting) {
+            match batch.len() < BATCH_MAX && record.collector == collector {
+                true => batch.push(record),
+                false => waiting.push_back(record),
+            }
+        }
+        Some((collector, batch))
+    }
+
     /// Waits until there is a span.
     pub async fn filled(&self) {
         self.has_spans.notified().await;
@@ -74,15 +109,11 @@ impl Spans {
 }
 
 impl Observer {
-    /// Removes the oldest spans. Returns their number and the message for [`EXPORT_METHOD`]. None if no span waits.
+    /// Removes the oldest spans of one collector. None if no span waits.
     #[must_use]
-    pub fn take_spans(&self) -> Option<(u64, Bytes)> {
-        let batch: Vec<SpanRecord> = {
-            let mut waiting = self.spans.waiting.lock();
-            let count = waiting.len().min(BATCH_MAX);
-            waiting.drain(..count).collect()
-        };
-        let (namespace, workload) = self.own.as_ref().filter(|_| !batch.is_empty())?;
+    pub fn take_spans(&self) -> Option<Export> {
+        let (collector, batch) = self.spans.take_batch()?;
+        let (namespace, workload) = self.own.as_ref()?;
         let service = if workload.app.is_empty() {
             &workload.name
         } else {
@@ -113,12 +144,13 @@ impl Observer {
             scope_spans: vec![scope],
             ..Default::default()
         }];
-        Some((
+        Some(Export {
+            collector,
             count,
-            ExportTraceServiceRequest { resource_spans }
+            message: ExportTraceServiceRequest { resource_spans }
                 .encode_to_vec()
                 .into(),
-        ))
+        })
     }
 }
 
@@ -129,6 +161,7 @@ fn encode(
         is_secure,
         is_failure,
         entry,
+        ..
     }: SpanRecord,
 ) -> otlp::Span {
     let start =
@@ -228,15 +261,22 @@ mod tests {
             parent: Some(2),
             id: 3,
         };
-        (0..=WAITING_MAX)
-            .for_each(|_| observer.show((&outbound(), &MEASURED, details.clone()), None, Some(span)));
+        let collector = |port: u16| Server::Address(([127, 0, 0, 1], port).into());
+        for number in 0..=WAITING_MAX {
+            let span = (span, collector(if number == 1 { 2 } else { 1 }));
+            observer.show((&outbound(), &MEASURED, details.clone()), None, Some(span));
+        }
         assert_eq!(observer.spans.dropped.get(), 1);
+
         let batches: Vec<_> = std::iter::from_fn(|| observer.take_spans()).collect();
-        assert_eq!(
-            batches.iter().map(|(count, _)| *count).collect::<Vec<_>>(),
-            [512; 4]
-        );
-        let request = ExportTraceServiceRequest::decode(batches[0].1.clone()).unwrap();
+        let sizes: Vec<_> = batches
+            .iter()
+            .map(|one| (one.collector.clone(), one.count))
+            .collect();
+        let expected = [(1, 512), (2, 1), (1, 512), (1, 512), (1, 511)];
+        assert_eq!(sizes, expected.map(|(port, count)| (collector(port), count)));
+
+        let request = ExportTraceServiceRequest::decode(batches[0].message.clone()).unwrap();
         let first = &request.resource_spans[0].scope_spans[0].spans[0];
         assert_eq!(
             (first.name.as_str(), &first.parent_span_id[..]),

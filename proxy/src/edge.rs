@@ -36,6 +36,7 @@ use tombolo_traffic::Object;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::edge::{Gateway, Listener, Protocol, Settings, is_trusted, requested_host};
 use tombolo_traffic::model::{Backend, BackendKind};
+use tombolo_traffic::telemetry::Telemetry;
 
 use self::admission::Admitter;
 use self::backends::BackendClients;
@@ -98,6 +99,8 @@ struct Connection {
     gateway: PortId,
     /// The name in the TLS handshake. It is empty if the client has named none, and None without TLS.
     server_name: Option<String>,
+    /// Whether the handshake has required a certificate of the client.
+    has_certificate: bool,
 }
 
 impl Edge {
@@ -169,7 +172,21 @@ impl Edge {
                 )),
             }
         });
-        missing.collect()
+
+        // The calls to such a port go out in plain text.
+        let misnamed = gateway.backends().flat_map(|(listener, backend)| {
+            let PortId { scope, service, .. } =
+                edge_port(&snapshot, backend, gateway.is_of_istio(), listener.port);
+            let ports = snapshot.service(scope, &service).map(|found| &found.spec.ports);
+
+            let names = gateway.ports_with_tls(&backend.service);
+            names
+                .filter(move |name| ports.is_some_and(|ports| ports.iter().all(|port| port.name != *name)))
+                .map(move |name| {
+                    format!("a BackendTLSPolicy names the port {name:?}, which {service} does not have")
+                })
+        });
+        missing.chain(misnamed).collect()
     }
 
     /// The sockets of the edge. The target of each one is a Gateway and a port in it.
@@ -184,6 +201,12 @@ impl Edge {
         self.gateways.load().get(gateway).cloned()
     }
 
+    /// What is logged and traced for a Gateway. None before the first snapshot.
+    fn telemetry(&self, served: &GatewayState) -> Option<Arc<Telemetry>> {
+        let compiled = self.outbound.upstream.process.policies()?;
+        Some(served.policies.telemetry(&served.gateway, &compiled))
+    }
+
     async fn serve(self: Arc<Self>, client: Client, address: SocketAddr, target: Target) {
         let upstream = &self.outbound.upstream;
         let local = match &client {
@@ -195,6 +218,7 @@ impl Edge {
             local: local.unwrap_or_else(|| SocketAddr::new(IpAddr::from([0; 4]), target.port)),
             gateway: PortId::of_target(Scope::Cluster, &target, client.protocol()),
             server_name: None,
+            has_certificate: false,
         };
         let steps = async {
             let limit = match self.is_proxy(address) {
@@ -246,8 +270,12 @@ impl Edge {
             let named;
             (stream, named) = Box::pin(known::tls_name(stream)).await?;
             let name = requested_host(named.as_deref().unwrap_or_default()).into_owned();
-            listener = served.gateway.listener(port, &name).ok_or_else(no_listener)?;
+            listener = served
+                .gateway
+                .listener_of_handshake(port, &name)
+                .ok_or_else(no_listener)?;
             connection.server_name = Some(name);
+            connection.has_certificate = listener.requires_certificate();
         }
         if matches!(listener.protocol, Protocol::Http | Protocol::Https) {
             stream = stall::limited(stream, self.public.stall_max);
@@ -336,6 +364,8 @@ impl Edge {
             callee,
             connection.client,
         );
+        record.settings = self.telemetry(served);
+
         let never = |_| std::future::pending();
         let end = Box::pin(flow::forward(
             upstream,

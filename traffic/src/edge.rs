@@ -12,6 +12,7 @@ mod exits;
 pub mod feed;
 mod gateway_api;
 mod hostname;
+mod ingress;
 mod istio;
 mod names;
 mod references;
@@ -38,8 +39,10 @@ pub use self::client::{client_address, is_trusted};
 pub use self::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, ISTIO, Name, is_only_for_gateways};
 pub use self::exits::{Exit, Exits, Payload};
 pub use self::hostname::{Hostname, requested_host};
+pub use self::ingress::{Ingress, Ingresses};
 pub use self::names::{CONTROLLER, short_name};
 use self::review::{Fault, Review};
+use self::route::Doubt;
 pub use self::secret::{Authorities, KeyPair};
 pub use self::settings::Settings;
 pub use self::strays::strays;
@@ -49,6 +52,7 @@ use crate::kinds::Entry;
 pub use crate::kinds::selection::GATEWAY_LABEL;
 use crate::model::Backend;
 use crate::mtls::Workload;
+use crate::object::ObjectName;
 use crate::path::normalized;
 use crate::policies::RouteTable;
 use crate::request::Request;
@@ -56,10 +60,24 @@ use crate::request::Request;
 /// The Gateways in `documents`, by name. Those of other controllers are left out.
 #[must_use]
 pub fn gateways(documents: &[Document]) -> Vec<Gateway> {
-    reviewed(documents)
-        .into_iter()
-        .map(|(gateway, _)| gateway)
-        .collect()
+    for_one_process(reviewed(documents))
+}
+
+/// The Gateways of a build that one process can serve. It knows them by name, so the hosts of a second one would appear at the address of
+/// the first.
+#[must_use]
+pub fn for_one_process(built: Vec<(Gateway, Review)>) -> Vec<Gateway> {
+    let mut all: Vec<Gateway> = Vec::new();
+    for (gateway, _) in built {
+        match all.last_mut().filter(|last| last.name == gateway.name) {
+            Some(first) => first.note(
+                "Istio's Gateways that select an ingress gateway of this name are not served; rename it"
+                    .to_owned(),
+            ),
+            None => all.push(gateway),
+        }
+    }
+    all
 }
 
 /// The same Gateways, each with the review of its objects.
@@ -82,6 +100,8 @@ pub struct Gateway {
     labels: BTreeMap<String, String>,
     is_of_istio: bool,
     backend_tls: BackendPolicies,
+    /// The ports and hosts of the listeners that do not work.
+    reserved: Vec<(u16, Hostname)>,
 }
 
 /// How a listener ends TLS.
@@ -144,6 +164,8 @@ pub struct Listener {
     has_conflict: bool,
     requests: OrdMap<Hostname, Arc<RouteTable>>,
     flows: OrdMap<Hostname, Arc<[Backend]>>,
+    /// What its routes with a mistake may be meant for.
+    doubts: Vec<Doubt>,
 }
 
 /// What decides about a request.
@@ -209,6 +231,7 @@ impl Gateway {
             labels,
             is_of_istio,
             backend_tls: BackendPolicies::new(),
+            reserved: Vec::new(),
         }
     }
 
@@ -222,9 +245,21 @@ impl Gateway {
         ports.get(&port_name()).or_else(|| ports.get(""))
     }
 
+    /// The names of the ports of `service` that have a BackendTLSPolicy of their own.
+    pub fn ports_with_tls(&self, service: &ServiceKey) -> impl Iterator<Item = &str> {
+        let ports = self.backend_tls.get(service).into_iter().flat_map(BTreeMap::keys);
+        ports.map(String::as_str).filter(|name| !name.is_empty())
+    }
+
     /// All BackendTLSPolicies that can be applied.
     pub fn backend_policies(&self) -> impl Iterator<Item = &Arc<BackendTls>> {
         self.backend_tls.values().flat_map(BTreeMap::values).flatten()
+    }
+
+    /// The labels by which policies select it.
+    #[must_use]
+    pub fn labels(&self) -> &BTreeMap<String, String> {
+        &self.labels
     }
 
     /// Whether it consists of Istio's Gateways.
@@ -240,13 +275,43 @@ impl Gateway {
         })
     }
 
-    /// The listener at a TCP port that names `host` most exactly.
+    /// The listener at a TCP port that names `host` most exactly. None if that one does not work: a broader listener must not get its
+    /// hosts, because it may ask less of clients.
     #[must_use]
     pub fn listener(&self, port: u16, host: &str) -> Option<&Listener> {
         let matching = self
             .at(Transport::Tcp, port)
             .filter(|one| one.hostname.matches(host));
-        matching.min_by_key(|one| Reverse(one.hostname.exactness()))
+        let best = matching.min_by_key(|one| Reverse(one.hostname.exactness()))?;
+
+        let is_reserved = self
+            .reservations(port, host)
+            .any(|name| name.exactness() > best.hostname.exactness());
+        (!is_reserved).then_some(best)
+    }
+
+    /// The listener that answers a TLS handshake. `server_name` is empty if the client has named none. The only listener of a port
+    /// for HTTPS then answers whatever its host is.
+    #[must_use]
+    pub fn listener_of_handshake(&self, port: u16, server_name: &str) -> Option<&Listener> {
+        self.listener(port, server_name).or_else(|| {
+            let mut all = self.at(Transport::Tcp, port);
+            let first = all
+                .next()
+                .filter(|first| server_name.is_empty() && first.protocol == Protocol::Https)?;
+
+            let is_alone = all.next().is_none() && self.reserved.iter().all(|(own, _)| *own != port);
+            is_alone.then_some(first)
+        })
+    }
+
+    /// The names of the listeners that would take `host` if they worked.
+    fn reservations(&self, port: u16, host: &str) -> impl Iterator<Item = &Hostname> {
+        let matching = self
+            .reserved
+            .iter()
+            .filter(move |(own, name)| *own == port && name.matches(host));
+        matching.map(|(_, name)| name)
     }
 
     /// Finds the routes for a request to `port`. `server_name` is the name in the TLS handshake, and None without TLS. A client
@@ -256,10 +321,15 @@ impl Gateway {
         const CHALLENGES: &str = "/.well-known/acme-challenge/";
         let host = requested_host(request.authority());
         let Some(best) = self.listener(port, &host) else {
-            return Routing::NotFound;
+            let is_of_another = server_name.is_some() && self.reservations(port, &host).next().is_some();
+            return if is_of_another {
+                Routing::Misdirected
+            } else {
+                Routing::NotFound
+            };
         };
         if let Some(name) = server_name
-            && self.listener(port, name).is_none_or(|own| {
+            && self.listener_of_handshake(port, name).is_none_or(|own| {
                 own.hostname != best.hostname && !(name.is_empty() && own.can_stand_for(best))
             })
         {
@@ -297,6 +367,32 @@ impl Gateway {
         }
     }
 
+    /// The routes with a mistake that may be meant for `request`, although no table has them for it.
+    pub(crate) fn doubtful_routes(&self, port: u16, request: &impl Request) -> Vec<&ObjectName> {
+        if self.listeners.iter().all(|one| one.doubts.is_empty()) {
+            return Vec::new();
+        }
+
+        let host = requested_host(request.authority());
+        let path = normalized(request.path());
+        let best = self.listener(port, &host).map(|best| &best.hostname);
+        let serves = |one: &&Listener| {
+            Some(&one.hostname) == best
+                || self.is_of_istio && one.protocol == Protocol::Http && one.hostname.matches(&host)
+        };
+
+        let doubts = self
+            .at(Transport::Tcp, port)
+            .filter(serves)
+            .flat_map(|one| &one.doubts);
+        doubts
+            .filter(|doubt| {
+                doubt.host.matches(&host) && doubt.conditions.iter().any(|when| when.holds(request, &path))
+            })
+            .map(|doubt| &doubt.route)
+            .collect()
+    }
+
     /// The backends of all routes, each with the listener that leads to it.
     pub fn backends(&self) -> impl Iterator<Item = (&Listener, &Backend)> {
         self.listeners.iter().flat_map(|listener| {
@@ -329,6 +425,14 @@ impl Gateway {
         }
     }
 
+    /// Keeps the host of a listener that cannot be read from other listeners, if port and host are readable.
+    fn reserve(&mut self, port: Option<u64>, host: Option<&str>) {
+        let port = port.and_then(|port| u16::try_from(port).ok());
+        let host = host.and_then(Hostname::within);
+
+        self.reserved.extend(port.zip(host));
+    }
+
     /// Adds a listener. It does not work if an earlier one has its port for another protocol, or has its hosts. That holds even while the
     /// earlier one lacks its certificate, so that no ListenerSet can take its hosts then.
     fn add(&mut self, mut new: Listener) -> Option<Fault> {
@@ -349,6 +453,8 @@ impl Gateway {
         });
         if let Some(conflict) = &conflict {
             (new.has_conflict, new.problem) = (true, Some(conflict.text.clone()));
+        } else if new.problem.is_some() {
+            self.reserved.push((new.port, new.hostname.clone()));
         }
         self.listeners.push(new);
         conflict
@@ -369,7 +475,14 @@ impl Listener {
             has_conflict: false,
             requests: OrdMap::new(),
             flows: OrdMap::new(),
+            doubts: Vec::new(),
         }
+    }
+
+    /// Whether clients need a certificate.
+    #[must_use]
+    pub fn requires_certificate(&self) -> bool {
+        self.tls.clients.as_ref().is_some_and(|check| !check.accepts_any)
     }
 
     /// Whether a connection to this listener has passed all that one to `other` must pass.

@@ -37,6 +37,10 @@ fn group(api_version: &str) -> &str {
 #[must_use]
 pub fn loss(api_version: &str, kind: &str, spec: &Value) -> Option<Loss> {
     Some(match (group(api_version), kind) {
+        ("networking.istio.io", "Gateway") if spec["selector"]["istio"] != "ingressgateway" => behaviour(
+            "sidecars only route calls between services",
+            "install the edge with --edge and name the selector in the ConfigMap istio-system/tombolo-gateways, or keep the ingress that reads it",
+        ),
         ("networking.istio.io" | "gateway.networking.k8s.io", "Gateway") => behaviour(
             "sidecars only route calls between services",
             "install the edge with --edge, or keep the ingress that reads it",

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, RootCertStore};
+use rustls::{CertRevocationListError, CertificateError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
@@ -33,16 +34,73 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// The certificates as roots of trust.
+    /// Reads certificates in PEM. An error is the rest of a sentence about the text.
+    pub(crate) fn of_pem(text: &str) -> Result<Self, String> {
+        let mut certificates = Vec::new();
+        for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
+            let certificate = certificate.map_err(|error| format!("is not PEM: {error}"))?;
+            certificates.push(certificate.to_vec());
+
+            let added = RootCertStore::empty().add(certificate);
+            added.map_err(|error| format!("has a certificate that cannot be used: {error}"))?;
+        }
+        if certificates.is_empty() {
+            return Err("has no certificate in PEM".to_owned());
+        }
+
+        Ok(Self {
+            certificates: certificates.into(),
+            revocation_lists: Arc::default(),
+        })
+    }
+
+    /// The certificates as roots of trust. The TLS library asks no list about a root, so revoked intermediates are left out here.
     #[must_use]
     pub fn roots(&self) -> RootCertStore {
+        self.roots_at(None)
+    }
+
+    /// With `now`, expired ones are left out too. So are those that a left-out one has issued.
+    fn roots_at(&self, now: Option<UnixTime>) -> RootCertStore {
+        let parsed = self.certificates.iter();
+        let parsed = parsed.map(|der| (der, parse_x509_certificate(der).ok().map(|(_, parsed)| parsed)));
+        let is_withdrawn = |one: &X509Certificate<'_>| {
+            now.is_some_and(|now| has_expired(one, now)) || !is_self_issued(one) && self.has_revoked(one)
+        };
+        let (mut withdrawn, mut trusted): (Vec<_>, Vec<_>) =
+            parsed.partition(|(_, one)| one.as_ref().is_some_and(is_withdrawn));
+
+        while let Some((_, Some(issuer))) = withdrawn.pop() {
+            let name = issuer.subject().as_raw();
+            // A renewed authority has the name of the old one.
+            if trusted
+                .iter()
+                .flat_map(|(_, one)| one)
+                .all(|one| one.subject().as_raw() != name)
+            {
+                withdrawn.extend(trusted.extract_if(.., |(_, one)| {
+                    one.as_ref().is_some_and(|one| one.issuer().as_raw() == name)
+                }));
+            }
+        }
+
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(
-            self.certificates
+            trusted
                 .iter()
-                .map(|der| CertificateDer::from(der.as_slice())),
+                .map(|(der, _)| CertificateDer::from(der.as_slice())),
         );
         roots
+    }
+
+    /// The first time from `now` on at which a certificate expires, in seconds since the Unix epoch. None if all have expired.
+    #[must_use]
+    pub fn next_expiry(&self, now: UnixTime) -> Option<u64> {
+        let ends = self.certificates.iter().filter_map(|der| {
+            let (_, parsed) = parse_x509_certificate(der).ok()?;
+            u64::try_from(parsed.validity().not_after.timestamp()).ok()
+        });
+        ends.filter(|end| *end >= now.as_secs()).min()
     }
 
     /// The certificate revocation lists (CRL).
@@ -51,15 +109,66 @@ impl Authorities {
         self.revocation_lists.iter().cloned().map(Into::into).collect()
     }
 
-    /// The check of clients. An authority without a list has revoked nothing, and a list still applies after its `nextUpdate`.
+    /// The orders in which to give the lists to the TLS library. It reads only the first list with the name of an issuer, and fails if a
+    /// namesake has signed that one. So try the next order after a [wrong signature](Self::may_be_of_namesake).
+    #[must_use]
+    pub fn list_orders(&self) -> Vec<Vec<CertificateRevocationListDer<'static>>> {
+        /// Each order needs a copy of all lists.
+        const ORDERS_MAX: usize = 8;
+        let has_namesakes = |der: &[u8]| {
+            let subjects = self
+                .certificates
+                .iter()
+                .filter_map(|der| parse_x509_certificate(der).ok());
+            parse_x509_crl(der).is_ok_and(|(_, list)| {
+                subjects
+                    .filter(|(_, one)| one.subject().as_raw() == list.issuer().as_raw())
+                    .count()
+                    > 1
+            })
+        };
+
+        let firsts = (1..self.revocation_lists.len()).filter(|at| has_namesakes(&self.revocation_lists[*at]));
+        let others = firsts.map(|at| {
+            let mut lists = self.revocation_lists();
+            lists[..=at].rotate_right(1);
+            lists
+        });
+        [self.revocation_lists()]
+            .into_iter()
+            .chain(others)
+            .take(ORDERS_MAX)
+            .collect()
+    }
+
+    /// Whether `error` may only mean that the TLS library has read the list of another authority with the same name.
+    #[must_use]
+    pub fn may_be_of_namesake(error: &rustls::Error) -> bool {
+        matches!(
+            error,
+            rustls::Error::InvalidCertificate(CertificateError::BadSignature)
+                | rustls::Error::InvalidCertRevocationList(CertRevocationListError::BadSignature)
+        )
+    }
+
+    /// The check of clients, for each of the [orders](Self::list_orders). An authority without a list has revoked nothing, and a list still
+    /// applies after its `nextUpdate`. With `now`, expired authorities do not count.
     ///
     /// # Errors
-    /// The TLS library cannot read a list.
-    pub fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-        WebPkiClientVerifier::builder_with_provider(self.roots().into(), default_provider().into())
-            .with_crls(self.revocation_lists())
-            .allow_unknown_revocation_status()
-            .build()
+    /// The TLS library cannot read a list, or no authority is left.
+    pub fn client_verifiers(
+        &self,
+        now: Option<UnixTime>,
+    ) -> Result<Vec<Arc<dyn ClientCertVerifier>>, VerifierBuilderError> {
+        let roots = Arc::new(self.roots_at(now));
+        let verifier = |lists| {
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), default_provider().into())
+                .with_crls(lists)
+                .allow_unknown_revocation_status()
+                .build()
+        };
+
+        self.list_orders().into_iter().map(verifier).collect()
     }
 
     /// Whether `error` is only that `certificate` is marked as an authority, although it is itself one of these, valid at `now` and not
@@ -87,6 +196,14 @@ impl Authorities {
                 && revoked.any(|one| *one.serial() == certificate.serial)
         })
     }
+}
+
+fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    certificate.subject().as_raw() == certificate.issuer().as_raw()
+}
+
+fn has_expired(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    i64::try_from(now.as_secs()).is_ok_and(|now| certificate.validity().not_after.timestamp() < now)
 }
 
 fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {

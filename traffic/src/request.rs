@@ -46,6 +46,7 @@ pub trait Request: Debug + Sync {
 #[derive(Debug)]
 pub struct EdgeRequest<'r, R> {
     request: &'r R,
+    method: &'r str,
     path: &'r str,
     claims: Option<&'r Claims>,
 }
@@ -55,15 +56,17 @@ impl<'r, R: Request> EdgeRequest<'r, R> {
     pub fn new(request: &'r R, claims: Option<&'r Claims>) -> Self {
         Self {
             request,
+            method: request.method(),
             path: request.path(),
             claims,
         }
     }
 
-    /// `request` with another path.
-    pub(crate) fn with_path(request: &'r R, path: &'r str) -> Self {
+    /// `request` with another method and path.
+    pub(crate) fn read_as(request: &'r R, method: &'r str, path: &'r str) -> Self {
         Self {
             request,
+            method,
             path,
             claims: request.claims(),
         }
@@ -72,7 +75,7 @@ impl<'r, R: Request> EdgeRequest<'r, R> {
 
 impl<R: Request> Request for EdgeRequest<'_, R> {
     fn method(&self) -> &str {
-        self.request.method()
+        self.method
     }
 
     fn scheme(&self) -> &str {

@@ -1,5 +1,6 @@
 //! `tombolo check`: checks configuration, manifests, certificates, clocks and connectivity of clusters.
 
+mod gateways;
 mod identity;
 mod istio;
 mod manifests;

@@ -184,7 +184,13 @@ impl EdgeQuery<'_> {
         let request = request.with_claims(passage.caller.token.clone());
 
         let rule = gateway.rule_to_admit(place, &request, |route| !policies.of_route(route).is_empty());
-        let rule = rule.map_err(|ambiguous| denied(400, ambiguous.0.to_string(), &ambiguous.to_string()))?;
+        let rule = rule.map_err(|ambiguous| {
+            denied(
+                ambiguous.status(),
+                ambiguous.route().to_string(),
+                &ambiguous.to_string(),
+            )
+        })?;
         if let Some(rule) = rule {
             self.pass(&policies.of_route(&rule.object), &request, passage)?;
         }

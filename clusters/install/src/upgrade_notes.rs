@@ -108,8 +108,8 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 4, 0),
         needs_mesh: true,
-        change: "restarted sidecars refuse the calls that a DestinationRule, ServiceEntry or PeerAuthentication with a problem would leave without \
-                 their TLS or their egress gateway",
+        change: "restarted sidecars refuse the calls that a DestinationRule, VirtualService, ServiceEntry or PeerAuthentication with a problem would \
+                 leave without their TLS or their egress gateway",
         remedy: "the plan names each such object; correct it, or delete it to keep the old behaviour",
     },
     Note {
@@ -123,6 +123,27 @@ const NOTES: &[Note] = &[
         needs_mesh: true,
         change: "restarted edges answer the CORS preflights of a route before its access rules, and apply conditions on `@request.auth.claims`",
         remedy: "to keep the old behaviour, remove the CORS filter or these conditions from the route",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted edges serve VirtualServices that name their Gateway as `NAME.NAMESPACE`, and servers of Istio's Gateways with \
+                 versions, ciphers or files in `tls`",
+        remedy: "to keep such a host unreachable, remove its server or its VirtualService",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted edges no longer give the requests of a listener or a route with a problem to a broader one, and refuse the clients of an \
+                 expired authority",
+        remedy: "`tombolo get gateways` names these listeners and routes; correct or delete them, and renew the authority",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "restarted edges apply policies that select a label of `spec.infrastructure`, and answer 400 to another spelling of a path with a \
+                 rate limit",
+        remedy: "to keep the old behaviour, remove that label from the Gateway, or give the other spelling a route of its own",
     },
     Note {
         since: Release::new(0, 4, 0),

@@ -12,7 +12,7 @@ use super::values::Values;
 /// The text of a document and its position in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part<'a> {
-    text: &'a str,
+    pub(super) text: &'a str,
     /// First line of `text` in the file, starting at 1.
     pub(super) line: u32,
 }

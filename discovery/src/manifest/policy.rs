@@ -6,6 +6,7 @@ use tombolo_traffic::{Finding, Kind, Object, Severity};
 
 use super::documents::Document;
 use super::scalar::with_first_line;
+use super::tree::Problem;
 
 /// A traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,23 +76,40 @@ impl PolicyManifest {
     }
 }
 
-/// The kind of a policy. None for other objects.
+/// The kind of a policy. None for other objects. An access policy with a wrong kind or version must still deny, so it comes with the problem.
 pub(super) fn kind(
     document: &Document<'_>,
     version: &str,
     kind: &str,
-) -> Result<Option<Kind>, (u32, String)> {
-    with_first_line(document, Kind::of(version, kind))
+) -> Result<Option<(Kind, Option<Finding>)>, Problem> {
+    match (Kind::of(version, kind), Kind::restricting_like(kind)) {
+        (Err(text), Some(meant)) => {
+            // The sentence begins with the field.
+            let (field, text) = text.split_once(' ').unwrap_or(("kind", &text));
+            let problem = Finding {
+                severity: Severity::Problem,
+                path: field.to_owned(),
+                text: text.to_owned(),
+            };
+            Ok(Some((meant, Some(problem))))
+        }
+        (found, _) => Ok(with_first_line(document, found)?.map(|kind| (kind, None))),
+    }
 }
 
-/// Reads a policy.
-pub(super) fn read(document: &Document<'_>, kind: Kind, file: &str) -> Result<PolicyManifest, (u32, String)> {
+/// A policy as it is written, with its findings.
+pub(super) fn object(document: &Document<'_>, kind: Kind) -> Result<(Object, Vec<Finding>), Problem> {
     let value: serde_json::Value = document.parse()?;
     let read = Object::read(kind, value).map_err(|error| format!("{}: {error}", kind.as_str()));
+
     let (object, findings) = with_first_line(document, read)?;
-    let name = object.name.clone();
-    let policy = PolicyManifest::new(object, findings.all(), file, document.first_line());
-    with_first_line(document, policy.map_err(|problems| format!("{name}: {problems}")))
+    Ok((object, findings.all().to_vec()))
+}
+
+/// Whether the text of a document that cannot be parsed may be that of an access policy.
+pub(super) fn may_restrict(text: &str) -> bool {
+    let mut kinds = Kind::ALL.into_iter().filter(|kind| kind.restricts_access());
+    kinds.any(|kind| text.contains(kind.as_str()))
 }
 
 /// What is lost because a document of another mesh is not read. A document with invalid values counts by its kind alone.

@@ -651,3 +651,32 @@ fn alias_bombs_and_invalid_utf8_are_errors() {
         ("latin.yaml", 2)
     );
 }
+
+#[test]
+fn a_route_is_not_served_without_the_policy_of_its_file() {
+    let route = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: door}]}}";
+    let policy = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: a}, spec: {rules: [{}]}}";
+    let with = |policy: &str| read(&[file("a.yaml", &format!("{route}\n---\n{policy}"))]);
+
+    for mistaken in [
+        policy.replace("v1alpha1", "v1"),
+        policy.replace("Access", "Acces"),
+    ] {
+        let policies = with(&mistaken).policies;
+        assert!(policies.values().any(|one| one.problem.is_some()), "{mistaken}");
+    }
+
+    assert_eq!(with(policy).edge.len(), 1);
+    assert_eq!(with(policy.trim_end_matches('}')).edge.len(), 0);
+}
+
+#[test]
+fn the_edge_gets_a_route_that_sidecars_refuse() {
+    let spec = "{hosts: [web], gateways: [mesh, door], http: [{timeout: 5}]}";
+    let text = format!(
+        "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: a}}, spec: {spec}}}"
+    );
+    let parsed = read(&[file("a.yaml", &text)]);
+
+    assert_eq!((parsed.policies.len(), parsed.edge.len()), (0, 1));
+}

@@ -324,3 +324,77 @@ fn an_edit_of_the_service_is_undone() {
     cluster.settle();
     assert_eq!(cluster.get(SERVICE, "shop/door-tombolo").cloned(), before);
 }
+
+#[test]
+fn a_further_selector_gets_pods_only_once_the_user_names_it() {
+    let gateway = |label: &str| {
+        format!(
+            "{{spec: {{selector: {{istio: {label}}}, servers: [{{port: {{number: 80, protocol: HTTP}}, hosts: [{label}.test]}}]}}}}"
+        )
+    };
+    let name = |cluster: &mut Cluster, entry: &str| {
+        let data = json!({ "data": { "office.inner": entry } });
+        cluster.put(
+            kinds::CONFIG_MAP,
+            "istio-system/tombolo-gateways",
+            &data.to_string(),
+        );
+        cluster.settle();
+    };
+    let services = |cluster: &Cluster| cluster.stored.keys().filter(|id| id.kind == SERVICE).count();
+
+    let mut cluster = Cluster::new();
+    cluster.put(ISTIO_GATEWAY, "shop/public", &gateway("ingressgateway"));
+    cluster.put(ISTIO_GATEWAY, "shop/staff", &gateway("internal"));
+    cluster.settle();
+    assert_eq!(services(&cluster), 1);
+    let advice = cluster.built().1.unserved.remove(0).warnings.remove(0);
+    assert!(
+        advice.contains(r#"`istio-internal: 'labels: {"istio":"internal"}'`"#),
+        "{advice}"
+    );
+
+    name(
+        &mut cluster,
+        "{labels: {istio: internal}, parameters: {service: {type: ClusterIP}}}",
+    );
+    assert_eq!(
+        cluster.get(SERVICE, "inner/office").unwrap()["spec"]["type"],
+        "ClusterIP"
+    );
+    let pod = &cluster.get(DEPLOYMENT, "inner/office").unwrap()["spec"]["template"];
+    assert_eq!(pod["metadata"]["labels"]["istio"], "internal");
+    assert_eq!(pod["spec"]["serviceAccountName"], "office");
+
+    // Each pod builds its own Gateway from its feed, and no other.
+    let (_, built) = cluster.built();
+    let hosts = built.feeds.values().map(|feed| {
+        let all = edge::gateways(&feed.documents);
+        let listeners = all
+            .iter()
+            .flat_map(|one| one.listeners.iter().map(move |listener| (one, listener)));
+        listeners
+            .map(|(one, listener)| format!("{} {}", one.name, listener.hostname))
+            .collect::<String>()
+    });
+    assert_eq!(
+        hosts.collect::<Vec<_>>(),
+        [
+            "inner/office internal.test",
+            "istio-system/istio-ingressgateway ingressgateway.test"
+        ]
+    );
+
+    // A mistake must neither cost the address nor make it public.
+    for mistake in [
+        "{labels: {istio: internal}, paramters: {}}",
+        "{labels: {istio: internal}, parameters: {servce: {}}}",
+    ] {
+        name(&mut cluster, mistake);
+        assert_eq!(
+            cluster.get(SERVICE, "inner/office").unwrap()["spec"]["type"],
+            "ClusterIP"
+        );
+        assert_eq!(services(&cluster), 2);
+    }
+}

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::edge::Gateway;
 use tombolo_traffic::policies::{EdgeRules, EdgeTarget};
+use tombolo_traffic::telemetry::Telemetry;
 
 use crate::admission::rate::{self, Limiter};
 use crate::policies::PolicySet;
@@ -33,6 +35,8 @@ impl Policy {
 pub(super) struct Policies {
     ports: Mutex<BTreeMap<u16, Arc<Policy>>>,
     routes: Mutex<BTreeMap<ObjectName, Arc<Policy>>>,
+    /// What is logged and traced, with the policies that say so.
+    telemetry: ArcSwapOption<(Arc<PolicySet>, Arc<Telemetry>)>,
 }
 
 /// The rate limits of all Gateways and routes. They go on counting while routes and other policies change.
@@ -46,6 +50,19 @@ struct LimiterTable {
 }
 
 impl Policies {
+    pub(super) fn telemetry(&self, gateway: &Gateway, compiled: &Arc<PolicySet>) -> Arc<Telemetry> {
+        if let Some((source, known)) = self.telemetry.load().as_deref()
+            && Arc::ptr_eq(source, compiled)
+        {
+            return Arc::clone(known);
+        }
+
+        let telemetry = Arc::new(compiled.policies.telemetry_at(gateway));
+        self.telemetry
+            .store(Some(Arc::new((Arc::clone(compiled), Arc::clone(&telemetry)))));
+        telemetry
+    }
+
     pub(super) fn of_port(
         &self,
         (gateway, port): (&Gateway, u16),

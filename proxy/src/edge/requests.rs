@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use tombolo_traffic::edge::{Gateway, Listener};
+
 use super::steps::{Steps, not_found};
 use super::{Connection, Edge};
 use crate::callee::Callee;
@@ -51,13 +53,27 @@ impl Requests {
         record
     }
 
+    /// Whether the connection is from a time when its listener let in clients without a certificate.
+    fn lacks_certificate(&self, gateway: &Gateway) -> bool {
+        let connection = &self.connection;
+        let name = connection
+            .server_name
+            .as_deref()
+            .filter(|_| !connection.has_certificate);
+
+        name.and_then(|name| gateway.listener_of_handshake(connection.gateway.port, name))
+            .is_some_and(Listener::requires_certificate)
+    }
+
     async fn target(&self, head: &mut RequestHead, record: &mut Record<'_>) -> routing::Routing {
         let (connection, session) = (&self.connection, self.session());
         let router = Router::new(session, &self.callee);
-        record.count_request(
-            head,
-            router.as_ref().ok().map(|router| &router.policies.telemetry),
-        );
+        let served = self.edge.served(&connection.gateway.service);
+        let both = served.as_ref().zip(router.as_ref().ok());
+        let settings =
+            both.map(|(served, router)| served.policies.telemetry(&served.gateway, &router.policies));
+        record.count_request(head, settings.as_deref());
+
         let router = router.map_err(|error| answer::error(head, 503, &error.to_string()))?;
         if head.is("CONNECT") {
             return Err(answer::error(head, 405, "the edge is not a forward proxy").into());
@@ -66,8 +82,16 @@ impl Requests {
             return Err(answer::error(head, 400, "the host of the request is not valid").into());
         }
 
-        let served = self.edge.served(&connection.gateway.service);
         let served = served.ok_or_else(|| not_found(head))?;
+        if self.lacks_certificate(&served.gateway) {
+            return Err(answer::error(
+                head,
+                421,
+                "the listener has begun to require a client certificate",
+            )
+            .into());
+        }
+
         Steps::begin(&self.edge, &served, connection, session, head)
             .run(router, head, record)
             .await
@@ -88,6 +112,10 @@ impl Handler for Requests {
     }
 
     fn note_unreadable(&self, malformed: &Malformed) {
-        self.record().count_unreadable(malformed.status, malformed.reason);
+        let served = self.edge.served(&self.connection.gateway.service);
+        let mut record = self.record();
+
+        record.settings = served.and_then(|served| self.edge.telemetry(&served));
+        record.count_unreadable(malformed.status, malformed.reason);
     }
 }

@@ -238,19 +238,22 @@ impl<'s> Steps<'s> {
         self.rule
     }
 
-    /// Like [`Self::find_rule`], but refuses a path that applications may read as one of a protected route.
+    /// Like [`Self::find_rule`], but refuses a request that may be meant for a route with policies.
     fn final_rule(&mut self, head: &RequestHead, gateway: &Policy) -> Step<Option<&'s Arc<Rule>>> {
         if !gateway.concerns_routes {
             return Ok(self.find_rule(head));
         }
 
-        let is_protected =
-            |route: &ObjectName| !self.admitter.policy_of_route(route, gateway).rules.is_empty();
+        let is_protected = |route: &ObjectName| {
+            let policy = self.admitter.policy_of_route(route, gateway);
+            !policy.rules.is_empty() || !policy.limiters.is_empty()
+        };
         let found = self
             .served
             .gateway
             .rule_to_admit(self.place(), &self.request(head), is_protected);
-        self.rule = found.map_err(|ambiguous| answer::error(head, 400, &ambiguous.to_string()))?;
+        self.rule =
+            found.map_err(|ambiguous| answer::error(head, ambiguous.status(), &ambiguous.to_string()))?;
         Ok(self.rule)
     }
 

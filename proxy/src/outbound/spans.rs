@@ -1,9 +1,9 @@
-//! Exports spans to the collector that the policies name.
+//! Exports spans to the collectors that the policies name.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_observability::spans::EXPORT_METHOD;
+use tombolo_observability::spans::{EXPORT_METHOD, Export};
 
 use super::{Outbound, own};
 
@@ -24,15 +24,13 @@ pub(super) async fn run(outbound: &Arc<Outbound>) {
 
 pub(super) async fn export(outbound: &Arc<Outbound>) {
     let (process, observer) = (&outbound.upstream.process, &outbound.upstream.telemetry.observer);
-    while let Some((count, message)) = observer.take_spans() {
-        let Some(tracing) = process
-            .policies()
-            .and_then(|compiled| compiled.telemetry.tracing.clone())
-        else {
-            continue;
-        };
-        let collector = &tracing.collector;
-        match own::call(outbound, collector, EXPORT_METHOD, message, EXPORT_TIMEOUT).await {
+    while let Some(Export {
+        collector,
+        count,
+        message,
+    }) = observer.take_spans()
+    {
+        match own::call(outbound, &collector, EXPORT_METHOD, message, EXPORT_TIMEOUT).await {
             Ok(_) => drop(observer.spans.exported.inc_by(count)),
             Err(error) => {
                 observer.spans.dropped.inc_by(count);

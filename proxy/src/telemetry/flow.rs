@@ -1,6 +1,7 @@
 //! Counts a flow from its arrival to its end. A flow without HTTP is also one call, and has its [`Record`].
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
+use tombolo_traffic::telemetry::Telemetry as Settings;
 
 use super::end::{End, ErrorKind, FlowError};
 use super::metrics::{Bytes, Direction, FlowInfo};
@@ -25,6 +27,8 @@ pub(crate) struct FlowRecord<'t> {
     call: Option<Box<Call<'t>>>,
     /// Set until the flow is counted for a running drain.
     pub(crate) drained: Option<DrainedCall>,
+    /// For a flow to the edge: the settings of its Gateway.
+    pub(crate) settings: Option<Arc<Settings>>,
     is_over: bool,
 }
 
@@ -59,6 +63,7 @@ impl<'t> FlowRecord<'t> {
             bytes: Bytes::default(),
             call: None,
             drained: None,
+            settings: None,
             is_over: false,
         }
     }
@@ -103,6 +108,7 @@ impl<'t> FlowRecord<'t> {
     /// Counts the flow as the call of `record`.
     pub(crate) fn is_call(&mut self, mut record: Record<'t>) {
         record.began = self.began;
+        record.settings.clone_from(&self.settings);
         record.labels.protocol = match self.info.callee.protocol() {
             Protocol::Udp => call::Protocol::Udp,
             Protocol::Tcp | Protocol::Sctp => call::Protocol::Tcp,

@@ -13,6 +13,7 @@ use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels
 use tombolo_observability::calls::InboundCall;
 use tombolo_observability::trace::{self, Span};
 use tombolo_observability::workload::PEER_HEADER;
+use tombolo_traffic::server::Server;
 use tombolo_traffic::telemetry::{AccessLog, Telemetry as Settings};
 
 use super::{DrainedCall, Telemetry};
@@ -49,6 +50,8 @@ pub(crate) struct Record<'t> {
     pub(crate) is_public: bool,
     /// Whether such a client has used TLS.
     pub(crate) is_secure: bool,
+    /// For a call to the edge without a readable request: the settings of its Gateway.
+    pub(crate) settings: Option<Arc<Settings>>,
     /// None unless the log, a trace or a tap may show the call.
     sample: Option<Sample>,
     /// The fault of a drill, if one concerned the service when the request began.
@@ -87,7 +90,8 @@ struct Sample {
     head: [Bytes; 3],
     failed_tries: Vec<String>,
     log: Option<AccessLog>,
-    span: Option<Span>,
+    /// The span, and its collector.
+    span: Option<(Span, Server)>,
 }
 
 impl Admission {
@@ -109,12 +113,12 @@ impl<'t> Record<'t> {
             self.labels.protocol = Protocol::Grpc;
         }
         let span = settings.and_then(|settings| {
-            let share = settings.tracing.as_ref()?.share;
-            let (span, headers) = trace::begin(&*head, share, &mut self.telemetry.process.rng());
+            let tracing = settings.tracing.as_ref()?;
+            let (span, headers) = trace::begin(&*head, tracing.share, &mut self.telemetry.process.rng());
             for (name, value) in headers {
                 head.headers.set_owned(name, value.into());
             }
-            span
+            Some((span?, tracing.collector.clone()))
         });
         self.sample(settings, span, || {
             [&head.method, &head.authority, &head.path].map(Clone::clone)
@@ -127,12 +131,7 @@ impl<'t> Record<'t> {
         self.labels.status = status;
         reason.clone_into(&mut self.reason);
 
-        let policies = self.telemetry.process.policies();
-        self.sample(
-            policies.as_ref().map(|compiled| &compiled.telemetry),
-            None,
-            Default::default,
-        );
+        self.sample_without_head();
     }
 
     /// A call of `client` to `port`. Copies, and calls to authorizers and collectors, are never counted.
@@ -152,6 +151,7 @@ impl<'t> Record<'t> {
             is_counted: false,
             is_public: false,
             is_secure: false,
+            settings: None,
             sample: None,
             fault: None,
             faulted: FaultedRequest::default(),
@@ -160,7 +160,20 @@ impl<'t> Record<'t> {
         }
     }
 
-    fn sample(&mut self, settings: Option<&Settings>, span: Option<Span>, head: impl FnOnce() -> [Bytes; 3]) {
+    fn sample_without_head(&mut self) {
+        let of_gateway = self.settings.take();
+        let policies = self.telemetry.process.policies();
+        let of_process = policies.as_ref().map(|compiled| &compiled.telemetry);
+
+        self.sample(of_gateway.as_deref().or(of_process), None, Default::default);
+    }
+
+    fn sample(
+        &mut self,
+        settings: Option<&Settings>,
+        span: Option<(Span, Server)>,
+        head: impl FnOnce() -> [Bytes; 3],
+    ) {
         let log = settings.and_then(|settings| settings.access_log);
         let is_shown = span.is_some() || log.is_some() || self.telemetry.observer.taps.are_open();
         self.sample = is_shown.then(|| Sample {
@@ -262,12 +275,7 @@ impl<'t> Record<'t> {
         let process = &self.telemetry.process;
         self.measured.took = process.now().saturating_duration_since(self.began);
         (self.tries, self.reason) = (1, reason);
-        let policies = process.policies();
-        self.sample(
-            policies.as_ref().map(|compiled| &compiled.telemetry),
-            None,
-            Default::default,
-        );
+        self.sample_without_head();
         self.show();
     }
 

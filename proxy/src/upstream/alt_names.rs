@@ -16,6 +16,8 @@ use webpki::EndEntityCert;
 #[derive(Debug)]
 pub(super) struct Verifier {
     usual: Arc<WebPkiServerVerifier>,
+    /// The same for the further orders of the revocation lists.
+    with_other_lists: Vec<Arc<WebPkiServerVerifier>>,
     /// Those that a policy names. A server may show one of their certificates itself.
     own: Option<Authorities>,
     /// The certificate needs one of them. Empty: the name in the handshake.
@@ -33,14 +35,19 @@ impl Verifier {
     }
 
     fn build(roots: RootCertStore, own: Option<&Authorities>, names: Vec<AltName>) -> io::Result<Arc<Self>> {
-        let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into())
-            .with_crls(own.into_iter().flat_map(Authorities::revocation_lists))
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(io::Error::other)?;
+        let roots = Arc::new(roots);
+        let verifier = |lists| {
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), default_provider().into())
+                .with_crls(lists)
+                .allow_unknown_revocation_status()
+                .build()
+                .map_err(io::Error::other)
+        };
+        let mut orders = own.map(Authorities::list_orders).unwrap_or_default().into_iter();
 
         Ok(Arc::new(Self {
-            usual,
+            usual: verifier(orders.next().unwrap_or_default())?,
+            with_other_lists: orders.map(verifier).collect::<Result<_, _>>()?,
             own: own.cloned(),
             names,
         }))
@@ -73,11 +80,18 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let verify = |verifier: &WebPkiServerVerifier| {
+            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp, now)
+        };
+        let mut verdict = verify(&self.usual);
+        for other in &self.with_other_lists {
+            if verdict.as_ref().is_err_and(Authorities::may_be_of_namesake) {
+                verdict = verify(other);
+            }
+        }
+
         // The library checks the name last, so an error about the name means that the chain is valid.
-        match self
-            .usual
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp, now)
-        {
+        match verdict {
             Ok(_)
             | Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },

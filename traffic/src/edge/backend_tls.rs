@@ -8,9 +8,10 @@ use serde::Deserialize;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 
 use super::document::{Document, GATEWAY_API};
-use super::references::{Index, Reference, References, items};
+use super::references::{Index, Reference, References};
 use super::review::{Fault, PolicyReview};
 use super::secret::{Authorities, KeyPair};
+use crate::kinds::lenient;
 
 /// How the edge checks a backend, and what it shows to it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -77,12 +78,14 @@ enum WellKnown {
 pub(super) fn targets<'d>(index: &Index<'d>) -> Targets<'d> {
     let mut all = Targets::new();
     for policy in index.all(GATEWAY_API, "BackendTLSPolicy") {
-        for target in items(&policy.value()["spec"]["targetRefs"]) {
-            if let Some(name) = target["name"]
-                .as_str()
-                .and_then(|name| ServiceName::parse(name).ok())
-            {
-                let port = target["sectionName"].as_str().unwrap_or_default();
+        // Calls must not go out in plain text because of a mistake in the target. Earlier versions of the kind had `targetRef`.
+        for target in lenient::items(lenient::field(&policy.value()["spec"], "targetRefs")) {
+            if let Some(name) = lenient::text(target, "name").and_then(|name| ServiceName::parse(name).ok()) {
+                // No port has a number as its name.
+                let port = target["sectionName"]
+                    .as_str()
+                    .filter(|name| name.parse::<u16>().is_err());
+                let port = port.unwrap_or_default();
                 let service = ServiceKey::new(policy.namespace.clone(), name);
                 all.entry(service).or_default().push((port, policy));
             }

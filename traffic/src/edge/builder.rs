@@ -32,7 +32,7 @@ impl Builder {
         others.sort_by_key(|document| document.age());
         let index = Index::new(&others);
         let mut all = gateway_api::gateways(&others, &index, (&mut self.attachments, &changed));
-        all.extend(istio::gateway(&index));
+        all.extend(istio::gateways(&index));
         all.sort_by(|a, b| a.0.name.cmp(&b.0.name));
         all
     }

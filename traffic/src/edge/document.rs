@@ -49,8 +49,13 @@ const KINDS: [(&str, &str); 17] = [
     (ISTIO, "VirtualService"),
 ];
 
-/// The entries of a Secret that the edge needs. It never gets the others.
-const SECRET_KEYS: [&str; 4] = ["tls.crt", "tls.key", "ca.crt", "ca.crl"];
+/// The entries of a Secret that the edge needs, each with its older name in Istio. It never gets the others.
+pub(super) const SECRET_KEYS: [[&str; 2]; 4] = [
+    ["tls.crt", "cert"],
+    ["tls.key", "key"],
+    ["ca.crt", "cacert"],
+    ["ca.crl", "crl"],
+];
 
 /// Distinguishes an object from all others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,10 +127,15 @@ impl Document {
         let name = Name::new(group, kind, text("namespace").unwrap_or("default"), text("name")?)?;
         let labels = value["metadata"]["labels"].clone();
         let fields = value.as_object_mut()?;
-        fields.retain(|field, _| ["spec", "data", "stringData"].contains(&field.as_str()));
+        fields.retain(|field, _| ["spec", "data", "stringData", "binaryData"].contains(&field.as_str()));
+        if let Some(entries) = fields.get_mut("binaryData").and_then(Value::as_object_mut) {
+            entries.retain(|key, _| SECRET_KEYS.as_flattened().contains(&key.as_str()));
+        }
         if kind == "Secret" {
             let maps = fields.values_mut().filter_map(Value::as_object_mut);
-            maps.for_each(|entries| entries.retain(|key, _| SECRET_KEYS.contains(&key.as_str())));
+            maps.for_each(|entries| {
+                entries.retain(|key, _| SECRET_KEYS.as_flattened().contains(&key.as_str()))
+            });
         } else if matches!(kind, "Gateway" | "Namespace") {
             fields.insert("metadata".to_owned(), json!({ "labels": labels }));
         }

@@ -19,13 +19,14 @@ pub(super) use self::attachments::Attachments;
 use self::listener::Section;
 use self::routes::{Children, Route};
 use self::tls::GatewayTls;
-use super::Gateway;
 use super::backend_tls::{self, Targets};
 use super::document::{CLASS, Document, EGRESS_CLASS, GATEWAY_API, Name};
 use super::names::{CONTROLLER, short_name};
 use super::references::{Index, Key, Parent, References, key};
 use super::review::{Fault, Review};
+use super::{ClientCheck, Gateway};
 use crate::kinds::selection::GATEWAY_LABEL;
+use crate::schema::nearest;
 
 /// The classes that the edge serves if no GatewayClass has their name. The samples of Istio name the second one.
 const CLASSES: [&str; 3] = [CLASS, "istio", EGRESS_CLASS];
@@ -39,6 +40,34 @@ struct Spec {
     allowed_listeners: AttachmentRule,
     parent_ref: Parent,
     tls: GatewayTls,
+    /// Newer versions of Gateway API have further fields.
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
+}
+
+impl Spec {
+    /// The check of clients at `port`. A misplaced one is an error, because all clients would get in without it.
+    fn clients(
+        &self,
+        port: u16,
+        gateway: &Document,
+        references: &References<'_>,
+    ) -> Result<Option<ClientCheck>, Fault> {
+        let is_check = |(name, value): &(&String, &Value)| {
+            nearest(name, &["tls", "frontend"]).is_some()
+                || value.to_string().contains("\"caCertificateRefs\"")
+        };
+
+        match self.others.iter().find(is_check) {
+            Some((name, _)) => {
+                let text = format!(
+                    "spec.{name} is not a field here; the check of clients belongs into spec.tls.frontend"
+                );
+                Err(Fault::new("Invalid", text))
+            }
+            None => self.tls.clients(port, gateway, references),
+        }
+    }
 }
 
 /// What all Gateways share.
@@ -109,6 +138,9 @@ fn gateway<'d>(
     let references = References::new(context.index);
     let labels = BTreeMap::deserialize(&references.uses(document).value()["metadata"]["labels"]);
     let mut labels = labels.unwrap_or_default();
+    let of_pods =
+        BTreeMap::<String, String>::deserialize(&document.value()["spec"]["infrastructure"]["labels"]);
+    labels.extend(of_pods.into_iter().flatten());
     labels.insert(GATEWAY_LABEL.to_owned(), document.name.clone());
     let name = ServiceKey::new(document.namespace.clone(), short_name(&document.name)?);
     let mut gateway = Gateway::new(name, labels, false);
@@ -172,7 +204,7 @@ fn build<'d>(
     }
     let mut parents = Vec::new();
     for (owner, listeners) in owners {
-        let clients = |port| spec.tls.clients(port, document, references);
+        let clients = |port| spec.clients(port, document, references);
         let sections = listeners
             .iter()
             .map(|one| Section::add(gateway, (owner, one), clients, references));

@@ -34,6 +34,12 @@ impl Hostname {
         }
     }
 
+    /// The name in a text that may also have a scheme, a port and a path.
+    pub(super) fn within(text: &str) -> Option<Self> {
+        let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+        Self::parse(rest.split([':', '/']).next()?.trim()).ok()
+    }
+
     /// Whether this name matches `host`. `*.example.com` matches `a.example.com` and `a.b.example.com`, but not `example.com`.
     pub(super) fn matches(&self, host: &str) -> bool {
         match self.0.strip_prefix('*') {

@@ -1,28 +1,29 @@
-//! Istio's Gateways with their VirtualServices. All that select the usual ingress gateway become one Gateway.
+//! Istio's Gateways with their VirtualServices. All that select the same [ingress gateway](super::ingress) become one Gateway.
+
+mod tls;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
 
+use self::tls::Tls;
 use super::document::{Document, ISTIO};
-use super::references::{Index, References};
-use super::review::Review;
-use super::route::{table, translate};
-use super::{
-    Authorities, ClientCheck, Gateway, Hostname, KeyPair, Listener, ListenerTls, Protocol, TlsOffer,
-};
+use super::ingress::{Ingress, Ingresses};
+use super::references::{Index, References, items, key};
+use super::review::{Fault, Review};
+use super::route::{Doubt, Translation, object_name, table, translate};
+use super::{Gateway, Hostname, Listener, Protocol};
+use crate::finding::Findings;
+use crate::kinds::callers::Callers;
 use crate::kinds::{Entry, Routes};
 use crate::model::TextMatch;
 use crate::object::Kind;
 use crate::request::{PathMatch, RequestMatch};
-
-/// Istio's usual ingress gateway.
-const NAME: &str = "istio-system/istio-ingressgateway";
-const LABELS: [(&str, &str); 2] = [("istio", "ingressgateway"), ("app", "istio-ingressgateway")];
+use crate::schema::nearest;
 
 /// The ports of Istio's Service, each with the port of its pods. A server can name either.
 const PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
@@ -42,6 +43,8 @@ struct Server {
     hosts: Vec<String>,
     #[serde(default)]
     tls: Tls,
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -52,104 +55,201 @@ struct Port {
     name: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Tls {
-    https_redirect: bool,
-    mode: Option<String>,
-    credential_name: Option<String>,
-    min_protocol_version: Option<String>,
-    max_protocol_version: Option<String>,
-    cipher_suites: Option<Vec<String>>,
-    #[serde(flatten)]
-    others: BTreeMap<String, Value>,
+/// An ingress gateway, and the objects that it can use.
+struct Context<'c, 'd> {
+    ingress: &'c Ingress,
+    references: &'c References<'d>,
 }
 
-/// None if no Gateway selects the ingress gateway.
-pub(super) fn gateway(index: &Index<'_>) -> Option<(Gateway, Review)> {
-    let labels = LABELS.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let mut gateway = Gateway::new(ServiceKey::parse(NAME).ok()?, labels.into(), true);
-    let references = References::new(index);
-    for document in index.all(ISTIO, "Gateway").filter(|one| is_served(one)) {
-        references.uses(document);
-        let mut problems = Vec::new();
-        let spec = document.spec::<Spec>().map_err(|problem| problems.push(problem));
-        if let Ok(spec) = spec {
-            let routes = routes(document, &references, &mut problems);
-            for server in &spec.servers {
-                for host in &server.hosts {
-                    match server.listener(host, document, &references, &routes) {
-                        Ok(listener) => drop(gateway.add(listener)),
-                        Err(problem) => problems.push(format!("{document}: {problem}")),
-                    }
+/// A host for which a server with TLS exists.
+struct TlsHost {
+    port: u16,
+    host: Hostname,
+    tls: Tls,
+}
+
+/// One Gateway for each ingress gateway that is selected, or whose entry has a problem.
+pub(super) fn gateways(index: &Index<'_>) -> Vec<(Gateway, Review)> {
+    let config_map = Ingresses::config_map().and_then(|name| index.get(key(&name)));
+    let ingresses = Ingresses::read(config_map);
+
+    let mut selected: BTreeMap<ServiceKey, (Ingress, Vec<&Document>)> = BTreeMap::new();
+    for ingress in ingresses.named.iter().filter(|named| named.problem.is_some()) {
+        selected.insert(ingress.name.clone(), (ingress.clone(), Vec::new()));
+    }
+    for document in index.all(ISTIO, "Gateway") {
+        if let Some(ingress) = ingresses.of(document) {
+            let (_, documents) = selected
+                .entry(ingress.name.clone())
+                .or_insert((ingress, Vec::new()));
+            documents.push(document);
+        }
+    }
+
+    let built = selected.into_values().map(|(ingress, documents)| {
+        let references = References::new(index);
+        if let Some(config_map) = config_map {
+            references.uses(config_map);
+        }
+        gateway(ingress, &documents, references)
+    });
+    built
+        .filter(|(gateway, _)| !gateway.listeners.is_empty() || !gateway.problems.is_empty())
+        .collect()
+}
+
+fn gateway<'d>(
+    ingress: Ingress,
+    documents: &[&'d Document],
+    references: References<'d>,
+) -> (Gateway, Review) {
+    let mut gateway = Gateway::new(ingress.name.clone(), ingress.labels.clone(), true);
+    let mut review = Review::default();
+
+    if let Some(problem) = &ingress.problem {
+        gateway.note(problem.clone());
+        review.refusal = Some(Fault::new("Invalid", problem.as_str()));
+    } else {
+        let context = Context {
+            ingress: &ingress,
+            references: &references,
+        };
+        let mut tls_hosts = Vec::new();
+        for document in documents {
+            add_servers(references.uses(document), &context, &mut tls_hosts, &mut gateway);
+        }
+    }
+
+    references.finish(&mut review);
+    review.ingress = Some(ingress);
+    (gateway, review)
+}
+
+fn add_servers(
+    document: &Document,
+    context: &Context<'_, '_>,
+    tls_hosts: &mut Vec<TlsHost>,
+    gateway: &mut Gateway,
+) {
+    let spec = match document.spec::<Spec>() {
+        Ok(spec) => spec,
+        Err(problem) => {
+            items(&document.value()["spec"]["servers"]).for_each(|server| reserve(server, gateway));
+            return gateway.note(problem);
+        }
+    };
+
+    let mut problems = Vec::new();
+    let routes = routes(document, context, &mut problems);
+    for (server, written) in spec
+        .servers
+        .iter()
+        .zip(items(&document.value()["spec"]["servers"]))
+    {
+        let mut listeners = Vec::new();
+        for host in &server.hosts {
+            match server.listener(host, document, context, &routes) {
+                Ok(listener) => listeners.push(listener),
+                Err(problem) => {
+                    reserve(written, gateway);
+                    problems.push(format!("{document}: {problem}"));
                 }
             }
         }
-        problems.into_iter().for_each(|problem| gateway.note(problem));
+
+        if let Err(problem) = server.claim_hosts(&listeners, tls_hosts) {
+            listeners
+                .iter_mut()
+                .for_each(|listener| listener.problem = Some(problem.clone()));
+        }
+        for listener in listeners {
+            gateway.add(listener);
+        }
     }
-    let mut review = Review::default();
-    references.finish(&mut review);
-    (!gateway.listeners.is_empty() || !gateway.problems.is_empty()).then_some((gateway, review))
+
+    problems.into_iter().for_each(|problem| gateway.note(problem));
 }
 
-pub(super) fn is_served(document: &Document) -> bool {
-    document.is(ISTIO, "Gateway") && has_labels(&document.value()["spec"]["selector"])
+/// Keeps the hosts of a server with a mistake from broader servers.
+fn reserve(server: &Value, gateway: &mut Gateway) {
+    let port = server["port"]["number"]
+        .as_u64()
+        .and_then(|number| u16::try_from(number).ok());
+    for host in items(&server["hosts"]).filter_map(Value::as_str) {
+        gateway.reserve(port.map(|port| outer(port).into()), host.rsplit('/').next());
+    }
 }
 
 /// Whether a VirtualService names gateways, but none of `parents`.
 pub(super) fn names_only_others(service: &Document, parents: &[&Document]) -> bool {
-    let mut names = service.value()["spec"]["gateways"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let is_named = |parent: &&Document| parent.is(ISTIO, "Gateway") && spec_for(parent, service).is_some();
-    names.any(|name| name != "mesh") && !parents.iter().any(is_named)
+    let names = || items(&service.value()["spec"]["gateways"]).filter_map(Value::as_str);
+    let is_named =
+        |parent: &&Document| parent.is(ISTIO, "Gateway") && names().any(|name| means(name, parent, service));
+
+    names().any(|name| name != "mesh") && !parents.iter().any(is_named)
+}
+
+/// Whether `name` in the VirtualService `service` means `gateway`.
+fn means(name: &str, gateway: &Document, service: &Document) -> bool {
+    let is_at = |namespace: &str, name: &str| {
+        name == gateway.name
+            && (namespace == gateway.namespace.as_str()
+                || namespace == "." && service.namespace == gateway.namespace)
+    };
+    if let Some((namespace, name)) = name.split_once('/') {
+        return is_at(namespace, name);
+    }
+
+    // Istio reads `NAME.NAMESPACE` with any ending. The name of a Gateway can have dots too.
+    let mut labels = name.split('.');
+    let of_istio = labels.next().zip(labels.next());
+    let with_dots = name
+        .strip_suffix(".svc.cluster.local")
+        .and_then(|short| short.rsplit_once('.'));
+
+    is_at(".", name)
+        || of_istio
+            .into_iter()
+            .chain(with_dots)
+            .any(|(name, namespace)| is_at(namespace, name))
 }
 
 /// The VirtualServices that name `gateway`, each with its rules for it.
 fn routes<'d>(
     gateway: &Document,
-    references: &References<'d>,
+    context: &Context<'_, 'd>,
     problems: &mut Vec<String>,
-) -> Vec<(&'d Document, Routes)> {
-    let services = references.index.all(ISTIO, "VirtualService");
+) -> Vec<(&'d Document, Translation)> {
+    let own_namespace = &context.ingress.name.namespace;
+    let services = context.references.index.all(ISTIO, "VirtualService");
     let translated = services.filter_map(|service| {
-        let spec = spec_for(gateway, service)?;
-        let (routes, _) = translate(references.uses(service), Kind::VirtualService, &spec, problems)?;
-        routes
-            .callers
-            .are_in(&ServiceKey::parse(NAME).ok()?.namespace)
-            .then_some((service, routes))
+        let spec = spec_for(gateway, service, context.ingress)?;
+        let translated = translate(
+            context.references.uses(service),
+            Kind::VirtualService,
+            &spec,
+            problems,
+        );
+        let exports: Vec<String> = Vec::deserialize(&spec["exportTo"]).unwrap_or_default();
+        let callers = Callers::exported_to(&exports, &service.namespace, &mut Findings::default());
+        callers.are_in(own_namespace).then_some((service, translated))
     });
+
     let mut all: Vec<_> = translated.collect();
     // Istio takes those with `exportTo` first, beginning with the ones in the namespace of its pods.
-    all.sort_by_key(|(service, routes)| {
-        let is_public = routes.callers.namespaces.is_none();
-        (
-            is_public,
-            is_public || service.namespace.as_str() != crate::policies::ROOT_NAMESPACE,
-        )
+    all.sort_by_key(|(service, translated)| {
+        let is_public = translated
+            .routes
+            .as_ref()
+            .is_none_or(|routes| routes.callers.namespaces.is_none());
+        (is_public, is_public || service.namespace != *own_namespace)
     });
     all
 }
 
 /// The `spec` of a VirtualService with only the rules for `gateway`, and without any `gateways`. None if it does not name it.
-fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
-    let is_gateway = |name: &str| {
-        let name = name
-            .strip_suffix(".svc.cluster.local")
-            .map_or(name.to_owned(), |short| {
-                short
-                    .rsplit_once('.')
-                    .map_or(short.to_owned(), |(name, namespace)| {
-                        format!("{namespace}/{name}")
-                    })
-            });
-        let (namespace, name) = name.split_once('/').unwrap_or((".", &name));
-        name == gateway.name
-            && (namespace == gateway.namespace.as_str()
-                || namespace == "." && service.namespace == gateway.namespace)
-    };
+fn spec_for(gateway: &Document, service: &Document, ingress: &Ingress) -> Option<Value> {
+    let is_gateway = |name: &str| means(name, gateway, service);
     // None: the object has no such field.
     let take = |object: &mut Value| {
         let names = object.as_object_mut()?.remove("gateways")?;
@@ -163,7 +263,7 @@ fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
                 let conditions = rule.get_mut("match").and_then(Value::as_array_mut);
                 conditions.filter(|all| !all.is_empty()).is_none_or(|all| {
                     all.retain_mut(|condition| {
-                        let fits = take_source(condition);
+                        let fits = take_source(condition, ingress);
                         take(condition).unwrap_or(fits)
                     });
                     !all.is_empty()
@@ -176,17 +276,13 @@ fn spec_for(gateway: &Document, service: &Document) -> Option<Value> {
 
 /// Removes what a condition says about the caller. Returns whether that fits the ingress gateway. In Istio, it counts only if the condition
 /// names no gateway.
-fn take_source(condition: &mut Value) -> bool {
+fn take_source(condition: &mut Value, ingress: &Ingress) -> bool {
     let mut take = |field| condition.as_object_mut()?.remove(field);
-    let (labels, namespace) = (take("sourceLabels").unwrap_or_default(), take("sourceNamespace"));
-    let namespace = namespace.as_ref().and_then(Value::as_str).unwrap_or_default();
-    has_labels(&labels) && ["", crate::policies::ROOT_NAMESPACE].contains(&namespace)
-}
+    let labels = take("sourceLabels").unwrap_or_default();
+    let namespace = take("sourceNamespace").unwrap_or_default();
 
-/// Whether the pods of the ingress gateway have all these labels.
-fn has_labels(labels: &Value) -> bool {
-    let mut all = labels.as_object().into_iter().flatten();
-    all.all(|(key, value)| LABELS.iter().any(|own| *key == own.0 && value == own.1))
+    ingress.has_labels(&labels)
+        && ["", ingress.name.namespace.as_str()].contains(&namespace.as_str().unwrap_or_default())
 }
 
 /// The number by which clients call a port.
@@ -203,8 +299,8 @@ impl Server {
         &self,
         host: &str,
         owner: &Document,
-        references: &References<'_>,
-        routes: &[(&Document, Routes)],
+        context: &Context<'_, '_>,
+        routes: &[(&Document, Translation)],
     ) -> Result<Listener, String> {
         let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
         // Istio's default mode is PASSTHROUGH.
@@ -235,8 +331,15 @@ impl Server {
             served,
         );
         listener.redirects = self.tls.https_redirect && protocol == Protocol::Http;
+        if protocol == Protocol::Http && !listener.redirects {
+            listener.problem = self.misspelt_redirect();
+        }
         if protocol.ends_tls() {
-            match self.tls(references) {
+            let own_namespace = context.ingress.name.namespace.as_str();
+            match self
+                .tls
+                .read(|name| context.references.want("Secret", own_namespace, name))
+            {
                 Ok(tls) => listener.tls = tls,
                 Err(problem) => listener.problem = Some(problem),
             }
@@ -246,47 +349,74 @@ impl Server {
             "." => service.namespace == owner.namespace,
             named => service.namespace.as_str() == named,
         };
-        for (service, routes) in routes.iter().filter(|(service, _)| is_allowed(service)) {
-            let named = service.value()["spec"]["hosts"].as_array().into_iter().flatten();
+        for (service, translated) in routes.iter().filter(|(service, _)| is_allowed(service)) {
+            let named = items(&service.value()["spec"]["hosts"]);
             let named = named.filter_map(|name| Hostname::parse(name.as_str()?).ok()?.intersection(&hosts));
-            attach(&mut listener, &named.collect::<Vec<_>>(), routes);
+            if let Some(routes) = &translated.routes {
+                attach(&mut listener, &named.collect::<Vec<_>>(), routes);
+            }
+            listener.doubts.extend(doubts(service, translated));
         }
         Ok(listener)
     }
 
-    fn tls(&self, references: &References<'_>) -> Result<ListenerTls, String> {
-        if let Some(name) = self.tls.others.keys().next() {
-            return Err(format!("the edge cannot apply tls.{name}"));
+    /// Notes the hosts of its listeners with TLS. The clients of a host have one handshake, so an error if an earlier server asks
+    /// something else of them. The whole server is left out then, as in Istio.
+    fn claim_hosts(&self, listeners: &[Listener], known: &mut Vec<TlsHost>) -> Result<(), String> {
+        let with_tls = || listeners.iter().filter(|listener| listener.protocol.is_tls());
+        let differs = |listener: &&Listener| {
+            let mut earlier = known
+                .iter()
+                .filter(|one| one.port == listener.port && one.host == listener.hostname);
+            earlier.any(|one| !one.tls.asks_the_same_as(&self.tls))
+        };
+        if let Some(listener) = with_tls().find(differs) {
+            return Err(format!(
+                "an earlier server has the host {} with other TLS settings; give it another port or host name",
+                listener.hostname
+            ));
         }
 
-        let offer = TlsOffer::read(
-            self.tls.min_protocol_version.as_deref(),
-            self.tls.max_protocol_version.as_deref(),
-            self.tls.cipher_suites.as_deref().unwrap_or_default(),
-        )?;
-
-        let is_mutual = match self.tls.mode.as_deref() {
-            Some("SIMPLE") => false,
-            Some("MUTUAL") => true,
-            _ => return Err("the edge has only the TLS modes SIMPLE, MUTUAL and PASSTHROUGH".to_owned()),
-        };
-        let name = self.tls.credential_name.as_ref();
-        let name = name.ok_or("it has no certificate; name a Secret in tls.credentialName")?;
-        let find = |name: &str| references.want("Secret", crate::policies::ROOT_NAMESPACE, name);
-        let secret = find(name)?;
-        let clients = is_mutual.then(|| match find(&format!("{name}-cacert")) {
-            Ok(separate) => Authorities::read(&[separate])?.with_lists_of(secret),
-            Err(_) => Authorities::read(&[secret]),
-        });
-        Ok(ListenerTls {
-            keys: vec![KeyPair::read(secret)?],
-            clients: clients.transpose()?.map(|authorities| ClientCheck {
-                authorities,
-                accepts_any: false,
-            }),
-            offer,
-        })
+        known.extend(with_tls().map(|listener| TlsHost {
+            port: listener.port,
+            host: listener.hostname.clone(),
+            tls: self.tls.clone(),
+        }));
+        Ok(())
     }
+
+    /// An unknown field that may mean the redirect to HTTPS. Without it, the server would take requests in plain text.
+    fn misspelt_redirect(&self) -> Option<String> {
+        let names = self.others.keys().chain(self.tls.others.keys());
+        let mut similar = names.filter(|name| nearest(name, &["tls", "httpsRedirect"]).is_some());
+
+        similar
+            .next()
+            .map(|name| format!("{name} is not a field here; did you mean `tls.httpsRedirect`?"))
+    }
+}
+
+/// What a VirtualService with a mistake may be meant for.
+fn doubts(service: &Document, translated: &Translation) -> Vec<Doubt> {
+    if translated.doubtful.is_empty() {
+        return Vec::new();
+    }
+
+    let named = items(&service.value()["spec"]["hosts"]);
+    let mut hosts: Vec<Hostname> = named
+        .filter_map(|name| Hostname::within(name.as_str()?))
+        .collect();
+    if hosts.is_empty() {
+        hosts.push(Hostname::any());
+    }
+
+    let conditions: Arc<[RequestMatch]> = translated.doubtful.as_slice().into();
+    let doubt = |host| Doubt {
+        route: object_name(service, Kind::VirtualService),
+        host,
+        conditions: Arc::clone(&conditions),
+    };
+    hosts.into_iter().map(doubt).collect()
 }
 
 fn attach(listener: &mut Listener, hosts: &[Hostname], routes: &Routes) {

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Gateway, Listener};
+use super::{Gateway, Listener, Name};
 
 /// Where the admin servers of edge and controller list their Gateways, as [`GatewayReport`]s.
 pub const GATEWAYS_PATH: &str = "/gateways";
@@ -23,7 +23,7 @@ pub struct GatewayReport {
     pub listeners: Vec<ListenerReport>,
     /// What is wrong with it or with its routes.
     pub problems: Vec<String>,
-    /// What clients may refuse, although the edge serves it.
+    /// What clients may refuse, although the edge serves it; or why it is left to others.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -59,6 +59,24 @@ impl GatewayReport {
             ))
         });
         of_listeners.chain(self.problems.iter().cloned())
+    }
+
+    /// A Gateway that the edge leaves to others, for this `reason`.
+    #[must_use]
+    pub fn unserved(gateway: &Name, reason: String) -> Self {
+        Self {
+            namespace: gateway.namespace.to_string(),
+            name: gateway.name.clone(),
+            listeners: Vec::new(),
+            problems: Vec::new(),
+            warnings: vec![reason],
+        }
+    }
+
+    /// Whether it is a report of [`Self::unserved`].
+    #[must_use]
+    pub fn is_unserved(&self) -> bool {
+        self.listeners.is_empty() && self.problems.is_empty() && !self.warnings.is_empty()
     }
 
     /// `place` gives the address of a listener, and why it cannot be reached there.

@@ -7,6 +7,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 
 use super::document::{Document, Name};
+use super::ingress::Ingress;
 use crate::model::BackendKind;
 
 /// Why something does not work.
@@ -23,6 +24,8 @@ pub struct Fault {
 pub struct Review {
     /// The Gateway. None if it consists of Istio's Gateways.
     pub document: Option<Document>,
+    /// What Istio's Gateways select, if it consists of those.
+    pub ingress: Option<Ingress>,
     /// Why its `spec` cannot be used at all.
     pub refusal: Option<Fault>,
     /// Why its certificate for backends cannot be used.

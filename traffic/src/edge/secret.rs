@@ -13,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use x509_parser::x509::X509Version;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use super::document::Document;
+use super::document::{Document, SECRET_KEYS};
 use super::references::{Reference, References};
 use super::review::Fault;
 pub use crate::keys::{Authorities, KeyPair};
@@ -107,7 +107,7 @@ impl Authorities {
         lists.dedup();
         self.revocation_lists = lists.into();
 
-        self.client_verifier().map_err(|error| {
+        self.client_verifiers(None).map_err(|error| {
             format!(
                 "a revocation list of {} cannot be used ({error}); it must be a full list of version 2, with a CRL number",
                 described(document)
@@ -162,6 +162,11 @@ fn revocation_lists(document: &Document) -> Result<Vec<Vec<u8>>, String> {
         .filter(|key| has_entry(document, key))
     {
         let text = entry(document, key)?;
+        if parse_x509_crl(&text).is_ok() {
+            all.push(text);
+            continue;
+        }
+
         let must_have_list = key == "ca.crl" && !text.trim_ascii().is_empty();
 
         match CertificateRevocationListDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
@@ -170,7 +175,7 @@ fn revocation_lists(document: &Document) -> Result<Vec<Vec<u8>>, String> {
             }
             _ => {
                 return Err(format!(
-                    "{key} of {} is not a revocation list in PEM",
+                    "{key} of {} is not a revocation list in PEM or DER",
                     described(document)
                 ));
             }
@@ -181,17 +186,35 @@ fn revocation_lists(document: &Document) -> Result<Vec<Vec<u8>>, String> {
 }
 
 fn has_entry(document: &Document, key: &str) -> bool {
+    written_key(document, key).is_some()
+}
+
+/// The name under which `document` has the entry `key`.
+fn written_key(document: &Document, key: &str) -> Option<&'static str> {
     let value = document.parse();
-    ["data", "stringData"]
-        .iter()
-        .any(|field| value[field].get(key).is_some())
+    let has = |key: &&str| {
+        ["data", "stringData", "binaryData"]
+            .iter()
+            .any(|field| value[field].get(key).is_some())
+    };
+
+    let [usual, older] = SECRET_KEYS.into_iter().find(|[usual, _]| *usual == key)?;
+    Some(usual)
+        .filter(has)
+        .or(Some(older).filter(|older| document.kind == "Secret" && has(older)))
 }
 
 fn entry(document: &Document, key: &str) -> Result<Vec<u8>, String> {
+    let key = written_key(document, key).unwrap_or(key);
     let (value, name) = (document.parse(), described(document));
-    match (value["stringData"][key].as_str(), value["data"][key].as_str()) {
+    let (plain, encoded) = match document.kind {
+        "ConfigMap" => ("data", "binaryData"),
+        _ => ("stringData", "data"),
+    };
+
+    let text = value["stringData"][key].as_str().or(value[plain][key].as_str());
+    match (text, value[encoded][key].as_str()) {
         (Some(text), _) => Ok(text.into()),
-        (None, Some(text)) if document.kind == "ConfigMap" => Ok(text.into()),
         (None, Some(text)) => {
             // `base64` breaks its output into lines.
             let text: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();

@@ -1,6 +1,7 @@
 //! Objects that no Gateway of the edge concerns. A typing error is the usual cause.
 
 use super::document::{Document, GATEWAY_API, ISTIO};
+use super::ingress::Ingresses;
 use super::references::Index;
 use super::{gateway_api, istio};
 use crate::egress::GatewayName;
@@ -11,11 +12,12 @@ pub fn strays(documents: &[Document]) -> Vec<String> {
     let is_parent = |one: &&Document| matches!(one.kind, "Gateway" | "ListenerSet");
     let parents: Vec<&Document> = documents.iter().filter(is_parent).collect();
     let index = Index::new(&documents.iter().collect::<Vec<_>>());
+    let ingresses = Ingresses::read(documents);
     let reason = |one: &Document| match (one.group, one.kind) {
         (GATEWAY_API, "Gateway") if !gateway_api::is_served(one, &index) => {
             Some("its gatewayClassName is not tombolo")
         }
-        (ISTIO, "Gateway") if !istio::is_served(one) => Some("its selector is not `istio: ingressgateway`"),
+        (ISTIO, "Gateway") if ingresses.of(one).is_none() => Some("its selector names no ingress gateway"),
         (GATEWAY_API, kind) if kind.ends_with("Route") && !gateway_api::has_parent(one, &index) => {
             Some("no Gateway has the namespace and the name in its parentRefs")
         }

@@ -26,10 +26,34 @@ pub struct EdgeRules {
     pub tokens: Tokens,
 }
 
-/// The route with access rules to which another reading of a path leads.
+/// A route with policies for which a request may be meant, although another route matches it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("applications may read the path as one of {0}, which has access rules")]
-pub struct Ambiguous(pub ObjectName);
+pub enum Ambiguous {
+    /// Another reading of the path or of the method leads to it.
+    #[error("applications may read the request as one of {0}, which has policies")]
+    Reading(ObjectName),
+    /// It has a mistake in its conditions or hosts.
+    #[error("the request may be one of {0}, which has policies and a problem")]
+    Mistake(ObjectName),
+}
+
+impl Ambiguous {
+    /// The route.
+    #[must_use]
+    pub fn route(&self) -> &ObjectName {
+        let (Self::Reading(route) | Self::Mistake(route)) = self;
+        route
+    }
+
+    /// The status of the answer.
+    #[must_use]
+    pub fn status(&self) -> u16 {
+        match self {
+            Self::Reading(_) => 400,
+            Self::Mistake(_) => 500,
+        }
+    }
+}
 
 impl EdgeRules {
     /// Whether anyone may call.
@@ -87,7 +111,7 @@ impl Gateway {
     /// The same rule, if the policies of its route are all that the request must pass.
     ///
     /// # Errors
-    /// Another reading of the path leads to another route, which `is_protected`. The request could avoid its rules.
+    /// The request may be meant for another route, which `is_protected`. It could avoid its policies.
     pub fn rule_to_admit(
         &self,
         place: (u16, Option<&str>),
@@ -98,22 +122,47 @@ impl Gateway {
             return Ok(None);
         };
 
+        let is_avoided = |route: &ObjectName| *route != own.rule.object && is_protected(route);
+        let check_doubts = |reading: &EdgeRequest<'_, _>| {
+            let avoided = self
+                .doubtful_routes(place.0, reading)
+                .into_iter()
+                .find(|route| is_avoided(route));
+            avoided.map_or(Ok(()), |route| Err(Ambiguous::Mistake(route.clone())))
+        };
+
         let path = request.path();
+        let method = request.method();
+        check_doubts(&EdgeRequest::read_as(request, method, path))?;
+
+        // Many applications read `delete` as `DELETE`.
+        let upper = method
+            .contains(|letter: char| letter.is_ascii_lowercase())
+            .then(|| method.to_ascii_uppercase());
+        let mut paths: Vec<String> = other_readings(path).into_iter().collect();
+        let count = paths.len();
+        paths.extend(upper.is_some().then(|| path.to_owned()));
+        let as_sent = paths.iter().take(count).map(|other| (method, other));
+        let in_upper_case = upper
+            .iter()
+            .flat_map(|upper| paths.iter().map(move |other| (upper.as_str(), other)));
+
         let is_literal = own.when.path.as_ref().is_some_and(PathMatch::is_literal);
-        for reading in other_readings(path) {
-            let Some(other) = self.entry(place, &EdgeRequest::with_path(request, &reading)) else {
+        for (other_method, other_path) in as_sent.chain(in_upper_case) {
+            let reading = EdgeRequest::read_as(request, other_method, other_path);
+            check_doubts(&reading)?;
+            let Some(other) = self.entry(place, &reading) else {
                 continue;
             };
 
-            // The other route matches the path as it is spelt too, so the own one is an exception from it.
+            // The other route matches the request as it is spelt too, so the own one is an exception from it.
             let is_exception = || {
                 is_literal
-                    && has_same_elements(path, &reading)
+                    && has_same_elements(path, other_path)
                     && other.when.holds(request, &normalized(path))
             };
-            let route = &other.rule.object;
-            if *route != own.rule.object && is_protected(route) && !is_exception() {
-                return Err(Ambiguous(route.clone()));
+            if is_avoided(&other.rule.object) && !is_exception() {
+                return Err(Ambiguous::Reading(other.rule.object.clone()));
             }
         }
 

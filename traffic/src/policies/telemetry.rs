@@ -1,7 +1,12 @@
 //! Which TelemetryPolicy or Telemetry counts: for each part, the oldest one that selects the pod, or else of its namespace, or else of
 //! the whole mesh.
 
+use std::collections::BTreeMap;
+
+use tombolo_clusterset::Namespace;
+
 use super::{Origin, Policies, ROOT_NAMESPACE as ISTIO_NAMESPACE};
+use crate::edge::Gateway;
 use crate::finding::Findings;
 use crate::kinds::access_policy::ROOT_NAMESPACE;
 use crate::kinds::telemetry;
@@ -29,16 +34,35 @@ impl Policies {
     /// What the sidecars of the callers' namespace log and trace.
     #[must_use]
     pub fn telemetry(&self) -> Telemetry {
-        let own = self.telemetry.iter().filter(|(origin, parts)| {
-            let has = |(name, value)| self.labels.get(name) == Some(value);
-            origin.name.namespace == self.caller && !parts.labels.is_empty() && parts.labels.iter().all(has)
+        self.telemetry_for(&self.caller, &self.labels)
+    }
+
+    /// What the edge logs and traces for `gateway`. One process can serve the Gateways of many namespaces.
+    #[must_use]
+    pub fn telemetry_at(&self, gateway: &Gateway) -> Telemetry {
+        self.telemetry_for(&gateway.name.namespace, gateway.labels())
+    }
+
+    /// The objects for this workload come before those for the process that serves it.
+    fn telemetry_for(&self, namespace: &Namespace, labels: &BTreeMap<String, String>) -> Telemetry {
+        let selecting = self.telemetry.iter().filter(|(origin, parts)| {
+            let selects = |namespace: &Namespace, labels: &BTreeMap<String, String>| {
+                origin.name.namespace == *namespace
+                    && parts
+                        .labels
+                        .iter()
+                        .all(|(name, value)| labels.get(name) == Some(value))
+            };
+            !parts.labels.is_empty() && (selects(namespace, labels) || selects(&self.caller, &self.labels))
         });
         let of_istio = self.telemetry_of(ISTIO_NAMESPACE);
-        let all = own
+        let all = selecting
+            .chain(self.telemetry_of(namespace.as_str()))
             .chain(self.telemetry_of(self.caller.as_str()))
             .chain(self.telemetry_of(ROOT_NAMESPACE))
             .chain(of_istio.filter(|(origin, _)| origin.name.kind == Kind::Telemetry));
         let all: Vec<&Parts> = all.map(|(_, parts)| parts).collect();
+
         let share = all.iter().find_map(|parts| parts.share);
         let tracing = all.iter().find_map(|parts| parts.tracing.clone());
         Telemetry {

@@ -33,7 +33,7 @@ impl Request for Get<'_> {
 }
 
 /// An object of Gateway API, or of Istio if `kind` begins with `istio `. `name` has the namespace.
-fn object(kind: &str, name: &str, spec: &str) -> Document {
+pub(crate) fn object(kind: &str, name: &str, spec: &str) -> Document {
     let (version, kind) = match kind.strip_prefix("istio ") {
         Some(kind) => ("networking.istio.io/v1", kind),
         None => ("gateway.networking.k8s.io/v1", kind),
@@ -66,7 +66,7 @@ fn gateway(rest: &str, mut others: Vec<Document>) -> Gateway {
 }
 
 /// The name of the backend for a request to port 80, or the status of the edge's answer.
-fn served(gateway: &Gateway, server_name: Option<&str>, host: &str, path: &str) -> String {
+pub(crate) fn served(gateway: &Gateway, server_name: Option<&str>, host: &str, path: &str) -> String {
     let request = Get(host, path);
     match gateway.routing(80, server_name, &request) {
         Routing::Routes(routes) => {
@@ -180,6 +180,7 @@ fn misspelt_names_are_found_and_take_no_request() {
         route("shop/web", "{name: edge}", ""),
         route("shop/lost", "{name: egde}", ""),
         object("istio Gateway", "shop/helm", "{selector: {istio: ingress}}"),
+        object("istio Gateway", "shop/exit", "{selector: {istio: egressgateway}}"),
         object(
             "istio VirtualService",
             "shop/lost",
@@ -200,7 +201,7 @@ fn misspelt_names_are_found_and_take_no_request() {
         [
             "Gateway/shop/other",
             "HTTPRoute/shop/lost",
-            "Gateway/shop/helm",
+            "Gateway/shop/exit",
             "VirtualService/shop/lost"
         ]
     );

@@ -21,6 +21,24 @@ fn log(entry: &Value) -> Value {
 }
 
 #[test]
+fn a_gateway_follows_its_own_namespace_before_that_of_the_edge() {
+    let gateway = crate::edge::object("Gateway", "shop/door", "{gatewayClassName: tombolo}");
+    let gateway = tombolo_traffic::edge::gateways(&[gateway]).remove(0);
+    let policy = |name, calls| object(TelemetryPolicy, name, &json!({ "accessLog": { "calls": calls } }));
+    let only_errors = |objects: &[Object]| {
+        let log = policies(objects, "edges").telemetry_at(&gateway).access_log;
+        log.map(|log| log.only_errors)
+    };
+
+    assert_eq!(only_errors(&[policy("pay/a", "All")]), None);
+    assert_eq!(only_errors(&[policy("edges/a", "All")]), Some(false));
+    assert_eq!(
+        only_errors(&[policy("edges/a", "All"), policy("shop/a", "Errors")]),
+        Some(true)
+    );
+}
+
+#[test]
 fn an_entry_logs_all_calls_errors_or_none() {
     let errors = json!({ "filter": { "expression": "response.code >= 400" } });
     let table = [

@@ -8,7 +8,7 @@ use tombolo_clusterset::Namespace;
 use tombolo_discovery::manifest::{ManifestFile, read};
 use tombolo_install::shell::istio_objects;
 
-use super::{Findings, policies};
+use super::{Findings, gateways, policies};
 use crate::operator::counting::ClusterAccess;
 
 pub(super) async fn check(
@@ -16,17 +16,17 @@ pub(super) async fn check(
     namespace: Option<&Namespace>,
     findings: &mut Findings,
 ) -> Result<()> {
-    if let ClusterAccess::Kubernetes(cluster, _) = reached {
-        check_objects(
-            cluster.context(),
-            &istio_objects::list(cluster, namespace).await?,
-            findings,
-        );
+    if let ClusterAccess::Kubernetes(cluster, system) = reached {
+        let objects = istio_objects::list(cluster, namespace).await?;
+        let has_gateway = objects.iter().any(|object| object["kind"] == "Gateway");
+        let has_edge = has_gateway && gateways::check(cluster, system, namespace, findings).await;
+
+        check_objects(cluster.context(), &objects, has_edge, findings);
     }
     Ok(())
 }
 
-fn check_objects(context: &str, objects: &[Value], findings: &mut Findings) {
+fn check_objects(context: &str, objects: &[Value], has_edge: bool, findings: &mut Findings) {
     findings.record_check(format!("{} objects of Istio in {context}", objects.len()));
     let file = |object: &Value| {
         let parts = [
@@ -39,7 +39,11 @@ fn check_objects(context: &str, objects: &[Value], findings: &mut Findings) {
             content: Ok(object.to_string().into_bytes()),
         }
     };
-    let manifests = read(&objects.iter().map(file).collect::<Vec<_>>());
+    let mut manifests = read(&objects.iter().map(file).collect::<Vec<_>>());
+    if has_edge {
+        manifests.leave_to_edge();
+    }
+
     let location = |name: &str, _| format!("{name} in {context}");
     let before = findings.found.len();
     for error in &manifests.errors {
@@ -81,7 +85,7 @@ mod tests {
             object("EnvoyFilter", "lost", json!({})),
         ];
         let mut findings = Findings::default();
-        check_objects("east", &objects, &mut findings);
+        check_objects("east", &objects, false, &mut findings);
         assert_eq!(findings.applying, ["DestinationRule/shop/whole in east"]);
         let found: Vec<_> = findings
             .found

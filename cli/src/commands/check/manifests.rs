@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
 
+use serde_json::Value;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::unserved::unserved;
-use tombolo_discovery::manifest::{Manifests, ServiceKind};
+use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
+use tombolo_install::istio::ROOT_NAMESPACE;
 use tombolo_install::meshed::coverage::{self, Backend};
 use tombolo_traffic::Object;
 use tombolo_traffic::edge::report::GatewayReport;
-use tombolo_traffic::edge::{Document, gateways, strays};
+use tombolo_traffic::edge::{Document, Gateway, gateways, strays};
 
 use super::{Findings, policies};
 
@@ -129,6 +131,8 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
         );
     }
     for gateway in gateways(&documents) {
+        check_selecting_policies(folder, manifests, &gateway, findings);
+
         let report = GatewayReport::new(&gateway, SystemTime::now(), |_| (None, None));
         for warning in &report.warnings {
             findings.warning(
@@ -143,6 +147,38 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
                 described(folder),
                 format!("Gateway {}: {problem}", gateway.name),
                 advice,
+            );
+        }
+    }
+}
+
+/// Policies that select the labels of an ingress gateway from another namespace. They were written for pods that ran there.
+fn check_selecting_policies(
+    folder: &Path,
+    manifests: &Manifests,
+    gateway: &Gateway,
+    findings: &mut Findings,
+) {
+    let selects = |object: &Object| {
+        let labels = object.spec["selector"]["matchLabels"].as_object();
+        let has_label =
+            |(key, value): (&String, &Value)| gateway.labels().get(key).is_some_and(|own| value == own);
+        labels.is_some_and(|labels| !labels.is_empty() && labels.iter().all(has_label))
+    };
+    let reaches = |object: &Object| {
+        [ROOT_NAMESPACE, gateway.name.namespace.as_str()].contains(&object.name.namespace.as_str())
+    };
+
+    for PolicyManifest {
+        file, line, object, ..
+    } in manifests.policies.values()
+    {
+        if gateway.is_of_istio() && object.name.kind.restricts_access() && selects(object) && !reaches(object)
+        {
+            findings.warning(
+                format!("{}:{line}", folder.join(file).display()),
+                format!("{} protects nothing at the Gateway {}, which is in another namespace", object.name, gateway.name),
+                "move the policy there, or name the namespace of the selector in the ConfigMap istio-system/tombolo-gateways",
             );
         }
     }

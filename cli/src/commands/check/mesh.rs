@@ -7,12 +7,11 @@ use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
+use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
-use tombolo_install::shell::{edge_policies, node_agent};
 
-use super::Findings;
+use super::{Findings, gateways};
 use crate::operator::counting::ClusterAccess;
 use crate::operator::lagging::mark_lagging;
 
@@ -71,7 +70,7 @@ pub(super) async fn check(
             node_agent::advice(cluster, system_namespace.as_str()),
         );
     }
-    check_gateways((cluster, system_namespace), namespace, findings).await;
+    gateways::check(cluster, system_namespace, namespace, findings).await;
     findings.record_check(format!("network plugin of {context}"));
     if let Some(finding) = cilium(cluster).await {
         findings.warning(context, finding.detail, finding.remedy);
@@ -91,52 +90,6 @@ pub(super) async fn check(
         ),
     }
     Ok(())
-}
-
-async fn check_gateways(
-    (cluster, system): (&Cluster, &Namespace),
-    only: Option<&Namespace>,
-    findings: &mut Findings,
-) {
-    let context = cluster.context();
-    let gateways = match crate::commands::get::gateways::of_controller(cluster, system).await {
-        Ok(Some((_, gateways))) => gateways,
-        Ok(None) => return,
-        Err(error) => {
-            return findings.warning(
-                context,
-                format!("{error:#}"),
-                "check the pods of the edge controller",
-            );
-        }
-    };
-    findings.record_check(format!("Gateways of {context}"));
-    match edge_policies::review(cluster, only).await {
-        Ok(mistakes) => mistakes.into_iter().for_each(|mistake| {
-            findings.problem(
-                format!("{} in {context}", mistake.policy),
-                mistake.text,
-                mistake.advice,
-            );
-        }),
-        Err(error) => findings.warning(context, error.to_string(), "ask for the permission"),
-    }
-    for gateway in gateways
-        .iter()
-        .filter(|one| only.is_none_or(|only| only.as_str() == one.namespace))
-    {
-        let place = format!("Gateway {}/{} in {context}", gateway.namespace, gateway.name);
-        for warning in &gateway.warnings {
-            findings.warning(&place, warning, "correct it, or some clients cannot connect");
-        }
-        for problem in gateway.all_problems() {
-            findings.problem(
-                &place,
-                problem,
-                "correct it; `tombolo get gateways` shows what the edge serves",
-            );
-        }
-    }
 }
 
 /// What is to say about a pod, and whether it is a problem.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tombolo_clusterset::ServiceKey;
 use tombolo_discovery::manifest::{Manifests, PolicyManifest};
+use tombolo_traffic::edge::{Document, ISTIO, Ingresses};
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Kind, Object, Severity};
 
@@ -105,7 +106,11 @@ fn split(sentence: &str) -> (&str, &str) {
 
 /// The Services and port names that an object names and the files do not have, each as the rest of a sentence.
 fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
-    if object.is_for_edge() {
+    let is_of_istio = matches!(
+        object.name.kind,
+        Kind::AuthorizationPolicy | Kind::RequestAuthentication
+    );
+    if object.is_for_edge() || is_of_istio {
         return missing_at_edge(object, manifests);
     }
     let (field, consequence) = match object.name.kind {
@@ -139,10 +144,19 @@ fn missing_targets(object: &Object, manifests: &Manifests) -> Vec<String> {
 
 /// The same for Gateways and routes. If the files contain none, they are defined elsewhere.
 fn missing_at_edge(object: &Object, manifests: &Manifests) -> Vec<String> {
-    /// The edge makes it from all of Istio's Gateways.
+    /// It exists as soon as one of Istio's Gateways selects it.
     const OF_ISTIO: &str = "Gateway/istio-system/istio-ingressgateway";
-    let known: Vec<String> = manifests.edge.values().map(ToString::to_string).collect();
+    let ingresses = Ingresses::read(manifests.edge.values());
+    let name_at_edge = |document: &Document| match document.is(ISTIO, "Gateway") {
+        true => ingresses
+            .of(document)
+            .map(|ingress| format!("Gateway/{}", ingress.name)),
+        false => Some(document.to_string()),
+    };
+    let known: Vec<String> = manifests.edge.values().filter_map(name_at_edge).collect();
+
     let targets = object.spec["targetRefs"].as_array().into_iter().flatten();
+    let targets = targets.filter(|target| object.is_for_edge() || target["kind"] == "Gateway");
     let names = targets.filter_map(|target| {
         let (kind, name) = (target["kind"].as_str()?, target["name"].as_str()?);
         Some(format!("{kind}/{}/{name}", object.name.namespace))
@@ -212,6 +226,45 @@ mod tests {
     }
 
     #[test]
+    fn a_policy_that_misses_the_edge_of_a_further_selector_is_named() {
+        let spec =
+            "{selector: {istio: internal}, servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]}";
+        let gateway = document("networking.istio.io/v1", "Gateway", spec);
+        let by_label = document(
+            "security.istio.io/v1",
+            "AuthorizationPolicy",
+            "{selector: {matchLabels: {istio: internal}}}",
+        );
+        let by_name = |name: &str| {
+            let spec = format!("{{targetRefs: [{{kind: Gateway, name: {name}}}], rules: [{{}}]}}");
+            document("mesh.tombolo.io/v1alpha1", "AccessPolicy", &spec)
+        };
+        let in_root = |text: String| text.replace("namespace: shop", "namespace: istio-system");
+
+        for (policy, expected) in [
+            (by_label.clone(), Some("which is in another namespace")),
+            (in_root(by_label), None),
+            (by_name("web"), Some("the edge has no Gateway/shop/web")),
+            (in_root(by_name("istio-internal")), None),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            std::fs::write(folder.path().join("a.yaml"), format!("{gateway}---\n{policy}")).unwrap();
+            let mut findings = Findings::default();
+            super::super::manifests::check(&"east".parse().unwrap(), folder.path(), true, &mut findings);
+
+            let mut messages = findings.found.iter().map(|one| one.message.as_str());
+            let found = messages.find(|message| message.contains("protects nothing"));
+            assert_eq!(found.is_some(), expected.is_some(), "{policy}: {found:?}");
+            assert!(
+                found
+                    .zip(expected)
+                    .is_none_or(|(found, part)| found.contains(part)),
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_lost_restriction_is_a_problem_and_advice_fits() {
         let istio = |kind: &str, spec: &str| document("networking.istio.io/v1", kind, spec);
         let route = |parent: &str| {
@@ -250,7 +303,7 @@ mod tests {
             (
                 document("security.istio.io/v1", "Authorizationpolicy", "{}"),
                 true,
-                "did you mean AuthorizationPolicy? The agent ignores this document",
+                "are denied; an agent that has read a valid version keeps that one",
             ),
             (
                 document("linkerd.io/v1alpha2", "ServiceProfile", "{}"),

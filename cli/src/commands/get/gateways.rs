@@ -136,6 +136,7 @@ fn text(listing: &Listing) -> String {
         problems.extend(
             gateway
                 .all_problems()
+                .chain(gateway.warnings.iter().cloned())
                 .map(|text| [cluster.clone(), name.clone(), text]),
         );
     }

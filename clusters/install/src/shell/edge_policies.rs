@@ -6,6 +6,7 @@ use serde_json::Value;
 use tombolo_clusterset::Namespace;
 use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
+use tombolo_traffic::edge::report::GatewayReport;
 use tombolo_traffic::edge::{GATEWAY_API, ISTIO};
 use tombolo_traffic::{Kind, ObjectName};
 
@@ -15,11 +16,15 @@ use super::list;
 use crate::istio::ROOT_NAMESPACE;
 use crate::meshed::coverage::Mistake;
 
-/// The mistakes of the policies in `namespace`, or in all namespaces.
+/// The mistakes of the policies in `namespace`, or in all namespaces. `gateways` are those of the edge controller.
 ///
 /// # Errors
 /// If they or their targets cannot be read.
-pub async fn review(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<Vec<Mistake>, Error> {
+pub async fn review(
+    cluster: &Cluster,
+    namespace: Option<&Namespace>,
+    gateways: &[GatewayReport],
+) -> Result<Vec<Mistake>, Error> {
     let mut mistakes = Vec::new();
     for kind in [Kind::AccessPolicy, Kind::TrafficPolicy] {
         let api = match namespace {
@@ -46,7 +51,8 @@ pub async fn review(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<
                     .clone()
                     .map(|problem| mistake(problem, "correct it; until then, it denies")),
             );
-            for target in policy.object.spec["targetRefs"].as_array().into_iter().flatten() {
+            let targets = policy.object.spec["targetRefs"].as_array().into_iter().flatten();
+            for target in targets.filter(|target| !is_served(&policy.object.name, target, gateways)) {
                 let missing = missing(cluster, &policy.object.name, target).await?;
                 mistakes.extend(missing.map(|name| {
                     mistake(
@@ -60,6 +66,17 @@ pub async fn review(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<
     Ok(mistakes)
 }
 
+/// Whether a target is one of `gateways`. Those that consist of Istio's Gateways are no objects of the API server.
+fn is_served(policy: &ObjectName, target: &Value, gateways: &[GatewayReport]) -> bool {
+    let is_named = |gateway: &GatewayReport| {
+        !gateway.is_unserved()
+            && gateway.namespace == policy.namespace.as_str()
+            && target["name"] == gateway.name
+    };
+
+    target["kind"] == "Gateway" && gateways.iter().any(is_named)
+}
+
 /// The kind and name of a target, if it does not exist.
 async fn missing(cluster: &Cluster, policy: &ObjectName, target: &Value) -> Result<Option<String>, Error> {
     let ([kind, name], namespace) = (
@@ -67,7 +84,7 @@ async fn missing(cluster: &Cluster, policy: &ObjectName, target: &Value) -> Resu
         policy.namespace.as_str(),
     );
     let group = match (kind, namespace, name) {
-        // The edge makes it from all of Istio's Gateways.
+        // It exists as soon as one of Istio's Gateways selects it.
         ("Gateway", ROOT_NAMESPACE, "istio-ingressgateway") | (_, _, "") => return Ok(None),
         ("VirtualService", ..) => ISTIO,
         _ => GATEWAY_API,

@@ -130,6 +130,53 @@ fn a_revoked_certificate_is_refused() {
 }
 
 #[test]
+fn authorities_of_one_name_each_have_their_own_list() {
+    let [old, new] = ["same", "same"].map(authority);
+    let lists = list(&old, 2020, &[2]) + &list(&new, 2021, &[3]) + &list(&old, 2019, &[]);
+    let authorities = read(json!({ "ca.crt": old.pem() + &new.pem(), "ca.crl": lists })).unwrap();
+
+    for (by, serial, is_accepted) in [
+        (&old, 1, true),
+        (&old, 2, false),
+        (&new, 2, true),
+        (&new, 3, false),
+    ] {
+        assert_eq!(
+            accepted(&authorities, issued(by, serial).der()),
+            [is_accepted; 3],
+            "{serial}"
+        );
+    }
+}
+
+#[test]
+fn a_revoked_or_expired_authority_in_the_bundle_lets_no_client_in() {
+    let root = authority("root");
+    let intermediate = |serial: u64, last_year| {
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, serial.to_string());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.serial_number = Some(serial.into());
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        Authority::signed_by(params, KeyPair::generate().unwrap(), &root).unwrap()
+    };
+    let [valid, revoked, expired] = [
+        intermediate(1, 2040),
+        intermediate(2, 2040),
+        intermediate(3, 2029),
+    ];
+    let bundle = [valid.pem(), revoked.pem(), expired.pem(), root.pem()].concat();
+    let authorities = read(json!({ "ca.crt": bundle, "ca.crl": list(&root, 2020, &[2]) })).unwrap();
+
+    assert_eq!(accepted(&authorities, issued(&valid, 7).der()), [true; 3]);
+    assert_eq!(accepted(&authorities, issued(&revoked, 7).der()), [false; 3]);
+    let [of_client, ..] = accepted(&authorities, issued(&expired, 7).der());
+    assert!(!of_client);
+}
+
+#[test]
 fn a_list_that_cannot_be_applied_stops_its_listener() {
     let table = [
         (

@@ -17,7 +17,7 @@ use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::edge::Edge;
 use tombolo_proxy::listen::{Listeners, REBIND_AFTER};
 use tombolo_traffic::edge::report::{GatewayReport, REPORT_AGE_MAX};
-use tombolo_traffic::edge::{Builder, Gateway};
+use tombolo_traffic::edge::{Builder, Gateway, for_one_process};
 use tombolo_wire::local::SnapshotFeed;
 
 use crate::edge::{Objects, Placement};
@@ -85,7 +85,7 @@ impl GatewayTask {
             tokio::select! {
                 next = documents.next() => {
                     let Objects { documents: next, policies } = next.ok_or("the documents are no longer read")?;
-                    let build = move || (builder.build(next).into_iter().map(|(one, _)| one).collect(), builder);
+                    let build = move || (for_one_process(builder.build(next)), builder);
                     let all: Vec<Gateway>;
                     (all, builder) = spawn_blocking(build).await?;
                     self.await_backends(&all).await;

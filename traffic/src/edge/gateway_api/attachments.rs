@@ -68,6 +68,9 @@ impl Attachments {
     fn report(&self, gateway: &mut Gateway, review: &mut Review) {
         let mut faulty: Vec<_> = self.all.iter().filter(|one| !one.problems.is_empty()).collect();
         faulty.sort_by_key(|one| one.document.age());
+        faulty
+            .iter()
+            .for_each(|one| one.add_doubts(&mut gateway.listeners));
         let problems = faulty.iter().flat_map(|one| &one.problems);
         problems.for_each(|problem| gateway.note(problem.clone()));
         let reviews = self.all.iter().flat_map(|one| &one.reviews);

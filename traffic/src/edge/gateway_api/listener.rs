@@ -73,6 +73,7 @@ impl Section {
             Err(fault) => {
                 let text = format!("the listener {} {}", review.name, fault.text);
                 gateway.note(format!("{owner}: {text}"));
+                gateway.reserve(written["port"].as_u64(), written["hostname"].as_str());
                 review.refusal = Some(Fault::new(fault.reason, text));
                 return Self {
                     at: None,

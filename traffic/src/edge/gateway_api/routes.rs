@@ -12,11 +12,12 @@ use super::listener::Section;
 use crate::edge::document::Document;
 use crate::edge::references::{Key, Parent, References, key};
 use crate::edge::review::{Fault, RouteReview};
-use crate::edge::route::{change_rules, table, translate};
+use crate::edge::route::{Doubt, change_rules, object_name, table, translate};
 use crate::edge::{Gateway, Hostname, Listener};
 use crate::model::{Action, Backend, BackendKind};
-use crate::object::Kind;
+use crate::object::{Kind, ObjectName};
 use crate::policies::RouteTable;
+use crate::request::RequestMatch;
 
 /// What a route means by itself.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub(super) struct Route {
     problems: Vec<String>,
     /// Whether one of them stops its rules.
     is_invalid: bool,
+    /// What else it may be meant for.
+    doubts: Vec<Doubt>,
 }
 
 /// What a route means to a Gateway or to one of its ListenerSets.
@@ -37,6 +40,8 @@ pub(super) struct Attachment {
     route: Arc<Route>,
     /// The positions of the listeners that take it.
     pub(super) places: Box<[usize]>,
+    /// The same for its doubts.
+    doubtful_places: Box<[usize]>,
     /// Its rules, in which the backends that it may not use fail.
     table: Arc<RouteTable>,
     pub(super) reviews: Box<[Arc<RouteReview>]>,
@@ -76,7 +81,10 @@ impl Route {
                 .filter(|value| !value.is_null())
         };
         let parents = take("parentRefs").and_then(|all| Vec::deserialize(all).ok());
-        let hosts = take("hostnames").map_or(Ok(Vec::new()), Vec::<String>::deserialize);
+        let written_hosts = take("hostnames");
+        let hosts = written_hosts
+            .as_ref()
+            .map_or(Ok(Vec::new()), Vec::<String>::deserialize);
         let hosts = hosts.map_err(|error| format!("spec.hostnames cannot be read: {error}"));
         let hosts = hosts.and_then(|all| match all.is_empty() {
             true => Ok(vec![Hostname::any()]),
@@ -88,8 +96,18 @@ impl Route {
         };
         let mut problems = Vec::from_iter(hosts.as_ref().err().map(|text| format!("{document}: {text}")));
         let translated = translate(document, kind, &spec, &mut problems);
-        let is_invalid = hosts.is_err() || translated.as_ref().is_none_or(|(_, is_valid)| !is_valid);
-        let mut entries = translated.map(|(routes, _)| routes.entries).unwrap_or_default();
+        let is_invalid = hosts.is_err() || !translated.is_valid;
+
+        let doubts = match &hosts {
+            _ if !matches!(document.kind, "HTTPRoute" | "GRPCRoute") => Vec::new(),
+            Ok(hosts) => doubts(object_name(document, kind), hosts, translated.doubtful.clone()),
+            Err(_) => {
+                let hosts = possible_hosts(&written_hosts.unwrap_or_default());
+                doubts(object_name(document, kind), &hosts, translated.all_conditions())
+            }
+        };
+
+        let mut entries = translated.routes.map(|routes| routes.entries).unwrap_or_default();
         entries.sort_by_key(|entry| Reverse(entry.precedence));
         Self {
             parents: parents.unwrap_or_default(),
@@ -97,8 +115,34 @@ impl Route {
             table: table(entries),
             problems,
             is_invalid,
+            doubts,
         }
     }
+}
+
+fn doubts(route: ObjectName, hosts: &[Hostname], conditions: Vec<RequestMatch>) -> Vec<Doubt> {
+    let conditions: Arc<[RequestMatch]> = conditions.into();
+    let doubt = |host: &Hostname| Doubt {
+        route: route.clone(),
+        host: host.clone(),
+        conditions: Arc::clone(&conditions),
+    };
+
+    hosts
+        .iter()
+        .filter(|_| !conditions.is_empty())
+        .map(doubt)
+        .collect()
+}
+
+/// The hosts that `hostnames` with a mistake may mean.
+fn possible_hosts(written: &Value) -> Vec<Hostname> {
+    let names = written
+        .as_array()
+        .map_or(std::slice::from_ref(written), Vec::as_slice);
+    let hosts = names.iter().map(|name| name.as_str().and_then(Hostname::within));
+
+    hosts.map(|host| host.unwrap_or_else(Hostname::any)).collect()
 }
 
 /// Attaches the routes in `context`. `owners` are the Gateway and its ListenerSets, each with its listeners.
@@ -133,11 +177,20 @@ impl Attachment {
         };
         let table = usable_rules(route, &mut review, context, references);
         let (mut all_places, mut reviews, mut problems) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let doubtful_hosts: Vec<Hostname> = route.doubts.iter().map(|doubt| doubt.host.clone()).collect();
+        let mut doubtful_places = BTreeSet::new();
         for (at, parent) in route.parents.iter().enumerate() {
             if parent.key(document) != key(owner) {
                 continue;
             }
-            let found = places((document, route, parent), (owner, sections), gateway, references);
+            let places_of = |hosts: &[Hostname]| {
+                places((document, hosts, parent), (owner, sections), gateway, references)
+            };
+            if !doubtful_hosts.is_empty() {
+                doubtful_places.extend(places_of(&doubtful_hosts).into_iter().flatten());
+            }
+
+            let found = places_of(&route.hosts);
             let refusal = match found {
                 Err(fault) if !route.hosts.is_empty() => {
                     problems.push(format!("{document} is not attached: {}", fault.text));
@@ -164,6 +217,7 @@ impl Attachment {
             document: document.clone(),
             route: Arc::clone(route),
             places: all_places.into_iter().collect(),
+            doubtful_places: doubtful_places.into_iter().collect(),
             table,
             reviews: reviews.into(),
             problems: problems.into(),
@@ -175,6 +229,13 @@ impl Attachment {
     pub(super) fn places_and_hosts(&self) -> impl Iterator<Item = (usize, &Hostname)> {
         let places = self.places.iter();
         places.flat_map(|at| self.route.hosts.iter().map(|host| (*at, host)))
+    }
+
+    /// Gives `listeners` what the route may be meant for.
+    pub(super) fn add_doubts(&self, listeners: &mut [Listener]) {
+        for at in &self.doubtful_places {
+            listeners[*at].doubts.extend_from_slice(&self.route.doubts);
+        }
     }
 
     pub(super) fn add_to(&self, listener: &mut Listener, host: &Hostname) {
@@ -192,7 +253,7 @@ impl Attachment {
 
 /// The positions of the listeners that take a route by its reference `parent`.
 fn places(
-    (document, route, parent): (&Document, &Route, &Parent),
+    (document, hosts, parent): (&Document, &[Hostname], &Parent),
     (owner, sections): (&Document, &[Section]),
     gateway: &Gateway,
     references: &References<'_>,
@@ -226,7 +287,7 @@ fn places(
         } else if !section.allowed.admits(document, owner, "Same", references) {
             let text = "`allowedRoutes` of the listener does not allow it; by default, a route must be in the namespace of the Gateway";
             best = best.max((2, NOT_ALLOWED, text));
-        } else if !route.hosts.iter().any(|host| host.overlaps(&listener.hostname)) {
+        } else if !hosts.iter().any(|host| host.overlaps(&listener.hostname)) {
             best = (
                 3,
                 "NoMatchingListenerHostname",
