@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tombolo_clusterset::Namespace;
 use tombolo_traffic::token::Keys;
-use tombolo_traffic::token::fetched::KeySets;
+use tombolo_traffic::token::fetched::{AUTHORITIES_ANNOTATION, KeySets, KeySource};
 
 use crate::platform::ClusterProblem;
 
@@ -15,11 +15,14 @@ const ISSUERS_MAX: usize = 256;
 /// Most of them for one namespace, so that it leaves places for others.
 const ISSUERS_PER_NAMESPACE: usize = 16;
 
-/// The URLs of keys that the policies of each namespace name.
-pub type KeyUrls = BTreeMap<Namespace, BTreeSet<String>>;
+/// The sources of keys that the policies of each namespace name.
+pub type KeySources = BTreeMap<Namespace, BTreeSet<KeySource>>;
 
 /// Issuers publish a key some hours before they use it.
 const REFRESH_EVERY: Duration = Duration::from_secs(300);
+
+/// The least time between two fetches because of an unknown key. Anybody can send a token that names one.
+const UNKNOWN_KEY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The first pause after a failure. It doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -30,7 +33,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Call [`Self::want`] when the policies change, fetch what [`Self::due`] returns, and pass each result to [`Self::fetched`].
 #[derive(Debug, Default)]
 pub struct Issuers {
-    by_url: BTreeMap<String, Issuer>,
+    /// By the id of their source.
+    by_id: BTreeMap<String, Issuer>,
     /// Keys that an earlier process has stored, until the policies are known.
     stored: KeySets,
     /// The namespaces with URLs above a limit, and the first of these.
@@ -39,8 +43,11 @@ pub struct Issuers {
 
 #[derive(Debug)]
 struct Issuer {
+    source: KeySource,
     keys: Option<String>,
     fetch_at: Instant,
+    /// The time of the last fetch because of an unknown key. It can lie ahead.
+    hastened_to: Option<Instant>,
     /// The last error, and the pause after it.
     failure: Option<(String, Duration)>,
 }
@@ -55,46 +62,68 @@ impl Issuers {
         }
     }
 
-    /// Sets the URLs that policies name.
-    pub fn want(&mut self, wanted: &KeyUrls, now: Instant) {
+    /// Sets the sources that policies name.
+    pub fn want(&mut self, wanted: &KeySources, now: Instant) {
         let first = wanted
             .values()
-            .flat_map(|urls| urls.iter().take(ISSUERS_PER_NAMESPACE));
-        let urls: BTreeSet<&String> = first.collect();
+            .flat_map(|sources| sources.iter().take(ISSUERS_PER_NAMESPACE));
+        let sources: BTreeMap<String, &KeySource> = first.map(|source| (source.id(), source)).collect();
+
         let mut stored = std::mem::take(&mut self.stored);
-        self.by_url.retain(|url, _| urls.contains(url));
-        for url in urls {
-            if self.by_url.len() < ISSUERS_MAX {
-                self.by_url.entry(url.clone()).or_insert_with(|| Issuer {
-                    keys: stored.remove(url),
+        self.by_id.retain(|id, _| sources.contains_key(id));
+        for (id, source) in sources {
+            if self.by_id.len() < ISSUERS_MAX {
+                self.by_id.entry(id).or_insert_with_key(|id| Issuer {
+                    source: source.clone(),
+                    keys: stored.remove(id),
                     fetch_at: now,
+                    hastened_to: None,
                     failure: None,
                 });
             }
         }
-        let ignored = wanted.iter().filter_map(|(namespace, urls)| {
-            let url = urls.iter().find(|url| !self.by_url.contains_key(*url))?;
-            Some((namespace.clone(), shown(url)))
+
+        let ignored = wanted.iter().filter_map(|(namespace, sources)| {
+            let source = sources
+                .iter()
+                .find(|source| !self.by_id.contains_key(&source.id()))?;
+            Some((namespace.clone(), shown(&source.url)))
         });
         self.ignored = ignored.collect();
     }
 
-    /// The URLs to fetch now.
-    #[must_use]
-    pub fn due(&self, now: Instant) -> Vec<String> {
-        let due = self.by_url.iter().filter(|(_, issuer)| issuer.fetch_at <= now);
-        due.map(|(url, _)| url.clone()).collect()
+    /// Notes that a token names a key which the source `id` lacks. It is due at once, or when its pause has ended. An issuer that fails keeps
+    /// its own pauses.
+    pub fn hasten(&mut self, id: &str, now: Instant) {
+        let Some(issuer) = self.by_id.get_mut(id).filter(|issuer| issuer.failure.is_none()) else {
+            return;
+        };
+
+        let earliest = issuer
+            .hastened_to
+            .map_or(now, |last| now.max(last + UNKNOWN_KEY_PAUSE));
+        if earliest < issuer.fetch_at {
+            issuer.fetch_at = earliest;
+            issuer.hastened_to = Some(earliest);
+        }
     }
 
-    /// When the next URL is due.
+    /// The sources to ask now.
+    #[must_use]
+    pub fn due(&self, now: Instant) -> Vec<KeySource> {
+        let due = self.by_id.values().filter(|issuer| issuer.fetch_at <= now);
+        due.map(|issuer| issuer.source.clone()).collect()
+    }
+
+    /// When the next source is due.
     #[must_use]
     pub fn next_at(&self) -> Option<Instant> {
-        self.by_url.values().map(|issuer| issuer.fetch_at).min()
+        self.by_id.values().map(|issuer| issuer.fetch_at).min()
     }
 
-    /// Notes the answer from `url`. After a failure, the last keys stay in use.
-    pub fn fetched(&mut self, url: &str, answer: Result<String, String>, now: Instant) {
-        let Some(issuer) = self.by_url.get_mut(url) else {
+    /// Notes the answer from the source `id`. After a failure, the last keys stay in use.
+    pub fn fetched(&mut self, id: &str, answer: Result<String, String>, now: Instant) {
+        let Some(issuer) = self.by_id.get_mut(id) else {
             return;
         };
         match answer.and_then(usable) {
@@ -115,16 +144,16 @@ impl Issuers {
     #[must_use]
     pub fn key_sets(&self) -> KeySets {
         let known = self
-            .by_url
+            .by_id
             .iter()
-            .filter_map(|(url, issuer)| Some((url.clone(), issuer.keys.clone()?)));
+            .filter_map(|(id, issuer)| Some((id.clone(), issuer.keys.clone()?)));
         known.chain(self.stored.clone()).collect()
     }
 
     /// What operators must know.
     #[must_use]
     pub fn problems(&self) -> Vec<ClusterProblem> {
-        let failed = self.by_url.iter().filter_map(|(url, issuer)| {
+        let failed = self.by_id.values().filter_map(|issuer| {
             let (error, _) = issuer.failure.as_ref()?;
             let effect = match issuer.keys {
                 Some(_) => "its last keys stay in use",
@@ -133,9 +162,9 @@ impl Issuers {
             Some(ClusterProblem {
                 message: format!(
                     "cannot fetch the keys of the token issuer at {}: {error}; {effect}",
-                    shown(url)
+                    shown(&issuer.source.url)
                 ),
-                advice: "check `jwksUri`, and that the agent can reach it".to_owned(),
+                advice: format!("check `jwksUri`, and that the agent can reach it; a private CA belongs into the policy's annotation {AUTHORITIES_ANNOTATION}"),
                 is_warning: issuer.keys.is_some(),
             })
         });
@@ -177,8 +206,15 @@ mod tests {
 
     const URL: &str = "https://user:secret@id.example/keys?key=secret";
 
-    fn wanted() -> KeyUrls {
-        [(Namespace::parse("shop").unwrap(), [URL.to_owned()].into())].into()
+    fn wanted() -> KeySources {
+        [(Namespace::parse("shop").unwrap(), [source(URL)].into())].into()
+    }
+
+    fn source(url: &str) -> KeySource {
+        KeySource {
+            url: url.to_owned(),
+            authorities: None,
+        }
     }
 
     fn keys(id: &str) -> String {
@@ -198,7 +234,7 @@ mod tests {
             (Ok(keys("new")), "new", 0, 300),
             (Ok(secret), "new", 1, 1),
         ] {
-            assert_eq!(issuers.due(now), [URL]);
+            assert_eq!(issuers.due(now), [source(URL)]);
             issuers.fetched(URL, answer, now);
             assert_eq!(issuers.key_sets()[URL], keys(kept));
             assert_eq!(issuers.problems().len(), problems);
@@ -212,8 +248,31 @@ mod tests {
             now += Duration::from_secs(pause);
             assert_eq!(issuers.next_at(), Some(now));
         }
-        issuers.want(&KeyUrls::new(), now);
+        issuers.want(&KeySources::new(), now);
         assert_eq!((issuers.key_sets().len(), issuers.next_at()), (0, None));
+    }
+
+    #[test]
+    fn unknown_keys_cause_one_fetch_at_once_and_further_ones_after_a_pause() {
+        let start = Instant::now();
+        let mut issuers = Issuers::default();
+        issuers.want(&wanted(), start);
+        issuers.fetched(URL, Ok(keys("old")), start);
+
+        let mut fetched_at = Vec::new();
+        for second in 1..60 {
+            let now = start + Duration::from_secs(second);
+            if second <= 15 {
+                issuers.hasten(URL, now);
+                issuers.hasten("https://stranger.example/", now);
+            }
+            for source in issuers.due(now) {
+                issuers.fetched(&source.id(), Ok(keys("new")), now);
+                fetched_at.push(second);
+            }
+        }
+
+        assert_eq!(fetched_at, [1, 11, 21]);
     }
 
     #[test]
@@ -229,10 +288,10 @@ mod tests {
     #[test]
     fn one_namespace_leaves_places_for_others() {
         let (now, mut issuers, mut urls) = (Instant::now(), Issuers::default(), wanted());
-        let many = (0..ISSUERS_MAX).map(|number| format!("https://a.example/{number:03}"));
+        let many = (0..ISSUERS_MAX).map(|number| source(&format!("https://a.example/{number:03}")));
         urls.insert(Namespace::parse("other").unwrap(), many.collect());
         issuers.want(&urls, now);
-        assert!(issuers.due(now).contains(&URL.to_owned()));
+        assert!(issuers.due(now).contains(&source(URL)));
         let problem = issuers.problems().remove(0).message;
         assert!(
             problem.contains("a.example/016 are not fetched for the namespace other"),

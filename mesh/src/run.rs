@@ -26,6 +26,7 @@ use tombolo_wire::local::{
 use tombolo_wire::v1::agent_server::AgentServer;
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::mesh_server::MeshServer;
+use tombolo_wire::v1::token_keys_server::TokenKeysServer;
 
 use crate::calls::CallReports;
 use crate::confirmations::Confirmations;
@@ -285,6 +286,7 @@ async fn serve_sidecars(
             .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(AgentServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(DrainReportsServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
+            .add_service(TokenKeysServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .serve_with_incoming_shutdown(&mut connections, async {
                 drop(is_ending.wait_for(|is_ending| *is_ending).await);
             });

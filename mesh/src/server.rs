@@ -20,6 +20,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::Agent;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tombolo_wire::v1::mesh_server::Mesh;
+use tombolo_wire::v1::token_keys_server::TokenKeys;
 use tombolo_wire::version::negotiate;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -194,6 +195,17 @@ impl DrainReports for SidecarServer {
     ) -> Result<Response<v1::DrainReportReply>, Status> {
         certified(&request)?;
         self.agent.drain_client().report(request.into_inner()).await
+    }
+}
+
+#[tonic::async_trait]
+impl TokenKeys for SidecarServer {
+    async fn refresh(
+        &self,
+        request: Request<v1::RefreshKeysRequest>,
+    ) -> Result<Response<v1::RefreshKeysReply>, Status> {
+        certified(&request)?;
+        self.agent.keys_client().refresh(request.into_inner()).await
     }
 }
 

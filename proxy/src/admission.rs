@@ -3,25 +3,24 @@
 
 mod authorizer;
 pub(crate) mod rate;
+mod removals;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::access::{Denial, Rules};
 use tombolo_traffic::token::{Invalid, Tokens};
 use tombolo_traffic::{Kind, ObjectName, Policies};
 
 use self::authorizer::{Authorizers, Refusal};
+use self::removals::Removals;
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::HeaderChange;
 use crate::http::answer::{self, LocalResponse};
 use crate::outbound::Outbound;
-
-const AUTHORIZATION: &str = "authorization";
 
 /// The caller may belong to others, so an answer names no rule.
 const DENIED: &str =
@@ -36,19 +35,28 @@ pub(crate) struct Checks<'a> {
     pub(crate) access: &'a Rules,
     pub(crate) tokens: &'a Tokens,
     /// For a route of the edge, those of its Gateway. The request has passed them.
-    pub(crate) passed_tokens: Option<&'a Tokens>,
+    pub(crate) passed_tokens: Option<PassedTokens<'a>>,
 }
 
-/// The state of the tokens of a request.
-#[derive(Debug)]
-enum TokenState {
-    /// All are valid.
-    Valid,
-    /// The same, but the header `Authorization` is only left for the authorizers.
-    ValidForAuthorizers,
-    /// This is the answer, unless an authorizer replaces the token.
-    Invalid(Box<DeniedRequest>),
+/// The tokens of a Gateway.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PassedTokens<'a> {
+    pub(crate) tokens: &'a Tokens,
+    /// See [`AdmittedRequest::removed_token`].
+    pub(crate) removed: Option<&'a str>,
 }
+
+/// A request that is allowed.
+#[derive(Debug)]
+pub(crate) struct AdmittedRequest {
+    /// The rule that allows it.
+    pub(crate) rule: Box<str>,
+    /// The valid token that it no longer has.
+    pub(crate) removed_token: Option<String>,
+}
+
+/// An error is the answer, unless an authorizer replaces the token.
+type TokenState = Result<(), Box<DeniedRequest>>;
 
 /// A request that is denied.
 #[derive(Debug)]
@@ -100,23 +108,29 @@ impl Checks<'_> {
         self.rules(call, None, approval.rule, is_call)
     }
 
-    /// Admits a request. Returns the rule that allows it. `response` gets what authorizers change of the response, also if a later step
-    /// denies the request.
+    /// Admits a request. `response` gets what authorizers change of the response, also if a later step denies the request.
     pub(crate) async fn request(
         self,
         call: &mut Call<'_>,
         head: &mut RequestHead,
         version: Version,
         response: &mut Vec<HeaderChange>,
-    ) -> Result<Box<str>, Box<DeniedRequest>> {
-        let asking = self.authenticate(call, head, version, response).await?;
+    ) -> Result<AdmittedRequest, Box<DeniedRequest>> {
+        let mut removals = Removals::default();
+        let asking = self
+            .authenticate(call, head, version, response, &mut removals)
+            .await?;
+        removals.apply(head);
 
         let rule = self.rules(call, Some(head), asking, true);
-        rule.map_err(|rejection| DeniedRequest::new(head, rejection))
+        Ok(AdmittedRequest {
+            rule: rule.map_err(|rejection| DeniedRequest::new(head, rejection))?,
+            removed_token: removals.token,
+        })
     }
 
-    /// Checks the tokens, asks the authorizers, and checks the tokens that these have set. New claims can make further authorizers due, but
-    /// none is asked twice. Returns the last rule that named one.
+    /// Checks the tokens, asks the authorizers, and checks the tokens that these have set. Each authorizer gets the request as the earlier
+    /// ones have changed it. That can make further ones due, but none is asked twice. Returns the last rule that named one.
     ///
     /// As in Istio, the authorizer of a `CUSTOM` policy is asked before a token is refused, so that it can renew that token.
     async fn authenticate(
@@ -125,100 +139,108 @@ impl Checks<'_> {
         head: &mut RequestHead,
         version: Version,
         response: &mut Vec<HeaderChange>,
+        removals: &mut Removals,
     ) -> Result<Box<str>, Box<DeniedRequest>> {
-        let mut tokens = self.check_tokens(call, head);
-        let mut asked: Vec<&ObjectName> = Vec::new();
+        let mut tokens = self.check_tokens(call, head, removals);
+        let mut known: Vec<&ObjectName> = Vec::new();
+        let mut waiting = Vec::new();
         let mut asking = Box::default();
 
         loop {
-            let is_invalid = matches!(tokens, TokenState::Invalid(_));
+            let is_invalid = tokens.is_err();
+            let may_ask = |object: &ObjectName| !is_invalid || object.kind == Kind::AuthorizationPolicy;
+
             let mut due = self.access.authorizers(&call.caller(), call.facts(Some(head)));
-            due.retain(|(decider, _)| {
-                !asked.contains(&decider.object)
-                    && (!is_invalid || decider.object.kind == Kind::AuthorizationPolicy)
-            });
-            if due.is_empty() {
+            due.retain(|(decider, _)| !known.contains(&decider.object) && may_ask(decider.object));
+            known.extend(due.iter().map(|(decider, _)| decider.object));
+            waiting.extend(due);
+
+            let Some(at) = waiting.iter().position(|(decider, _)| may_ask(decider.object)) else {
                 break;
-            }
-
-            asked.extend(due.iter().map(|(decider, _)| decider.object));
-            let approval = self.authorizers(call, Some(head)).ask_all(due, version).await;
+            };
+            let next = vec![waiting.remove(at)];
+            let approval = self.authorizers(call, Some(head)).ask_all(next, version).await;
             let approval = approval.map_err(|refusal| DeniedRequest::of_authorizer(head, *refusal))?;
-            asking = approval.rule;
-
-            if let TokenState::ValidForAuthorizers = tokens {
-                head.headers.remove(AUTHORIZATION);
-                tokens = TokenState::Valid;
+            if !approval.rule.is_empty() {
+                asking = approval.rule;
             }
 
-            let before = self.found_tokens(head);
             for changes in approval.changes {
+                removals.make_room_for(&changes, head);
+                let before = self.found_tokens(head);
                 changes.apply(head);
                 response.extend(changes.response);
-            }
 
-            if is_invalid || !self.found_tokens(head).is_subset(&before) {
-                tokens = self.check_new_tokens(call, head);
+                if is_invalid || !self.found_tokens(head).is_subset(&before) {
+                    tokens = self.check_new_tokens(call, head, removals);
+                }
             }
         }
 
-        match tokens {
-            TokenState::Valid => {}
-            TokenState::ValidForAuthorizers => head.headers.remove(AUTHORIZATION),
-            TokenState::Invalid(denied) => return Err(denied),
-        }
-        Ok(asking)
+        tokens.map(|()| asking)
     }
 
     /// Gives `call` the claims of the token. Without any issuer, it keeps those that it has.
-    fn check_tokens(self, call: &mut Call<'_>, head: &mut RequestHead) -> TokenState {
+    fn check_tokens(
+        self,
+        call: &mut Call<'_>,
+        head: &mut RequestHead,
+        removals: &mut Removals,
+    ) -> TokenState {
         if self.tokens.is_empty() {
-            return TokenState::Valid;
+            return Ok(());
         }
 
-        let checked = match self.tokens.check(&*head, call.telemetry.process.now_unix()) {
+        let process = &call.telemetry.process;
+        let mut checked = match self.tokens.check(&*head, process.now_unix()) {
             Ok(checked) => checked,
             Err((invalid, object)) => {
+                for source in self.tokens.outdated_sources(&*head) {
+                    process.outdated_keys.add(source);
+                }
+
                 call.token = None;
                 self.tokens
                     .own_headers()
                     .for_each(|name| head.headers.remove(&name));
-                return TokenState::Invalid(DeniedRequest::of_token(head, invalid, object).into());
+                return Err(DeniedRequest::of_token(head, invalid, object).into());
             }
         };
 
-        call.token = checked.claims;
-        let token =
-            (call.token.as_ref()).and_then(|_| head.headers.get(AUTHORIZATION).map(Bytes::copy_from_slice));
+        removals.postpone(&mut checked, self.tokens);
         head.headers.apply(&checked.changes);
-        if let Some(name) = checked.removed_parameter {
-            head.remove_parameter(&name);
-        }
 
-        match token.filter(|_| head.headers.get(AUTHORIZATION).is_none()) {
-            Some(removed) => {
-                head.headers.push(AUTHORIZATION.into(), removed);
-                TokenState::ValidForAuthorizers
-            }
-            None => TokenState::Valid,
-        }
+        // Otherwise a rule of the route would take the client for one without a token.
+        let of_gateway = || {
+            self.tokens
+                .claims_of(self.passed_tokens?.removed?, process.now_unix())
+        };
+        call.token = checked.claims.or_else(of_gateway);
+        Ok(())
     }
 
     /// Checks the tokens after an authorizer has set one. A route without issuers may give its backend any token; a valid one of its
     /// Gateway supplies the claims.
-    fn check_new_tokens(self, call: &mut Call<'_>, head: &mut RequestHead) -> TokenState {
+    fn check_new_tokens(
+        self,
+        call: &mut Call<'_>,
+        head: &mut RequestHead,
+        removals: &mut Removals,
+    ) -> TokenState {
         if let Some(of_gateway) = self.passed_tokens.filter(|_| self.tokens.is_empty())
-            && let Ok(checked) = of_gateway.check(&*head, call.telemetry.process.now_unix())
+            && let Ok(checked) = of_gateway.tokens.check(&*head, call.telemetry.process.now_unix())
         {
             call.token = checked.claims.or(call.token.take());
         }
 
-        self.check_tokens(call, head)
+        self.check_tokens(call, head, removals)
     }
 
     fn found_tokens(self, head: &RequestHead) -> BTreeSet<String> {
-        let tokens = self.passed_tokens.filter(|_| self.tokens.is_empty());
-        tokens.unwrap_or(self.tokens).found_in(head)
+        let of_gateway = self.passed_tokens.filter(|_| self.tokens.is_empty());
+        of_gateway
+            .map_or(self.tokens, |passed| passed.tokens)
+            .found_in(head)
     }
 
     fn authorizers<'c>(&'c self, call: &'c Call<'c>, request: Option<&'c RequestHead>) -> Authorizers<'c> {

@@ -40,6 +40,7 @@ pub mod listen;
 pub mod mtls;
 mod mux;
 pub mod outbound;
+mod outdated_keys;
 mod policies;
 mod process;
 mod stream;

@@ -131,9 +131,9 @@ fn read(name: &str, stored: &PolicyObject, key_sets: &mut BTreeMap<String, KeySe
     if let Some(known) = key_sets.remove(name) {
         object.add_keys(&known);
     }
-    let urls = object.key_urls().into_iter();
-    let own: KeySets = urls
-        .filter_map(|url| object.fetched_keys(&url).cloned().map(|keys| (url, keys)))
+    let sources = object.key_sources().into_iter();
+    let own: KeySets = sources
+        .filter_map(|source| Some((source.id(), object.fetched_keys(&source.url)?.clone())))
         .collect();
     key_sets.extend((!own.is_empty()).then(|| (name.to_owned(), own)));
     Some(object)

@@ -50,6 +50,7 @@ use self::ports::Ports;
 pub(crate) use self::ports::View;
 pub use self::route::{Attempt, EgressTarget, Peer};
 pub(crate) use self::route::{NoRoute, Route};
+use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, Workload};
 use crate::process::Process;
 use crate::telemetry::{Metrics, Telemetry};
@@ -119,6 +120,7 @@ impl Upstream {
             identity: settings.identity,
             snapshots: settings.snapshots,
             compiler: Compiler::new(workload),
+            outdated_keys: OutdatedKeys::default(),
             warnings: LogLimit::default(),
         });
         Arc::new(Self {
@@ -136,6 +138,11 @@ impl Upstream {
     /// Sends `agent` the calls that a running drain concerns, for as long as the process runs.
     pub async fn report_drains(self: Arc<Self>, agent: AgentConnection) {
         self.telemetry.drain.report(&agent).await;
+    }
+
+    /// Asks `agent` for newer keys when tokens name unknown ones, for as long as the process runs.
+    pub async fn report_outdated_keys(self: Arc<Self>, agent: AgentConnection) {
+        self.process.outdated_keys.report(&agent).await;
     }
 
     /// The ejected endpoints of all service ports.

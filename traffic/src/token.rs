@@ -49,6 +49,8 @@ pub(crate) struct Issuer {
     pub(crate) audiences: Vec<Box<str>>,
     /// None: they are not known, so no token is valid.
     pub(crate) keys: Option<Keys>,
+    /// The id of the source from which an agent fetches them.
+    pub(crate) source: Option<String>,
     /// Where the token is. Empty: at the usual places.
     pub(crate) places: Vec<TokenLocation>,
     /// Whether the application gets the token.
@@ -74,6 +76,8 @@ pub struct TokenCheck {
     pub changes: HeaderChanges,
     /// A parameter that the application does not get.
     pub removed_parameter: Option<Box<str>>,
+    /// The token with the claims, if the application does not get it.
+    pub removed_token: Option<String>,
 }
 
 /// Why a token is not valid.
@@ -139,12 +143,32 @@ impl Tokens {
         locations.flat_map(|location| location.tokens(request)).collect()
     }
 
+    /// The claims of a token that an earlier check has removed from its request. None if no issuer accepts it.
+    #[must_use]
+    pub fn claims_of(&self, token: &str, now: u64) -> Option<Arc<Claims>> {
+        let certain = self.0.iter().filter(|(covers, _)| *covers == Holds::Yes);
+        certain
+            .flat_map(|(_, policy)| &policy.issuers)
+            .find_map(|issuer| {
+                let claims = issuer.check(issuer.keys.as_ref(), token, now).ok()?;
+                Some(issuer.with_words(claims))
+            })
+    }
+
+    /// The [ids](fetched::KeySource::id) of the sources that may have a new key: a token of `request` names their issuer, and a key that is not
+    /// known.
+    #[must_use]
+    pub fn outdated_sources(&self, request: &dyn Request) -> Vec<&str> {
+        let outdated = self.issuers().filter(|issuer| issuer.lacks_key_of(request));
+        outdated.filter_map(|issuer| issuer.source.as_deref()).collect()
+    }
+
     fn issuers(&self) -> impl Iterator<Item = &Issuer> {
         self.0.iter().flat_map(|(_, policy)| &policy.issuers)
     }
 
     /// Checks all tokens of a request, because the application may read any of them. The first valid one gives the claims, unless
-    /// another one is required. `now` is in seconds since the Unix epoch.
+    /// another one is required, or the first is in the query and another in `Authorization`. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
     /// The request has a token that no issuer accepts at its location, or lacks a valid one that is required. The object is one that
@@ -152,6 +176,7 @@ impl Tokens {
     pub fn check(&self, request: &dyn Request, now: u64) -> Result<TokenCheck, (Invalid, &ObjectName)> {
         let mut checked = TokenCheck::default();
         let mut judgements: Vec<Judgement<'_>> = Vec::new();
+        let mut yields_to_header = false;
 
         for (covers, policy) in &self.0 {
             let object = &policy.object;
@@ -169,9 +194,21 @@ impl Tokens {
 
                     let claims = issuer.check(keys, &token, now);
                     let invalid = claims.as_ref().err().copied();
-                    let gives_claims = checked.claims.is_none() || issuer.is_required && !is_accepted;
+                    let gives_claims = checked.claims.is_none()
+                        || issuer.is_required && !is_accepted
+                        || yields_to_header && location.is_authorization();
                     match claims {
-                        Ok(claims) if gives_claims => issuer.accept(location, &token, claims, &mut checked),
+                        Ok(claims) if gives_claims => {
+                            // The application must not get the headers of a token that the rules do not see.
+                            if yields_to_header && !issuer.is_required {
+                                checked.changes.set.clear();
+                                checked.removed_parameter = None;
+                            }
+
+                            yields_to_header =
+                                !issuer.is_required && matches!(location, TokenLocation::Query(_));
+                            issuer.accept(location, &token, claims, &mut checked);
+                        }
                         Ok(_) => {}
                         Err(invalid) => worst = worst.max(invalid),
                     }
@@ -256,6 +293,20 @@ impl Issuer {
         Ok(all)
     }
 
+    fn lacks_key_of(&self, request: &dyn Request) -> bool {
+        let Some(keys) = self.keys.as_ref().filter(|_| self.source.is_some()) else {
+            return false;
+        };
+
+        let is_own = |token: &str| {
+            self.name.is_none() || keys::claimed_issuer(token).as_deref() == self.name.as_deref()
+        };
+        let tokens = self.tokens(request).unwrap_or_default();
+        tokens
+            .iter()
+            .any(|(_, token)| keys.lack_key_of(token) && is_own(token))
+    }
+
     fn check(&self, keys: Option<&Keys>, token: &str, now: u64) -> Result<Claims, Invalid> {
         let payload = keys
             .and_then(|keys| keys.verified(token))
@@ -287,7 +338,9 @@ impl Issuer {
     }
 
     /// Notes a valid token.
-    fn accept(&self, place: &TokenLocation, token: &str, mut claims: Claims, checked: &mut TokenCheck) {
+    fn accept(&self, place: &TokenLocation, token: &str, claims: Claims, checked: &mut TokenCheck) {
+        checked.removed_token = (!self.is_forwarded).then(|| token.to_owned());
+
         let changes = &mut checked.changes;
         match place {
             _ if self.is_forwarded => {}
@@ -315,6 +368,11 @@ impl Issuer {
                 .set
                 .extend(text.map(|text| (Arc::from(&**header), text.into())));
         }
+        checked.claims = Some(self.with_words(claims));
+    }
+
+    /// Turns the claims of several words into lists.
+    fn with_words(&self, mut claims: Claims) -> Arc<Claims> {
         let of_words = self.claims_of_words.iter().map(|name| &**name);
         for name in of_words.chain(CLAIMS_OF_WORDS) {
             if let Some(claim @ Value::String(_)) = claims.get_mut(name) {
@@ -322,7 +380,7 @@ impl Issuer {
                 *claim = words.map(Value::from).collect();
             }
         }
-        checked.claims = Some(claims.into());
+        claims.into()
     }
 }
 

@@ -9,25 +9,26 @@ use tombolo_traffic::token::fetched::KeySets;
 use tombolo_traffic::{Object, ObjectName};
 
 use super::Reconciler;
-use crate::key_sets::KeyUrls;
+use crate::key_sets::KeySources;
 use crate::manifest::Manifests;
 
 impl Reconciler {
-    /// The URLs of all keys that policies need.
+    /// The sources of all keys that policies need.
     #[must_use]
-    pub fn key_urls(&self) -> KeyUrls {
+    pub fn key_sources(&self) -> KeySources {
         let policies = self
             .manifests
             .iter()
             .flat_map(|manifests| manifests.policies.values());
-        let mut urls = KeyUrls::new();
+        let mut sources = KeySources::new();
         for policy in policies {
             let namespace = policy.object.name.namespace.clone();
-            urls.entry(namespace)
+            sources
+                .entry(namespace)
                 .or_default()
-                .extend(policy.object.key_urls());
+                .extend(policy.object.key_sources());
         }
-        urls
+        sources
     }
 
     /// Replaces the fetched keys of token issuers.

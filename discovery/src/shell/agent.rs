@@ -90,7 +90,7 @@ pub struct Agent {
     pub(super) no_publisher: watch::Sender<bool>,
     pub(super) abandon_broker: Arc<Notify>,
     /// Where the keys of token issuers are, and those that were fetched.
-    pub(super) key_urls: watch::Sender<crate::key_sets::KeyUrls>,
+    pub(super) key_sources: watch::Sender<crate::key_sets::KeySources>,
     pub(super) key_sets: watch::Receiver<KeySets>,
     pub(super) blockers: Blockers,
     pub(super) metrics: Metrics,
@@ -234,7 +234,7 @@ impl Agent {
                 self.report_manifests(&manifests);
                 let now = unix_ms(self.seams.clock.wall());
                 self.reconciler.set_manifests(manifests, now, &mut state.rng);
-                self.key_urls.send_replace(self.reconciler.key_urls());
+                self.key_sources.send_replace(self.reconciler.key_sources());
                 self.blockers.manifests.mark_ready();
             }
             PlatformEvent::Changes(changes) => {
@@ -242,7 +242,7 @@ impl Agent {
                 let has_policy = changes.iter().any(|change| matches!(change, Change::Policy(..)));
                 self.reconciler.apply_changes(changes, now, &mut state.rng);
                 if has_policy {
-                    self.key_urls.send_replace(self.reconciler.key_urls());
+                    self.key_sources.send_replace(self.reconciler.key_sources());
                 }
             }
             PlatformEvent::Proven(clusters) => self.reconciler.add_proven_clusters(clusters),

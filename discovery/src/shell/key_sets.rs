@@ -1,17 +1,20 @@
 //! Fetches the keys of token issuers, and stores them for the next start.
 
 mod download;
+mod server;
+mod verifier;
 
 use std::path::PathBuf;
 
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::token::fetched::KeySets;
+use tombolo_traffic::token::fetched::{KeySets, KeySource};
 
-use crate::key_sets::{Issuers, KeyUrls, shown};
+pub(super) use self::server::KeyServer;
+use crate::key_sets::{Issuers, KeySources, shown};
 use crate::platform::ClusterProblem;
 
 /// The last keys of each issuer, in the cluster's data directory.
@@ -30,8 +33,10 @@ struct Stored {
 #[derive(Debug)]
 pub(super) struct KeyFetcher {
     pub(super) file: PathBuf,
-    /// The URLs that policies name.
-    pub(super) urls: watch::Receiver<KeyUrls>,
+    /// The sources that policies name.
+    pub(super) sources: watch::Receiver<KeySources>,
+    /// The ids of those that lack the key of a token.
+    pub(super) outdated: mpsc::Receiver<String>,
     pub(super) key_sets: watch::Sender<KeySets>,
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
     pub(super) seams: Seams,
@@ -59,22 +64,26 @@ impl KeyFetcher {
         let now = || self.seams.clock.now().into_std();
         loop {
             tokio::select! {
-                Ok(()) = self.urls.changed() => issuers.want(&self.urls.borrow_and_update(), now()),
+                Ok(()) = self.sources.changed() => issuers.want(&self.sources.borrow_and_update(), now()),
+                Some(id) = self.outdated.recv() => {
+                    issuers.hasten(&id, now());
+                    continue;
+                }
                 () = at(issuers.next_at().map(Into::into)) => {}
             }
             self.publish(&issuers).await;
             let seams = &self.seams;
-            let fetch = |url: String| async move { (download::key_set(&url, seams).await, url) };
+            let fetch = |source: KeySource| async move { (download::key_set(&source, seams).await, source) };
             let mut answers = stream::iter(issuers.due(now()))
                 .map(fetch)
                 .buffer_unordered(PARALLEL);
-            while let Some((answer, url)) = answers.next().await {
+            while let Some((answer, source)) = answers.next().await {
                 tracing::debug!(
-                    url = shown(&url),
+                    url = shown(&source.url),
                     error = answer.as_ref().err(),
                     "asked a token issuer for its keys"
                 );
-                issuers.fetched(&url, answer, now());
+                issuers.fetched(&source.id(), answer, now());
                 self.publish(&issuers).await;
             }
         }

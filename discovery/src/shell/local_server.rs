@@ -16,13 +16,14 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::local::{
-    Interest, LinkTable, PodServer, RunningDrill, Sidecars, drill_stream, encode_snapshot, incoming_uds,
-    sends_traffic, snapshot_stream,
+    Interest, LinkTable, POD_REQUEST_MAX, PodServer, RunningDrill, Sidecars, drill_stream, encode_snapshot,
+    incoming_uds, sends_traffic, snapshot_stream,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
+use tombolo_wire::v1::token_keys_server::TokenKeysServer;
 use tombolo_wire::version::negotiate;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Response, Status};
@@ -30,6 +31,7 @@ use tonic::{Request, Response, Status};
 use super::background::report_lagging_leaves;
 use super::drain_reports::DrainReporter;
 use super::identity::ClusterIdentity;
+use super::key_sets::KeyServer;
 use super::metrics::Metrics;
 use super::sync::TrustAck;
 use crate::platform::ClusterProblem;
@@ -70,6 +72,8 @@ pub struct LocalServer {
     pub reports: mpsc::Sender<v1::DrillReport>,
     /// Takes the counts of a drain.
     pub drains: DrainReporter,
+    /// Takes requests for newer keys of token issuers.
+    pub(super) keys: KeyServer,
     /// Serves the addresses of pods.
     pub pods: PodServer,
     /// Queue of `inspect` queries.
@@ -89,11 +93,13 @@ impl LocalServer {
     /// If the socket fails.
     pub async fn serve(self, socket: Socket, shutdown: Shutdown) -> Result<(), tonic::transport::Error> {
         let drains = DrainReportsServer::new(self.drains.clone());
+        let keys = TokenKeysServer::new(self.keys.clone()).max_decoding_message_size(POD_REQUEST_MAX);
         let pods = PodAddressesServer::new(self.pods.clone());
         let service = AgentServer::new(self).max_decoding_message_size(MAX_REPORT);
         tonic::transport::Server::builder()
             .add_service(service)
             .add_service(drains)
+            .add_service(keys)
             .add_service(pods)
             .serve_with_incoming_shutdown(incoming_uds(socket), async move { shutdown.drain().await })
             .await

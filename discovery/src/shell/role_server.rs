@@ -1,6 +1,6 @@
 //! The server on the socket of one role. Strangers can reach gateway, DNS server and `mesh`. So each of them gets only snapshots, the
-//! running drill and a certificate for itself. `mesh` also gets certificates for pods whose token proves who they are, and the
-//! gateway gets the addresses of pods.
+//! running drill and a certificate for itself. `mesh` also gets certificates for pods whose token proves who they are, and may
+//! ask for newer keys of token issuers. The gateway gets the addresses of pods.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
+use tombolo_wire::v1::token_keys_server::TokenKeysServer;
 use tonic::{Request, Response, Status};
 
 use super::local_server::{LocalServer, MAX_REPORT};
@@ -42,7 +43,9 @@ impl RoleServer {
         };
         let drains = (self.role != Role::Dns).then(|| DrainReportsServer::new(self.local.drains.clone()));
         let pods = (self.role == Role::Gateway).then(|| PodAddressesServer::new(self.local.pods.clone()));
+        let keys = TokenKeysServer::new(self.local.keys.clone()).max_decoding_message_size(POD_REQUEST_MAX);
         tonic::transport::Server::builder()
+            .add_optional_service(self.tokens.is_some().then_some(keys))
             .add_optional_service(pods)
             .add_optional_service(drains)
             .add_service(AgentServer::new(self).max_decoding_message_size(request_max))

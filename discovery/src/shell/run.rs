@@ -30,7 +30,7 @@ use super::background::{
 use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
 use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
-use super::key_sets::{self, KEYS_FILE, KeyFetcher};
+use super::key_sets::{self, KEYS_FILE, KeyFetcher, KeyServer};
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
 use super::metrics::Metrics;
 use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
@@ -165,8 +165,10 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 
     let sidecars = Sidecars::default();
     let drains = DrainReporter::new(snapshots.clone());
+    let (keys, outdated_keys) = KeyServer::new();
     let local = LocalServer {
         drains: drains.clone(),
+        keys,
         pods: PodServer(pods),
         snapshots: snapshots.clone(),
         drill: drill.clone(),
@@ -237,11 +239,12 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 
     let keys_file = site.data_dir.join(KEYS_FILE);
     let (key_sets_sender, key_sets) = watch::channel(key_sets::load(&keys_file, &seams).await);
-    let (key_urls, urls) = watch::channel(Default::default());
+    let (key_sources, sources) = watch::channel(Default::default());
     let (key_problems_sender, key_problems) = watch::channel(Vec::new());
     let fetcher = KeyFetcher {
         file: keys_file,
-        urls,
+        sources,
+        outdated: outdated_keys,
         key_sets: key_sets_sender,
         problems: key_problems_sender,
         seams: seams.clone(),
@@ -290,7 +293,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         incarnation: incarnation_sender,
         no_publisher: no_publisher_sender,
         abandon_broker,
-        key_urls,
+        key_sources,
         key_sets,
         blockers,
         metrics,

@@ -13,7 +13,8 @@ use tombolo_traffic::server::Server;
 use tombolo_traffic::{Policies, Request};
 use tombolo_wire::authorizer::CheckResponse;
 
-use self::decision::{Changes, Decision};
+pub(super) use self::decision::Changes;
+use self::decision::Decision;
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;

@@ -12,7 +12,7 @@ use super::policy::Policy;
 use super::{Connection, Edge, GatewayState};
 use crate::access::{Call, Rejection};
 use crate::admission::rate::{self, Sender};
-use crate::admission::{Checks, DeniedRequest};
+use crate::admission::{Checks, DeniedRequest, PassedTokens};
 use crate::codec::Version;
 use crate::codec::message::{REASON_HEADER, RequestHead};
 use crate::http::HeaderChange;
@@ -27,6 +27,8 @@ pub(super) struct Admitter<'a> {
     call: Call<'a>,
     /// What authorizers change of the response.
     pub(super) response: Vec<HeaderChange>,
+    /// The valid token that the policies of the Gateway have removed from the request.
+    removed_token: Option<String>,
 }
 
 /// A part of the rate limits of a policy.
@@ -61,6 +63,7 @@ impl<'a> Admitter<'a> {
                 asks_authorizers: true,
             },
             response: Vec::new(),
+            removed_token: None,
         }
     }
 
@@ -130,12 +133,17 @@ impl<'a> Admitter<'a> {
             return Ok(());
         }
 
+        let removed = self.removed_token.take();
         let checks = Checks {
-            passed_tokens: passed.map(|gateway| &gateway.rules.tokens),
+            passed_tokens: passed.map(|gateway| PassedTokens {
+                tokens: &gateway.rules.tokens,
+                removed: removed.as_deref(),
+            }),
             ..self.checks(policy)
         };
         let checked = Box::pin(checks.request(&mut self.call, head, version, &mut self.response)).await;
-        checked.map(drop).map_err(|denied| self.refuse(*denied))
+        self.removed_token = checked.map_err(|denied| self.refuse(*denied))?.removed_token;
+        Ok(())
     }
 
     /// Counts a request against a part of the rate limits of `policy`.

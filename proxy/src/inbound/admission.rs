@@ -167,11 +167,19 @@ impl<'a> Admitter<'a> {
             .ok_or_else(|| DeniedRequest::new(head, Rejection::rules_unknown()))?;
 
         let mut changes = Vec::new();
-        let rule = self
+        match self
             .checks(policy)
             .request(&mut self.call, head, version, &mut changes)
-            .await?;
-        Ok((rule, changes))
+            .await
+        {
+            Ok(admitted) => Ok((admitted.rule, changes)),
+            Err(mut denied) => {
+                changes
+                    .iter()
+                    .for_each(|change| change.apply(&mut denied.answer.head.headers));
+                Err(denied)
+            }
+        }
     }
 
     fn checks(&self, policy: &'a InboundPolicy) -> Checks<'a> {

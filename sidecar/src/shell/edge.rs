@@ -97,6 +97,8 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
         "tap",
         tap::serve(socket, Arc::clone(&core.observer), seams.clone()),
     );
+    let keys = Arc::clone(&core.proxy.upstream).report_outdated_keys(agent.clone());
+    core.supervisor.companion("outdated keys", infallible(keys));
     let counts = Arc::clone(&core.proxy.upstream).report_drains(agent);
     core.supervisor.companion("drain reports", infallible(counts));
     let edge = Edge::new(

@@ -155,6 +155,8 @@ pub(super) async fn serve(
             Ok(Arc::clone(&proxy).serve(stream, client, destination))
         });
     }
+    let keys = Arc::clone(&core.proxy.upstream).report_outdated_keys(agent.clone());
+    core.supervisor.companion("outdated keys", infallible(keys));
     let reports = Arc::clone(&core.proxy.upstream).report_drains(agent.clone());
     core.supervisor.companion("drain reports", infallible(reports));
     core.supervisor.essential(

@@ -3,6 +3,7 @@
 mod browser;
 mod changes;
 mod clients;
+mod identities;
 mod logins;
 mod mistakes;
 mod responses;
@@ -214,7 +215,7 @@ fn secret(clusterset: &Clusterset, host: &str) -> Value {
         "-subj",
         &format!("/CN={host}"),
     ]);
-    openssl.args(["-addext", &format!("subjectAltName=DNS:{host}")]);
+    openssl.args(["-addext", &format!("subjectAltName=DNS:{host},IP:127.11.1.40")]);
     let made = openssl
         .arg("-out")
         .arg(&certificate)

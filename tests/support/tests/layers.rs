@@ -174,7 +174,7 @@ fn pure_crates_do_no_io() {
 }
 
 /// The modules of the proxy. Each may only import those after it.
-const PROXY: [&str; 22] = [
+const PROXY: [&str; 23] = [
     "drill",
     "edge",
     "inbound",
@@ -195,6 +195,7 @@ const PROXY: [&str; 22] = [
     "stream",
     "keyed_semaphore",
     "process",
+    "outdated_keys",
     "policies",
     "callee",
 ];

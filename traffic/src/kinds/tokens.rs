@@ -10,10 +10,11 @@ use super::access::{is_trial, possibly_meant, problems};
 use super::selection::{SELECTOR, Selection, TARGET};
 use super::{access_policy, lenient, spec};
 use crate::finding::{Findings, is_of};
+use crate::keys::Authorities;
 use crate::mtls::Covers;
 use crate::object::{Kind, Object};
 use crate::schema::{Field, Shape, applied, ignored};
-use crate::token::fetched::url_of;
+use crate::token::fetched::{AUTHORITIES_ANNOTATION, KeySource};
 use crate::token::{Issuer, Keys, TokenLocation, TokenPolicy};
 
 /// The fields of `spec` of a RequestAuthentication.
@@ -167,6 +168,15 @@ pub(crate) fn read(object: &Object, findings: &mut Findings) -> Option<TokenPoli
         }
         _ => return None,
     };
+    if let Some(Err(reason)) = object
+        .annotations
+        .get(AUTHORITIES_ANNOTATION)
+        .map(|pem| Authorities::of_pem(pem))
+    {
+        let path = format!("metadata.annotations.{AUTHORITIES_ANNOTATION}");
+        findings.unmet(&path, format!("{reason}, so no keys are fetched"));
+    }
+
     let issuers = rules.iter().enumerate();
     let issuers = issuers.map(|(at, rule)| issuer(object, rule, &format!("{list}[{at}]"), findings));
     Some(TokenPolicy {
@@ -189,7 +199,8 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
         (Kind::RequestAuthentication, ..) => findings.problem(path, "needs an `issuer` or a `jwksUri`"),
         _ => findings.problem(path, "needs an `issuer`"),
     }
-    let keys = match (&rule.jwks, url_of(value)) {
+    let source = object.key_source(value);
+    let keys = match (&rule.jwks, &source) {
         (Some(_), _) if value.get("jwksUri").is_some() => {
             findings.problem(path, "has both `jwks` and `jwksUri`; remove one");
             Err(())
@@ -198,8 +209,8 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
             Keys::parse(jwks).map_err(|error| findings.problem(&format!("{path}.jwks"), error))
         }
         // The agent reports keys that it cannot fetch.
-        (None, Some(url)) => object
-            .fetched_keys(&url)
+        (None, Some(source)) => object
+            .fetched_keys(&source.url)
             .and_then(|jwks| Keys::parse(jwks).ok())
             .ok_or(()),
         (None, None) => {
@@ -224,6 +235,7 @@ fn issuer(object: &Object, value: &Value, path: &str, findings: &mut Findings) -
         is_required: value["presence"] == "REQUIRED",
         audiences: rule.audiences,
         keys: keys.ok(),
+        source: source.as_ref().map(KeySource::id),
         places: places
             .chain(rule.from_cookies.into_iter().map(TokenLocation::Cookie))
             .collect(),

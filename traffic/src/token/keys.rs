@@ -8,6 +8,7 @@ use data_encoding::BASE64URL_NOPAD;
 use jsonwebtoken::crypto::verify;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Longest token, bytes. Those of large organisations, with hundreds of groups, have about 8 KiB.
@@ -119,6 +120,26 @@ impl Keys {
         keys.any(|key| key.has_signed(message, unpadded(signature), &header.alg))
             .then_some(payload)
     }
+
+    /// Whether `token` names a key by an id that none of these has.
+    pub(super) fn lack_key_of(&self, token: &str) -> bool {
+        let wanted = part::<Header>(token, 0).and_then(|header| header.kid);
+        wanted.is_some() && self.0.iter().all(|key| key.id != wanted)
+    }
+}
+
+/// The issuer that `token` names. Anybody can write it.
+pub(super) fn claimed_issuer(token: &str) -> Option<String> {
+    Some(part::<Value>(token, 1)?["iss"].as_str()?.to_owned())
+}
+
+/// The header or the payload of a token, without any check.
+fn part<T: DeserializeOwned>(token: &str, position: usize) -> Option<T> {
+    let text = token
+        .split('.')
+        .nth(position)
+        .filter(|_| token.len() <= TOKEN_MAX)?;
+    serde_json::from_slice(&decoded(text)?).ok()
 }
 
 impl Key {

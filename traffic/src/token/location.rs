@@ -27,16 +27,26 @@ impl TokenLocation {
         &*USUAL
     }
 
+    pub(super) fn is_authorization(&self) -> bool {
+        matches!(self, Self::Header(name, _) if &**name == "authorization")
+    }
+
     /// The tokens of `request` at this location, in their order.
     pub(super) fn tokens(&self, request: &dyn Request) -> Vec<String> {
         // A byte that is not UTF-8 must not hide a token.
         let header = |name: &str| Some(String::from_utf8_lossy(&request.merged_header(name)?).into_owned());
 
         match self {
-            Self::Header(name, prefix) => header(name)
-                .and_then(|lines| after_prefix(&lines, prefix))
-                .into_iter()
-                .collect(),
+            Self::Header(name, prefix) => {
+                let lines = header(name).unwrap_or_default();
+                let Some(token) = request.header(name).and_then(|_| after_prefix(&lines, prefix)) else {
+                    return Vec::new();
+                };
+
+                // Most applications read only the first line. A valid token in a later one must not vouch for it.
+                let first = String::from_utf8_lossy(request.header(name).unwrap_or_default());
+                vec![after_prefix(&first, prefix).map_or(lines, |_| token)]
+            }
             Self::Query(name) => {
                 let pairs = request.query().into_iter().flat_map(|query| query.split('&'));
                 pairs

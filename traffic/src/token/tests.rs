@@ -245,8 +245,8 @@ fn keys_come_from_the_url_of_the_policy_or_of_the_issuer() {
             json!({ "metadata": { "name": "a", "namespace": "shop" }, "spec": { "tokens": [rule] } });
         let (mut object, findings) = Object::read(Kind::AccessPolicy, document).unwrap();
         assert_eq!(
-            (findings.all(), object.key_urls()),
-            (&[][..], vec![url.to_owned()])
+            (findings.all(), object.key_sources()[0].id()),
+            (&[][..], url.to_owned())
         );
         let is_valid = |object: &Object| {
             let sent = Object::decode(&object.encode(), 0).unwrap();
@@ -277,6 +277,65 @@ fn keys_come_from_the_url_of_the_policy_or_of_the_issuer() {
                 .1
                 .has_problems(),
             "{rule}"
+        );
+    }
+}
+
+/// A policy whose issuer is at a URL, with these annotations.
+fn remote(annotations: &Value) -> (Object, crate::Findings) {
+    let spec =
+        json!({ "tokens": [{ "issuer": "https://id.example", "jwksUri": "https://id.example/keys" }] });
+    let metadata = json!({ "name": "a", "namespace": "shop", "annotations": annotations });
+    Object::read(Kind::AccessPolicy, json!({ "metadata": metadata, "spec": spec })).unwrap()
+}
+
+#[test]
+fn policies_with_different_authorities_share_no_keys() {
+    let own = rcgen::generate_simple_self_signed(["id.example".to_owned()]).unwrap();
+    let (mut private, findings) = remote(&json!({ fetched::AUTHORITIES_ANNOTATION: own.cert.pem() }));
+    let (mut public, _) = remote(&json!({}));
+    assert_eq!(findings.all(), []);
+
+    let known = [(private.key_sources()[0].id(), jwks())].into();
+    private.add_keys(&known);
+    public.add_keys(&known);
+    assert!(private.fetched_keys("https://id.example/keys").is_some());
+    assert!(public.fetched_keys("https://id.example/keys").is_none());
+
+    let (unreadable, findings) = remote(&json!({ fetched::AUTHORITIES_ANNOTATION: "/etc/ca.pem" }));
+    assert!(findings.all()[0].sentence().contains("has no certificate in PEM"));
+    assert!(unreadable.key_sources()[0].read_authorities().is_err());
+}
+
+#[test]
+fn only_an_unknown_key_of_the_issuer_makes_its_keys_outdated() {
+    let (mut object, _) = remote(&json!({}));
+    object.add_keys(&[("https://id.example/keys".to_owned(), jwks())].into());
+    let policy = Arc::new(crate::kinds::tokens::policy(&object).unwrap());
+    let tokens = Tokens::of([&policy].into_iter(), |_| Holds::Yes);
+
+    for (key, issuer, is_outdated) in [
+        (Some("new"), "https://id.example", true),
+        (Some("new"), "https://other.example", false),
+        (Some("a"), "https://id.example", false),
+        (None, "https://id.example", false),
+    ] {
+        let header = Header {
+            kid: key.map(str::to_owned),
+            ..Header::new(Algorithm::HS256)
+        };
+        let token = encode(
+            &header,
+            &json!({ "iss": issuer }),
+            &EncodingKey::from_secret(&[8; 32]).unwrap(),
+        )
+        .unwrap();
+
+        let outdated = tokens.outdated_sources(&get("authorization", format!("Bearer {token}")));
+        assert_eq!(
+            outdated == ["https://id.example/keys"],
+            is_outdated,
+            "{key:?} {issuer}"
         );
     }
 }
@@ -389,6 +448,40 @@ fn a_valid_token_carries_no_invalid_one_to_the_application() {
             );
         }
     }
+}
+
+#[test]
+fn the_token_in_the_header_counts_before_one_in_the_query() {
+    let staff = json!({ "issuer": "staff", "jwks": jwks(), "outputPayloadToHeader": "x-staff" });
+    let guests = json!({ "issuer": "guests", "jwks": jwks() });
+    let tokens = tokens(
+        Kind::RequestAuthentication,
+        &json!({ "jwtRules": [staff, guests] }),
+    );
+    let of = |name: &str| token(&claims(json!({ "iss": name })));
+
+    let mut request = get("authorization", format!("Bearer {}", of("guests")));
+    request.query = format!("access_token={}", of("staff"));
+
+    let checked = tokens.check(&request, NOW).unwrap();
+    assert_eq!(checked.claims.unwrap()["iss"], "guests");
+    assert!(checked.changes.set.is_empty() && checked.removed_parameter.is_none());
+}
+
+#[test]
+fn a_removed_token_gives_claims_only_to_its_own_issuers() {
+    let request = get("authorization", format!("Bearer {}", token(&claims(json!({})))));
+    let removed = rule(&json!({}))
+        .check(&request, NOW)
+        .unwrap()
+        .removed_token
+        .unwrap();
+
+    assert_eq!(rule(&json!({})).claims_of(&removed, NOW).unwrap()["sub"], "ann");
+    assert_eq!(
+        rule(&json!({ "audiences": ["other"] })).claims_of(&removed, NOW),
+        None
+    );
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::v1::agent_client::AgentClient;
 use crate::v1::drain_reports_client::DrainReportsClient;
 use crate::v1::mesh_client::MeshClient;
 use crate::v1::pod_addresses_client::PodAddressesClient;
+use crate::v1::token_keys_client::TokenKeysClient;
 
 /// Time limit for a connection within the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,6 +96,12 @@ impl AgentConnection {
     #[must_use]
     pub fn drain_client(&self) -> DrainReportsClient<Channel> {
         DrainReportsClient::new(self.channel.clone())
+    }
+
+    /// A client that asks for newer keys of token issuers.
+    #[must_use]
+    pub fn keys_client(&self) -> TokenKeysClient<Channel> {
+        TokenKeysClient::new(self.channel.clone())
     }
 
     /// A client for the addresses of pods.

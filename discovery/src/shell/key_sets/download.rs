@@ -1,28 +1,34 @@
 //! Downloads a JSON Web Key Set.
 
-use tombolo_daemon::download::{Failure, document, in_time, next};
-use tombolo_daemon::seam::Seams;
-use tombolo_traffic::token::fetched::DISCOVERY_PATH;
+use std::sync::Arc;
 
-/// The keys at `url`, or those that the description of an issuer at `url` names.
-pub(super) async fn key_set(url: &str, seams: &Seams) -> Result<String, String> {
-    let download = async {
-        let answer = document(url.parse()?, None, seams).await?;
-        if !url.ends_with(DISCOVERY_PATH) {
-            return Ok::<_, Failure>(answer);
-        }
-        let described = serde_json::from_str::<serde_json::Value>(&answer).ok();
-        let keys = described
-            .as_ref()
-            .and_then(|described| described["jwks_uri"].as_str());
-        document(
-            next(&url.parse()?, keys.ok_or("the answer has no `jwks_uri`")?)?,
-            None,
-            seams,
-        )
-        .await
-    };
-    in_time(download).await
+use tombolo_daemon::download::{Failure, Tls, document, in_time, next};
+use tombolo_daemon::seam::Seams;
+use tombolo_traffic::token::fetched::{DISCOVERY_PATH, KeySource};
+
+use super::verifier::client_config;
+
+/// The keys at the URL of `source`, or those that the description of an issuer there names.
+pub(super) async fn key_set(source: &KeySource, seams: &Seams) -> Result<String, String> {
+    in_time(download(source, seams)).await
+}
+
+async fn download(source: &KeySource, seams: &Seams) -> Result<String, Failure> {
+    let config = source.read_authorities()?.map(client_config).transpose()?;
+    let config = config.map(|config| move || Arc::clone(&config));
+    let tls = config.as_ref().map(|config| config as Tls<'_>);
+
+    let answer = document(source.url.parse()?, tls, seams).await?;
+    if !source.url.ends_with(DISCOVERY_PATH) {
+        return Ok(answer);
+    }
+
+    let described = serde_json::from_str::<serde_json::Value>(&answer).unwrap_or_default();
+    let keys = described["jwks_uri"]
+        .as_str()
+        .ok_or("the answer has no `jwks_uri`")?;
+    let url = next(&source.url.parse()?, keys)?;
+    document(url, tls, seams).await
 }
 
 #[cfg(test)]
@@ -66,7 +72,11 @@ mod tests {
             ("/long", "the answer is incomplete or longer"),
             ("/other", "the server answers 404 Not Found"),
         ] {
-            let answer = key_set(&format!("{base}{path}"), &Seams::host()).await;
+            let source = KeySource {
+                url: format!("{base}{path}"),
+                authorities: None,
+            };
+            let answer = key_set(&source, &Seams::host()).await;
             let text = answer.unwrap_or_else(|error| error);
             assert!(text.starts_with(expected), "{path}: {text}");
         }

@@ -36,6 +36,18 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// Whether the authorizer writes or removes this header of the request.
+    pub(crate) fn has_header(&self, name: &str) -> bool {
+        let written = self.request.iter().map(|change| &change.name);
+        written
+            .chain(&self.removed)
+            .any(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    pub(crate) fn has_parameter(&self, name: &str) -> bool {
+        self.parameters.iter().any(|(own, _)| own == name)
+    }
+
     pub(crate) fn apply(&self, head: &mut RequestHead) {
         // CGI and its relatives read `_` as `-`.
         let plain = |byte: &u8| {

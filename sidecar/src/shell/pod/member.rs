@@ -149,6 +149,8 @@ impl Member {
         let Some((mut core, has_snapshot)) = started else {
             return Ok(None);
         };
+        let keys = Arc::clone(&core.proxy.upstream).report_outdated_keys(watching.clone());
+        core.supervisor.companion("outdated keys", infallible(keys));
         let counts = Arc::clone(&core.proxy.upstream).report_drains(watching.clone());
         core.supervisor.companion("drain reports", infallible(counts));
         core.supervisor

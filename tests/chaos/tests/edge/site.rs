@@ -66,9 +66,14 @@ impl Site {
 
     /// The next connection to the backend of `/live`, after the head of its request.
     pub(super) fn accept(&self) -> TcpStream {
+        self.accept_with_head().0
+    }
+
+    /// The same, with that head.
+    pub(super) fn accept_with_head(&self) -> (TcpStream, String) {
         let ((stream, _), _) = within(LIMIT, "the edge connects", || self.live.accept());
-        read_until(&stream, "\r\n\r\n");
-        stream
+        let head = read_until(&stream, "\r\n\r\n");
+        (stream, head)
     }
 }
 
