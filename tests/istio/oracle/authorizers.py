@@ -126,7 +126,7 @@ def check(question: bytes) -> bytes | None:
     # attributes.request.http
     for tag in (1, 4, 2):
         request = b"".join(protobuf.fields(request)[tag])
-    # Envoy also asks about connections without HTTP, such as the one that tests whether it listens.
+    # A question about a connection without HTTP has none.
     if not request:
         return None
 

@@ -236,8 +236,3 @@ def repetitions(request: Request) -> int:
     """How often a request is sent. Two reach both endpoints of a service, but failures spend the retry budget."""
     is_plain = request.get("form") not in ("burst", "series") and "x-fail" not in request.get("headers", {})
     return 2 if is_plain else 1
-
-
-def is_listening(address: str, port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((address, port)) == 0

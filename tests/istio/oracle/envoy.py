@@ -2,10 +2,11 @@
 
 import json
 import subprocess
+import urllib.error
 import urllib.request
 from pathlib import Path
 
-from . import client, world
+from . import world
 from .case import Json
 
 ADMIN_PORT = 15000
@@ -36,12 +37,8 @@ class Envoy:
         with (folder / "envoy.log").open("w") as log:
             self.process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
 
-        sockets = [listener["address"]["socket_address"] for listener in listeners(configuration)]
-        addresses = [(address, ADMIN_PORT), *((one["address"], one["port_value"]) for one in sockets)]
         try:
-            world.wait_until(
-                "Envoy listens", lambda: self.has_ended() or all(client.is_listening(*one) for one in addresses)
-            )
+            world.wait_until("Envoy is ready", lambda: self.has_ended() or self.is_ready())
         except BaseException:
             self.stop()
             raise
@@ -51,6 +48,14 @@ class Envoy:
 
     def has_ended(self) -> bool:
         return self.process.poll() is not None
+
+    def is_ready(self) -> bool:
+        """A test connection to a listener would take the turn of an endpoint."""
+        try:
+            self.settle()
+        except (urllib.error.URLError, ConnectionError):
+            return False
+        return True
 
     def settle(self) -> None:
         """Envoy ejects endpoints in its main thread, which also serves the admin port."""
