@@ -200,7 +200,9 @@ pub fn bundle(trust: &Trust) -> v1::TrustBundle {
         denied: trust
             .denied
             .iter()
-            .map(|denied| Bytes::copy_from_slice(denied.key.as_bytes()))
+            .map(|denied| denied.key)
+            .chain(trust.revoked_root)
+            .map(|key| Bytes::copy_from_slice(key.as_bytes()))
             .collect(),
         revision: trust.revision,
         foreign: foreign.collect(),

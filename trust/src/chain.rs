@@ -189,7 +189,7 @@ fn is_root(cert: &X509Certificate<'_>) -> bool {
     cert.subject().as_raw() == cert.issuer().as_raw()
 }
 
-fn has_signed(issuer: &X509Certificate<'_>, cert: &X509Certificate<'_>) -> bool {
+pub(crate) fn has_signed(issuer: &X509Certificate<'_>, cert: &X509Certificate<'_>) -> bool {
     let key = &issuer.public_key().subject_public_key.data;
     let (message, signature) = (cert.tbs_certificate.as_ref(), &cert.signature_value.data);
     let mut algorithms = webpki::ALL_VERIFICATION_ALGS.iter();

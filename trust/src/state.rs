@@ -23,6 +23,8 @@ pub struct TrustState {
     roots: Vec<CertificateDer<'static>>,
     anchors: Vec<TrustAnchor<'static>>,
     denied: BTreeSet<Fingerprint>,
+    /// Roots that this process has trusted, and whose keys are denied now. Only their fingerprints come from the brokers.
+    revoked_roots: Vec<CertificateDer<'static>>,
     revision: u64,
 }
 
@@ -54,6 +56,7 @@ impl TrustState {
             roots,
             anchors,
             denied,
+            revoked_roots: Vec::new(),
             revision,
         })
     }
@@ -70,7 +73,7 @@ impl TrustState {
         &self.roots
     }
 
-    /// Fingerprints of the keys of denied intermediates. Each key belongs to one cluster, so it identifies the evicted cluster.
+    /// Fingerprints of denied keys: the intermediates of evicted clusters, and a root that was dropped by force.
     #[must_use]
     pub const fn denied(&self) -> &BTreeSet<Fingerprint> {
         &self.denied
@@ -84,6 +87,19 @@ impl TrustState {
 
     pub(crate) fn anchors(&self) -> &[TrustAnchor<'static>] {
         &self.anchors
+    }
+
+    pub(crate) fn revoked_roots(&self) -> &[CertificateDer<'static>] {
+        &self.revoked_roots
+    }
+
+    /// Keeps those roots of `earlier` whose keys are denied.
+    fn inherit_revoked_roots(&mut self, earlier: &Self) {
+        let is_denied =
+            |root: &&CertificateDer<'_>| cert::fingerprint(root).is_ok_and(|key| self.denied.contains(&key));
+        let known = earlier.roots.iter().chain(&earlier.revoked_roots);
+
+        self.revoked_roots = known.filter(is_denied).cloned().collect();
     }
 
     pub(crate) fn is_root(&self, cert: &CertificateDer<'_>) -> bool {
@@ -160,14 +176,17 @@ impl TrustStore {
     ///
     /// # Errors
     /// [`TrustError::TrustDomainChanged`]; the store then keeps its current state.
-    pub fn replace(&self, state: TrustState) -> Result<(), TrustError> {
-        let ours = self.state.load().trust_domain.clone();
+    pub fn replace(&self, mut state: TrustState) -> Result<(), TrustError> {
+        let current = self.state.load();
+        let ours = current.trust_domain.clone();
         if state.trust_domain != ours {
             return Err(TrustError::TrustDomainChanged {
                 found: state.trust_domain,
                 ours,
             });
         }
+
+        state.inherit_revoked_roots(&current);
         self.state.store(Arc::new(state));
         Ok(())
     }

@@ -11,6 +11,7 @@ use tombolo_clusterset::ClusterId;
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::cert::{self, CertError};
+use crate::chain::has_signed;
 use crate::fingerprint::Fingerprint;
 use crate::spiffe::{SpiffeId, Subject, TrustDomain};
 use crate::state::{ROOTS_MAX, TrustState};
@@ -82,6 +83,14 @@ pub enum TrustError {
         leaf: SpiffeId,
         /// The evicted cluster.
         cluster: ClusterId,
+    },
+    /// The root of an open connection was dropped by force.
+    #[error(
+        "{leaf} has authenticated with a root that was dropped by force; it can connect again with a new certificate"
+    )]
+    RootRevoked {
+        /// The leaf's id.
+        leaf: SpiffeId,
     },
     /// No trusted root signed the chain.
     #[error(
@@ -219,16 +228,26 @@ pub fn verify_chain(
     }
 }
 
-/// Checks whether a chain that was already accepted has been denied since, because the cluster was evicted. Validity times are
-/// ignored: a connection may outlive its certificate, up to a limit that its owner sets.
+/// Checks whether a chain that was already accepted has been denied since, because its cluster was evicted or its root was dropped by
+/// force. Validity times are ignored, because a connection may outlive its certificate.
 ///
 /// # Errors
-/// [`TrustError::Denied`], or [`TrustError::Cert`] if the chain cannot be parsed.
+/// [`TrustError::Denied`], [`TrustError::RootRevoked`], or [`TrustError::Cert`] if the chain cannot be parsed.
 pub fn denied_in_chain(certs: &[CertificateDer<'_>], trust: &TrustState) -> Result<(), TrustError> {
     let Some((leaf, extra)) = certs.split_first() else {
         return Err(CertError::Missing.into());
     };
     let id = cert::spiffe_id(leaf)?;
+
+    for root in trust.revoked_roots() {
+        let issuer = cert::parse(root)?;
+        for cert in certs.iter().filter(|cert| cert.as_ref() != root.as_ref()) {
+            if has_signed(&issuer, &cert::parse(cert)?) {
+                return Err(TrustError::RootRevoked { leaf: id });
+            }
+        }
+    }
+
     extra
         .iter()
         .filter(|cert| !trust.is_root(cert))

@@ -55,6 +55,9 @@ pub struct Trust {
     pub stage: Stage,
     /// Keys of clusters that were evicted, left, or were replaced.
     pub denied: Vec<DeniedKey>,
+    /// The key of the last root that was dropped by force. Connections that rely on it end. Brokers before release 0.4 forget it, so
+    /// it must decide no command.
+    pub revoked_root: Option<Fingerprint>,
     /// Log index of the last change.
     pub revision: u64,
     /// Log index of the last rotation step. Members must acknowledge it before the next step.
@@ -70,6 +73,7 @@ impl Trust {
             signing: root,
             stage: Stage::Steady,
             denied: Vec::new(),
+            revoked_root: None,
             revision: index,
             stepped: index,
             external: ExternalTrust::default(),
@@ -172,6 +176,9 @@ impl Entry<'_> {
             (Stage::Switched(old), RotationStep::Drop) => {
                 check_lagging("dropped", &lagging, force)?;
                 trust.external.chains.remove(&old.key);
+                if force {
+                    trust.revoked_root = Some(old.key);
+                }
                 Stage::Steady
             }
             (_, RotationStep::Stage(_)) => return wrong("staged", "finish that rotation first"),

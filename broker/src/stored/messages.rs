@@ -444,6 +444,8 @@ pub(super) struct Trust {
     pub stepped: u64,
     #[prost(message, optional, tag = "8")]
     pub external: Option<super::external::External>,
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub revoked_root: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -310,6 +310,9 @@ impl From<&Trust> for stored::Trust {
             stage,
             other,
             denied: denied.collect(),
+            revoked_root: trust
+                .revoked_root
+                .map(|key| Bytes::copy_from_slice(key.as_bytes())),
             revision: trust.revision,
             stepped: trust.stepped,
             external: (!trust.external.is_empty()).then(|| (&trust.external).into()),
@@ -343,6 +346,9 @@ impl TryFrom<stored::Trust> for Trust {
                 }
             },
             denied: denied.collect::<Result<_, _>>()?,
+            revoked_root: (trust.revoked_root)
+                .map(|key| load_fingerprint("revoked_root", &key))
+                .transpose()?,
             revision: trust.revision,
             stepped: trust.stepped,
             external: trust.external.unwrap_or_default().try_into()?,

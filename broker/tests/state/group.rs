@@ -62,6 +62,24 @@ fn each_rotation_step_waits_for_all_members_and_names_the_missing_ones() {
     log.done(ack("east", switched, ""));
     log.done(rotate(RotationStep::Drop, false));
     assert_eq!(log.state.trust.as_ref().unwrap().roots(), [&root(2)]);
+    assert_eq!(log.state.trust.as_ref().unwrap().revoked_root, None);
+}
+
+#[test]
+fn members_learn_that_a_root_was_dropped_by_force() {
+    let mut log = Log::with_clusterset();
+    let old = log.state.trust.as_ref().unwrap().signing.key;
+
+    for step in [
+        RotationStep::Stage(root(2)),
+        RotationStep::Switch,
+        RotationStep::Drop,
+    ] {
+        log.done(Command::Rotate { step, force: true });
+    }
+
+    let bundle = tombolo_broker::watch_events::bundle(log.state.trust.as_ref().unwrap());
+    assert_eq!(bundle.denied, [old.as_bytes().as_slice()]);
 }
 
 #[test]

@@ -174,7 +174,7 @@ pub(super) async fn close_untrusted(shared: Arc<Shared>) {
             continue;
         }
 
-        close_evicted(&shared, &trust);
+        close_denied(&shared, &trust);
         if seen.roots().iter().any(|root| !trust.roots().contains(root)) {
             retire_without_root(&shared, &seen, &trust);
         }
@@ -182,9 +182,9 @@ pub(super) async fn close_untrusted(shared: Arc<Shared>) {
     }
 }
 
-fn close_evicted(shared: &Shared, trust: &TrustState) {
+fn close_denied(shared: &Shared, trust: &TrustState) {
     let close = |tunnel: &Tunnel, reason: &str| {
-        tracing::warn!(cluster = %tunnel.cluster(), peer = %tunnel.peer(), reason, "tunnel closed: its peer was evicted");
+        tracing::warn!(cluster = %tunnel.cluster(), peer = %tunnel.peer(), reason, "tunnel closed: its peer is not trusted");
         shared.metrics.evicted();
         tunnel.close_as(ResetReason::Untrusted, reason);
     };
@@ -195,7 +195,9 @@ fn close_evicted(shared: &Shared, trust: &TrustState) {
         match denied_in_chain(tunnel.chain(), trust) {
             Err(error) => {
                 close(&tunnel, &error.to_string());
-                evicted.insert(tunnel.cluster().clone());
+                if let TrustError::Denied { cluster, .. } = error {
+                    evicted.insert(cluster);
+                }
             }
             Ok(()) if tunnel.age() > shared.limits.tunnel_age => old.push(tunnel),
             Ok(()) => {}
@@ -208,10 +210,8 @@ fn close_evicted(shared: &Shared, trust: &TrustState) {
     }
 }
 
-/// Tunnels whose root has just been dropped take no new flows, and close after a day.
-fn retire_without_root(shared: &Arc<Shared>, before: &TrustState, after: &TrustState) {
-    const REASON: &str = "the root of the peer's certificate was dropped";
-
+/// Tunnels whose root has just been dropped take no new flows.
+fn retire_without_root(shared: &Shared, before: &TrustState, after: &TrustState) {
     for tunnel in shared.tunnels() {
         let opened = shared.seams.clock.wall() - tunnel.age();
         let usage = match tunnel.direction() {
@@ -222,18 +222,9 @@ fn retire_without_root(shared: &Arc<Shared>, before: &TrustState, after: &TrustS
             let chain = tunnel.chain().split_first();
             chain.is_some_and(|(leaf, extra)| verify_chain(leaf, extra, opened, trust, usage).is_ok())
         };
-        if verifies(after) || !verifies(before) {
-            continue;
-        }
 
-        tunnel.retire(REASON);
-        shared.spawn(|shared| async move {
-            if tokio::time::timeout(shared.limits.tunnel_age, tunnel.closed())
-                .await
-                .is_err()
-            {
-                tunnel.close_as(ResetReason::Untrusted, REASON);
-            }
-        });
+        if verifies(before) && !verifies(after) {
+            tunnel.retire("the root of the peer's certificate was dropped");
+        }
     }
 }

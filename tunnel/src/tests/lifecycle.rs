@@ -1,14 +1,16 @@
 //! Pings, cuts, evictions, renewals, go-away, drain, and the choice of the transport.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, timeout};
+use tombolo_trust::TrustState;
+use tombolo_trust::cert::fingerprint;
 
 use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, next_pong, run};
+use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, next_pong, run, serial};
 use crate::limits::Limits;
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
@@ -17,6 +19,7 @@ on_both_transports!(
     a_cut_drops_packets_until_it_ends,
     dials_get_no_answer_while_everything_is_cut,
     an_eviction_closes_the_tunnel,
+    open_flows_outlast_their_root_unless_it_is_dropped_by_force,
     a_tunnel_is_outdated_after_a_renewal,
     a_drain_waits_for_flows,
     a_lost_tunnel_is_reported_as_closed,
@@ -131,6 +134,32 @@ async fn an_eviction_closes_the_tunnel(transport: Transport) {
         tunnel.closed().await;
     }
     assert!(pair.east.endpoint.tunnels().is_empty());
+}
+
+async fn open_flows_outlast_their_root_unless_it_is_dropped_by_force(transport: Transport) {
+    for is_forced in [false, true] {
+        let pair = Pair::new(transport).await;
+        let mut flow = pair.tunnel.open(&pair.west.header("echo", 1)).await.unwrap();
+        let mut events = pair.tunnel.events();
+
+        let old = &pair.world.root;
+        let new = old.successor(serial(), SystemTime::now()).unwrap();
+        let denied = is_forced
+            .then(|| fingerprint(old.cert()).unwrap())
+            .into_iter()
+            .collect();
+        let trust = TrustState::new(old.trust_domain().clone(), vec![new.cert().clone()], denied, 2);
+        pair.east.identity.trust().replace(trust.unwrap()).unwrap();
+
+        if is_forced {
+            assert!(pair.inbound.closed().await.contains("dropped by force"));
+            assert!(flow.read(&mut [0]).await.is_err());
+        } else {
+            while !matches!(events.recv().await.unwrap(), TunnelEvent::GoingAway { .. }) {}
+            flow.write_all(b"ping").await.unwrap();
+            flow.read_exact(&mut [0; 4]).await.unwrap();
+        }
+    }
 }
 
 async fn a_tunnel_is_outdated_after_a_renewal(transport: Transport) {
