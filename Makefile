@@ -10,6 +10,8 @@ CARGO_FUZZ_VERSION := 0.13.1
 CARGO_FUZZ := $(CACHE)/cargo-fuzz-$(CARGO_FUZZ_VERSION)/bin/cargo-fuzz
 VAULT_VERSION := 2.0.1
 VAULT := $(CACHE)/vault-$(VAULT_VERSION)/bin/vault
+OAUTH2_PROXY_VERSION := 7.15.1
+OAUTH2_PROXY := $(CACHE)/oauth2-proxy-$(OAUTH2_PROXY_VERSION)/bin/oauth2-proxy
 SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
 ARCH ?= $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
 SEEDS ?= 50
@@ -41,12 +43,14 @@ EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
 EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
 
 # Runs the targets $(1) one after the other, and prints how long each took. After a failure it does $(2): `exit 1` or `failed=1`.
+# If there is a folder $(3), each target that passes leaves a file in it.
 define timed
 	@failed=0; took=(); trap 'printf "%s\n" "" "seconds:" "$${took[@]}"' EXIT; \
 	for stage in $(1); do \
 	    SECONDS=0; \
 	    $(MAKE) --no-print-directory $$stage || { took+=("  $$stage $$SECONDS, failed"); $(2); continue; }; \
 	    took+=("  $$stage $$SECONDS"); \
+	    $(if $(3),install -D /dev/null $(3)/$$stage;) \
 	done; \
 	exit $$failed
 endef
@@ -182,9 +186,12 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
 NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier dist-test bench-smoke
 
+# The parts that have passed with this commit and its uncommitted changes.
+PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; } | sha256sum | cut -c1-16)
+
 .PHONY: nightly
 nightly: tools ## What CI has no time for, with the release binary: $(NIGHTLY)
-	$(call timed,$(NIGHTLY),failed=1)
+	$(call timed,$(filter-out $(notdir $(wildcard $(PASSED)/*)),$(NIGHTLY)),failed=1,$(PASSED))
 
 .PHONY: sweep
 sweep: ## 5,000 seeds of the simulation
@@ -235,17 +242,25 @@ screenshot: build browser ## The picture of the live page in the README
 	cp target/screenshots/demo-light.png docs/live-page.png
 
 .PHONY: integrations
-integrations: build browser ## With Chromium, Prometheus, the OpenTelemetry collector and OPA; pictures of the live page are in target/screenshots
+integrations: build browser $(OAUTH2_PROXY) ## With Chromium, Prometheus, the OpenTelemetry collector, OPA and oauth2-proxy; needs micromamba; pictures of the live page are in target/screenshots
 	@command -v prometheus >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends prometheus; }
-	cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier:: --skip ca::
+	OAUTH2_PROXY=$(OAUTH2_PROXY) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 --skip earlier:: --skip ca::
 
 .PHONY: authorities
 authorities: control-planes $(VAULT) ## Vault, a Secret in Istio's form and a stand-in for cert-manager sign the root; needs micromamba
 	VAULT=$(VAULT) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 ca::sources::
 
+# Installs the package $(1) in the version $(2).
+define conda
+	@command -v micromamba >/dev/null || { echo "micromamba is needed to install $(1) from conda-forge, and is not on the PATH" >&2; exit 1; }
+	micromamba create --yes --quiet --prefix $(CACHE)/$(1)-$(2) --channel conda-forge $(1)=$(2)
+endef
+
 $(VAULT):
-	@command -v micromamba >/dev/null || { echo "micromamba is needed to install Vault from conda-forge, and is not on the PATH" >&2; exit 1; }
-	micromamba create --yes --quiet --prefix $(CACHE)/vault-$(VAULT_VERSION) --channel conda-forge vault=$(VAULT_VERSION)
+	$(call conda,vault,$(VAULT_VERSION))
+
+$(OAUTH2_PROXY):
+	$(call conda,oauth2-proxy,$(OAUTH2_PROXY_VERSION))
 
 .PHONY: kubernetes
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root
