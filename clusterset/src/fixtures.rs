@@ -169,6 +169,7 @@ impl World {
             state,
             rtt: rtt_ms.map(Duration::from_millis),
             both_lost_for: None,
+            reset_after: None,
         };
         self.signals.links.insert(id(cluster), link);
         self

@@ -130,6 +130,7 @@ impl LinkTracker {
             state: self.state,
             rtt: self.rtt.current(),
             both_lost_for: None,
+            reset_after: None,
         }
     }
 

@@ -68,6 +68,8 @@ pub struct Link {
     pub rtt: Option<Duration>,
     /// How long both this link and the lease have been lost. None if at most one of them is.
     pub both_lost_for: Option<Duration>,
+    /// The silence after which a connection is reset if another place can serve. None if no gateway has reported it.
+    pub reset_after: Option<Duration>,
 }
 
 /// What to do with the endpoints of a remote cluster.
@@ -194,6 +196,7 @@ mod tests {
                 state,
                 rtt: None,
                 both_lost_for,
+                reset_after: None,
             },
             policy,
         )
@@ -283,6 +286,7 @@ mod tests {
             state,
             rtt: Some(Duration::from_millis(ms)),
             both_lost_for: None,
+            reset_after: None,
         };
         assert_eq!(
             best_path([path(Down, 1), path(Up, 30), path(Up, 20), path(Suspect, 5)]),

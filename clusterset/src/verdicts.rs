@@ -65,6 +65,7 @@ impl VerdictTracker {
                 state,
                 rtt: None,
                 both_lost_for,
+                reset_after: None,
             };
             verdicts.members.insert(
                 cluster.clone(),

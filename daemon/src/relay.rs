@@ -1,6 +1,7 @@
 //! Forwards bytes between two connections, until both directions have ended.
 //!
-//! The end of one direction (FIN, or TLS close_notify) is forwarded and leaves the other direction open.
+//! The end of one direction (FIN, or TLS close_notify) is forwarded and leaves the other direction open. What a side
+//! has sent before its reset is forwarded before the reset, as far as the other side takes it.
 //!
 //! All flows of a thread read into one shared buffer. Only data that the other side does not accept at once is copied,
 //! so a waiting flow holds no buffer.
@@ -11,9 +12,19 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep, timeout};
+
+use crate::seam::net::Stream;
+
+/// How long the last bytes of a side that was reset may wait for the other side. TCP drops them at once.
+pub const LAST_BYTES_WAIT: Duration = Duration::from_millis(250);
+
+/// How often a side that is not being read is checked for a reset.
+pub const RESET_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Read size, bytes. Above this, fewer system calls no longer matter. A direction buffers at most this much.
 const READ_SIZE: usize = 64 * 1024;
@@ -28,30 +39,87 @@ thread_local! {
 /// # Errors
 /// The error that ended it early. The caller must reset both connections, so that truncated data does not look
 /// complete.
-pub async fn relay(
-    a: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    b: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    on_read: impl Fn(u64, u64),
-) -> io::Result<()> {
-    let (mut forth, mut back) = (Direction::default(), Direction::default());
-    let mut back_first = false;
-    poll_fn(|cx| {
+pub async fn relay(a: &mut Stream, b: &mut Stream, on_read: impl Fn(u64, u64)) -> io::Result<()> {
+    let mut both = Directions::default();
+    let mut next_check = None;
+    let relayed = poll_fn(|cx| match both.poll_forward(cx, a, b, &on_read) {
+        Poll::Pending => both.poll_reset(cx, &mut next_check, a, b).map(Err),
+        ended => ended,
+    });
+    let Err(error) = relayed.await else {
+        return Ok(());
+    };
+
+    // A write can notice a reset before the reads have reached it.
+    let last_bytes = poll_fn(
+        |cx| match (both.forth.has_failed_write, both.back.has_failed_write) {
+            (true, _) => both.back.poll_last_bytes(cx, b, a, &|bytes| on_read(0, bytes)),
+            (_, true) => both.forth.poll_last_bytes(cx, a, b, &|bytes| on_read(bytes, 0)),
+            _ => Poll::Ready(()),
+        },
+    );
+    if Box::pin(timeout(LAST_BYTES_WAIT, last_bytes)).await.is_err() {
+        tracing::trace!("the last bytes before a reset were not taken");
+    }
+    Err(error)
+}
+
+#[derive(Debug, Default)]
+struct Directions {
+    /// From `a` to `b`.
+    forth: Direction,
+    back: Direction,
+    is_back_first: bool,
+}
+
+impl Directions {
+    /// Ready once both have ended, or one has failed.
+    fn poll_forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        a: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        b: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        on_read: &impl Fn(u64, u64),
+    ) -> Poll<io::Result<()>> {
         // Alternate the order, because a direction that never waits could use up the task's budget.
-        back_first = !back_first;
+        self.is_back_first = !self.is_back_first;
         let mut ended = true;
-        for is_back in [back_first, !back_first] {
+
+        for is_back in [self.is_back_first, !self.is_back_first] {
             let forwarded = match is_back {
-                true => back.poll_forward(cx, &mut *b, &mut *a, &|bytes| on_read(0, bytes))?,
-                false => forth.poll_forward(cx, &mut *a, &mut *b, &|bytes| on_read(bytes, 0))?,
+                true => self.back.poll_forward(cx, b, a, &|bytes| on_read(0, bytes))?,
+                false => self.forth.poll_forward(cx, a, b, &|bytes| on_read(bytes, 0))?,
             };
             ended &= forwarded.is_ready();
         }
+
         match ended {
             true => Poll::Ready(Ok(())),
             false => Poll::Pending,
         }
-    })
-    .await
+    }
+
+    /// Ready when a side that is not being read has been reset.
+    fn poll_reset(
+        &self,
+        cx: &mut Context<'_>,
+        next_check: &mut Option<Pin<Box<Sleep>>>,
+        a: &Stream,
+        b: &Stream,
+    ) -> Poll<io::Error> {
+        while !(self.forth.is_reading() && self.back.is_reading()) {
+            let check = next_check.get_or_insert_with(|| Box::pin(sleep(RESET_CHECK_EVERY)));
+            ready!(check.as_mut().poll(cx));
+            *next_check = None;
+
+            if (!self.forth.is_reading() && a.has_failed()) || (!self.back.is_reading() && b.has_failed()) {
+                return Poll::Ready(io::ErrorKind::ConnectionReset.into());
+            }
+        }
+
+        *next_check = None;
+        Poll::Pending
+    }
 }
 
 /// One direction of a relay.
@@ -61,6 +129,7 @@ struct Direction {
     rest: Bytes,
     /// Whether the other side may have unflushed data.
     is_unflushed: bool,
+    has_failed_write: bool,
     state: State,
 }
 
@@ -74,6 +143,10 @@ enum State {
 }
 
 impl Direction {
+    fn is_reading(&self) -> bool {
+        self.state == State::Open && self.rest.is_empty() && !self.is_unflushed
+    }
+
     /// Forwards the available data. Ready once the end was forwarded.
     fn poll_forward(
         &mut self,
@@ -82,9 +155,38 @@ impl Direction {
         to: &mut (impl AsyncWrite + Unpin),
         on_read: &impl Fn(u64),
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_data(cx, from, to, on_read))?;
+
+        if self.state == State::Ending {
+            ready!(self.note(Pin::new(to).poll_shutdown(cx)))?;
+            self.state = State::Ended;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Forwards what is left in a side that has failed. Its end is not forwarded: a socket reports one after its error.
+    fn poll_last_bytes(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+        on_read: &impl Fn(u64),
+    ) -> Poll<()> {
+        self.poll_data(cx, from, to, on_read).map(drop)
+    }
+
+    /// Forwards the available data. Ready once the end was read.
+    fn poll_data(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+        on_read: &impl Fn(u64),
+    ) -> Poll<io::Result<()>> {
         loop {
             while !self.rest.is_empty() {
-                let taken = ready!(Pin::new(&mut *to).poll_write(cx, &self.rest))?;
+                let written = Pin::new(&mut *to).poll_write(cx, &self.rest);
+                let taken = ready!(self.note(written))?;
                 if taken == 0 {
                     return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                 }
@@ -94,18 +196,15 @@ impl Direction {
                     self.rest = Bytes::new();
                 }
             }
-            match self.state {
-                State::Open if self.is_unflushed => {
-                    ready!(Pin::new(&mut *to).poll_flush(cx))?;
-                    self.is_unflushed = false;
-                }
-                State::Open => ready!(self.poll_read(cx, from, to, on_read))?,
-                State::Ending => {
-                    ready!(Pin::new(&mut *to).poll_shutdown(cx))?;
-                    self.state = State::Ended;
-                }
-                State::Ended => return Poll::Ready(Ok(())),
+
+            if self.state != State::Open {
+                return Poll::Ready(Ok(()));
             }
+            if self.is_unflushed {
+                ready!(self.note(Pin::new(&mut *to).poll_flush(cx)))?;
+                self.is_unflushed = false;
+            }
+            ready!(self.poll_read(cx, from, to, on_read))?;
         }
     }
 
@@ -126,7 +225,7 @@ impl Direction {
                 return Poll::Ready(Ok(()));
             }
             on_read(piece.len() as u64);
-            let taken = match Pin::new(to).poll_write(cx, piece)? {
+            let taken = match self.note(Pin::new(to).poll_write(cx, piece))? {
                 Poll::Ready(taken) => taken,
                 Poll::Pending => 0,
             };
@@ -137,13 +236,18 @@ impl Direction {
             Poll::Ready(Ok(()))
         })
     }
+
+    /// Passes on the result of a write, and remembers its failure.
+    fn note<T>(&mut self, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        self.has_failed_write |= matches!(written, Poll::Ready(Err(_)));
+        written
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
@@ -177,13 +281,13 @@ mod tests {
         let (mut far, mut backend) = duplex(READ_SIZE);
         let received = std::cell::Cell::new((0, 0));
         let count = |forth, back| received.set((received.get().0 + forth, received.get().1 + back));
-        let mut relayed = pin!(relay(&mut near, &mut far, count));
+        let mut both = Directions::default();
         let mut answer = [0; 4];
         for _ in 0..10 {
             client.write_all(&[7; READ_SIZE]).await.unwrap();
             backend.write_all(b"pong").await.unwrap();
             assert!(
-                poll_fn(|cx| Poll::Ready(relayed.as_mut().poll(cx)))
+                poll_fn(|cx| Poll::Ready(both.poll_forward(cx, &mut near, &mut far, &count)))
                     .await
                     .is_pending()
             );
@@ -191,6 +295,54 @@ mod tests {
             backend.read_exact(&mut vec![0; READ_SIZE]).await.unwrap();
         }
         assert_eq!(received.get(), (10 * READ_SIZE as u64, 40));
+    }
+
+    async fn connected() -> (TcpStream, Stream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (near, listener.accept().await.unwrap().0.into())
+    }
+
+    #[tokio::test]
+    async fn the_last_bytes_arrive_also_if_a_write_notices_the_reset() {
+        for is_swapped in [false, true] {
+            let (mut client, mut a) = connected().await;
+            let (mut server, mut b) = connected().await;
+            client.write_all(b"upload").await.unwrap();
+            server.write_all(b"too large").await.unwrap();
+            Stream::from(server).abort();
+            if is_swapped {
+                std::mem::swap(&mut a, &mut b);
+            }
+
+            assert!(relay(&mut a, &mut b, |_, _| ()).await.is_err());
+
+            drop((a, b));
+            let mut answer = [0; 9];
+            client.read_exact(&mut answer).await.unwrap();
+            assert_eq!(&answer, b"too large");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reset_after_the_end_is_noticed() {
+        let (mut client, mut a) = connected().await;
+        let (mut server, mut b) = connected().await;
+        let ends = async {
+            client.shutdown().await.unwrap();
+            assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+            Stream::from(client).abort();
+        };
+
+        let (relayed, ()) = tokio::join!(
+            timeout(30 * RESET_CHECK_EVERY, relay(&mut a, &mut b, |_, _| ())),
+            ends
+        );
+
+        assert_eq!(
+            relayed.unwrap().unwrap_err().kind(),
+            io::ErrorKind::ConnectionReset
+        );
     }
 
     #[tokio::test]

@@ -115,6 +115,8 @@ pub struct LinkSettings {
     pub outbound_only: bool,
     /// The timing of pings.
     pub profile: LinkProfile,
+    /// See [`Link::reset_after`].
+    pub reset_after: Duration,
     /// The most tunnels that this gateway keeps for new flows to one cluster. Each address gets one in any case.
     pub tunnels_max: usize,
 }
@@ -124,6 +126,7 @@ impl Default for LinkSettings {
         Self {
             outbound_only: false,
             profile: LinkProfile::LAN,
+            reset_after: tombolo_tunnel::liveness::RESET_AFTER,
             tunnels_max: crate::pool::TUNNELS_DEFAULT,
         }
     }
@@ -273,6 +276,7 @@ impl Links {
 
     /// Checks timeouts and returns what is due.
     pub fn poll(&mut self, now: Instant) -> Vec<Action> {
+        self.peers.retain(|_, peer| peer.is_needed());
         self.peers.values_mut().flat_map(|peer| peer.poll(now)).collect()
     }
 

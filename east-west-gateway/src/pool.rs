@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tombolo_clusterset::{Link, LinkState};
 use tombolo_tunnel::limits::FLOWS_PER_TUNNEL;
 
 /// Default of the most tunnels to one cluster. A cloud's NAT may give a node only 64 ports.
@@ -111,6 +112,12 @@ pub fn should_wait(limit: PoolLimit, occupancy: Occupancy, best: Candidate, has_
     occupancy.tunnels < wanted && best.flows >= most
 }
 
+/// Whether new flows are leaving one of `links`. They have waited there already, so they wait for no further tunnel.
+#[must_use]
+pub fn is_failing_over<'l>(links: impl IntoIterator<Item = &'l Link>) -> bool {
+    links.into_iter().any(|link| link.state == LinkState::Suspect)
+}
+
 /// The place with the lowest cost. `turn` decides where the search begins.
 fn least(places: &[usize], turn: usize, cost: impl Fn(usize) -> usize) -> Option<usize> {
     let (before, from) = places.split_at(turn.checked_rem(places.len())?);
@@ -193,6 +200,19 @@ mod tests {
 
         let chosen = choose(&candidates, 5).unwrap();
         assert_eq!(candidates[chosen].flows, 0);
+    }
+
+    #[test]
+    fn a_failover_ends_when_its_link_is_down() {
+        let links = |states: [LinkState; 2]| {
+            states.map(|state| Link {
+                state,
+                ..Link::default()
+            })
+        };
+
+        assert!(is_failing_over(&links([LinkState::Up, LinkState::Suspect])));
+        assert!(!is_failing_over(&links([LinkState::Up, LinkState::Down])));
     }
 
     #[test]

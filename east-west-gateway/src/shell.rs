@@ -10,6 +10,7 @@ mod metrics;
 mod peers;
 mod run;
 mod state;
+mod takeover;
 mod tunnels;
 
 pub use run::{Config, Error, run};

@@ -69,6 +69,7 @@ fn next_report(last: &LinkTable, gateway: &LinkTable, corrects: bool) -> LinkTab
         let kept = last.get(&link.cluster).filter(|old| !is_outdated(old, link));
         let report = LinkReport {
             load: Default::default(),
+            reset_after: link.reset_after,
             cluster: link.cluster.clone(),
             state: link.state,
             rtt: kept.unwrap_or(link).rtt,
@@ -102,6 +103,7 @@ mod tests {
     fn link(name: &str, state: LinkState, rtt_ms: Option<u64>) -> LinkReport {
         LinkReport {
             load: Default::default(),
+            reset_after: None,
             cluster: cluster(name),
             state,
             rtt: rtt_ms.map(Duration::from_millis),

@@ -1,4 +1,4 @@
-//! Turns TLS sessions, flows of tunnels and connections with unread bytes into a [`Stream`].
+//! Turns TLS sessions and connections with unread bytes into a [`Stream`].
 
 mod revocable;
 
@@ -12,17 +12,12 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
-use tombolo_tunnel::{Flow, ReadAhead};
+use tombolo_tunnel::ReadAhead;
 
 pub(crate) use self::revocable::{Reads, revocable};
 
 pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {
     layer(session.into(), |tls| Some(tls.get_ref().0.get_ref()))
-}
-
-/// A flow has no socket. It always resets until both directions have ended.
-pub(crate) fn of_flow(flow: Box<Flow>) -> Stream {
-    layer(flow, |_| None)
 }
 
 /// `stream`, whose first bytes are read again.
@@ -81,6 +76,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Duplex for Layer<T> {
 
     fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         (self.below)(&self.io).map_or(Ok(()), |socket| socket.limit_unsent(bytes))
+    }
+
+    fn has_failed(&self) -> bool {
+        (self.below)(&self.io).is_some_and(Stream::has_failed)
     }
 }
 

@@ -44,8 +44,11 @@ impl CombinedLinks {
                 state: report.state,
                 rtt: report.rtt,
                 both_lost_for: None,
+                reset_after: None,
             });
             let mut link = best_path(reported.into_iter().chain(own.get(cluster).copied()));
+            link.reset_after = gateway.get(cluster).and_then(|report| report.reset_after);
+
             let both_lost = self.both_lost.entry(cluster.clone()).or_default();
             let lease = snapshot.lease(cluster).unwrap_or_default();
             link.both_lost_for = both_lost.update(lease, link.state, now);
@@ -76,12 +79,14 @@ mod tests {
             state,
             rtt: Some(Duration::from_millis(rtt_ms)),
             both_lost_for: None,
+            reset_after: None,
         }
     }
 
     fn table(state: LinkState, rtt_ms: u64) -> LinkTable {
         let report = LinkReport {
             load: Default::default(),
+            reset_after: None,
             relay: None,
             cluster: cluster("gke"),
             state,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -32,6 +32,7 @@ use crate::limits::{
 use crate::liveness::RESET_AFTER;
 use crate::metrics::{Metrics, ResetReason, Transport};
 use crate::shell::cut::CutSet;
+use crate::shell::quic::{self, QuicEndpoint};
 use crate::tunnel::{Heartbeats, Tunnel, TunnelContext};
 use crate::window::Budget;
 
@@ -64,6 +65,8 @@ pub struct EndpointConfig {
     /// Address for UDP and TCP. With port 0 the operating system chooses one port for both. None: the endpoint only
     /// dials.
     pub listen: Option<SocketAddr>,
+    /// Whether an earlier process may still have the UDP port, for its open tunnels. QUIC is then accepted once the port is free.
+    pub waits_for_udp: bool,
     /// Whether peers may open flows in tunnels that this endpoint dialled.
     pub reversible: bool,
     /// Interval of pings. Default: [`PING_INTERVAL`].
@@ -86,6 +89,7 @@ impl EndpointConfig {
             cluster,
             kind: Kind::Gateway,
             listen,
+            waits_for_udp: false,
             reversible: true,
             ping_every: PING_INTERVAL,
             reset_after: RESET_AFTER,
@@ -176,8 +180,8 @@ struct Shared {
     handler: Arc<dyn Accept>,
     flow_control: FlowControl,
     reset_after: Duration,
-    /// None if the endpoint only dials.
-    quic: Option<quinn::Endpoint>,
+    /// Empty while the endpoint does not listen for QUIC.
+    quic: OnceLock<QuicEndpoint>,
     /// The transport that `auto` tries first.
     preferred: Transport,
     budget: Arc<Budget>,
@@ -234,6 +238,7 @@ impl Endpoint {
             cluster,
             kind,
             listen,
+            waits_for_udp,
             reversible,
             ping_every,
             reset_after,
@@ -246,11 +251,12 @@ impl Endpoint {
             Some(address) => {
                 let quic =
                     listen::QuicConfigs::new(&identity, flow_control, &limits).map_err(BindError::Udp)?;
-                Some(listen::Sockets::bind(address, quic, &seams, &cut).await?)
+                Some(listen::Sockets::bind(address, quic, waits_for_udp, &seams, &cut).await?)
             }
             None => None,
         };
-        let preferred = preferred_transport(sockets.as_ref().map(|sockets| sockets.udp_buffer));
+        let udp_buffer = listen.map(|address| quic::receive_buffer(address.ip(), seams.network.as_ref()));
+        let preferred = preferred_transport(udp_buffer.transpose().map_err(BindError::Udp)?);
 
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
@@ -269,7 +275,10 @@ impl Endpoint {
             handler,
             flow_control,
             reset_after,
-            quic: sockets.as_ref().map(|sockets| sockets.quic.clone()),
+            quic: sockets
+                .as_ref()
+                .and_then(|sockets| sockets.quic.clone())
+                .map_or_else(OnceLock::new, OnceLock::from),
             preferred,
             budget: Budget::new(limits.budget),
             heartbeats: Arc::default(),
@@ -292,7 +301,7 @@ impl Endpoint {
         });
         if let Some(sockets) = sockets {
             shared.spawn_until(&shared.accepting, |shared| {
-                listen::quic(shared, sockets.quic, sockets.configs)
+                listen::quic(shared, sockets.address, sockets.configs)
             });
             shared.spawn_until(&shared.accepting, |shared| listen::h2(shared, sockets.tcp));
         }
@@ -364,8 +373,8 @@ impl Endpoint {
     pub async fn drain(&self, deadline: Instant) -> DrainSummary {
         self.shared.draining.store(true, Ordering::Release);
         self.shared.accepting.cancel();
-        if let Some(quic) = &self.shared.quic {
-            quic.set_server_config(None);
+        if let Some(quic) = self.shared.quic.get() {
+            quic.endpoint.set_server_config(None);
         }
         let tunnels = self.tunnels();
         let before: usize = tunnels.iter().map(Tunnel::open_flows).sum();
@@ -433,7 +442,7 @@ async fn until_closed_or_lost(tunnel: &Tunnel) {
     }
 }
 
-/// QUIC, unless the listening socket has too small a receive buffer for it.
+/// QUIC, unless the receive buffers of this host are too small for it.
 fn preferred_transport(udp_buffer: Option<usize>) -> Transport {
     let Some(bytes) = udp_buffer.filter(|bytes| *bytes < UDP_BUFFER_MIN) else {
         return Transport::Quic;
@@ -490,8 +499,8 @@ impl Shared {
         for tunnel in self.tunnels() {
             tunnel.close_as(ResetReason::Drain, reason);
         }
-        if let Some(quic) = &self.quic {
-            quic.close(quinn::VarInt::from_u32(0), reason.as_bytes());
+        if let Some(quic) = self.quic.get() {
+            quic.endpoint.close(quinn::VarInt::from_u32(0), reason.as_bytes());
         }
     }
 

@@ -1,5 +1,8 @@
 //! One flow of a tunnel: a forwarded TCP connection.
 
+mod abort;
+mod stream;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
@@ -40,7 +43,7 @@ pub enum FlowError {
     Payload(#[from] crate::capsule::PayloadTooLong),
 }
 
-/// A connected flow. `shutdown` ends this side's direction (FIN) and leaves the other open. [`Flow::reset`] ends both
+/// A connected flow. `shutdown` ends this side's direction (FIN) and leaves the other open. [`Flow::abort`] ends both
 /// (RST). Dropping the flow before both directions have ended resets it.
 #[derive(Debug)]
 pub struct Flow {
@@ -62,7 +65,7 @@ impl Flow {
         Self { send, recv, guard }
     }
 
-    /// Ends both directions at once. The peer sees a reset.
+    /// Ends both directions at once. The peer sees a reset, and loses what it has not read.
     pub fn reset(mut self) {
         self.send.reset();
         self.recv.stop();
@@ -100,7 +103,7 @@ impl AsyncWrite for Flow {
             return Poll::Ready(Ok(0));
         }
         let Self { send, guard, .. } = &mut *self;
-        let allowed = ready!(guard.state.poll_take(cx, bytes.len()))?;
+        let allowed = ready!(guard.poll_allowed(cx, bytes.len()))?;
 
         let Poll::Ready(written) = send.poll_write(cx, &bytes[..allowed])? else {
             guard.state.put_back(allowed);
@@ -194,6 +197,12 @@ impl FlowGuard {
         }
     }
 
+    /// Takes credit for the next write of up to `wanted` bytes, and waits if there is none.
+    pub(crate) fn poll_allowed(&self, cx: &Context<'_>, wanted: usize) -> Poll<io::Result<usize>> {
+        self.state
+            .poll_take(cx, wanted.min(self.tunnel().carrier.write_max()))
+    }
+
     /// The reader has taken `bytes`, so the peer may get credit.
     pub(crate) fn on_read(&self, bytes: usize) {
         let tunnel = self.tunnel();
@@ -201,13 +210,18 @@ impl FlowGuard {
 
         let credit = self.state.on_read(bytes, tunnel.rtt_min(), Instant::now());
         if credit > 0 {
-            (tunnel.table).send(self.state.id, |update| {
-                update.credit = update.credit.saturating_add(credit)
-            });
+            self.give_credit(credit);
         }
     }
 
+    pub(crate) fn give_credit(&self, bytes: u32) {
+        (self.tunnel().table).send(self.state.id, |update| {
+            update.credit = update.credit.saturating_add(bytes)
+        });
+    }
+
     pub(crate) fn on_sent(&self, bytes: usize) {
+        self.state.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         self.tunnel()
             .traffic
             .sent

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ use crate::window::{ReceiveWindow, SendCredit};
 
 /// Most updates in one control message. Each takes less than 32 bytes.
 pub(crate) const UPDATES_MAX: usize = 256;
+
+/// The `aborted_after` of a flow whose stream has been reset.
+const DROPPED: u64 = u64::MAX;
 
 /// Tells whether a new connection could reach another place than the flow's.
 pub(crate) type Alternative = Box<dyn Fn() -> bool + Send + Sync>;
@@ -46,6 +49,7 @@ impl FlowTable {
         let state = Arc::new(FlowState {
             id,
             is_path_silent: AtomicBool::new(false),
+            sent: AtomicU64::new(0),
             mutable: Mutex::default(),
         });
         self.flows.lock().insert(id, Arc::clone(&state));
@@ -55,11 +59,14 @@ impl FlowTable {
     /// Forgets a flow and frees its window.
     pub(crate) fn remove(&self, state: &FlowState) {
         self.flows.lock().remove(&state.id);
-        let Mutable { window, .. } = std::mem::take(&mut *state.mutable.lock());
+        let last = std::mem::take(&mut *state.mutable.lock());
 
-        // A sender that waits for credit does not touch its stream, so it would not learn of the reset.
-        if window.is_some() {
-            self.send(state.id, |update| update.credit = u32::MAX);
+        // A peer that waits for credit, or after its abort, does not touch its stream. So it would not learn of the reset.
+        if last.window.is_some() || last.peer_abort.is_some() {
+            self.send(state.id, |update| {
+                update.credit = u32::MAX;
+                update.aborted_after.get_or_insert(DROPPED);
+            });
         }
     }
 
@@ -136,6 +143,8 @@ pub(crate) struct FlowState {
     pub(crate) id: u64,
     /// The peer forwards the flow into a tunnel that is silent.
     is_path_silent: AtomicBool,
+    /// Payload to the peer.
+    pub(crate) sent: AtomicU64,
     mutable: Mutex<Mutable>,
 }
 
@@ -146,6 +155,13 @@ struct Mutable {
     /// None without flow control, and after the end of the peer's direction.
     window: Option<ReceiveWindow>,
     reset: Option<ResetReason>,
+    /// Payload that the reader has taken. The end counts as one byte.
+    read: u64,
+    /// The flow fails when `read` has reached this.
+    peer_abort: Option<u64>,
+    is_dropped_by_peer: bool,
+    /// This side has given up the flow, and only waits for the peer.
+    is_aborted: bool,
     /// The tasks that wait, by [`Side`].
     waiting: [Option<Waker>; 2],
     is_udp: bool,
@@ -231,8 +247,8 @@ impl FlowState {
     /// Takes credit for up to `wanted` bytes, and waits if there is none.
     pub(crate) fn poll_take(&self, cx: &Context<'_>, wanted: usize) -> Poll<io::Result<usize>> {
         let mut mutable = self.mutable.lock();
-        if let Some(reason) = mutable.reset {
-            return Poll::Ready(Err(reason.into()));
+        if let Some(error) = mutable.failure() {
+            return Poll::Ready(Err(error));
         }
         let Some(credit) = &mut mutable.credit else {
             return Poll::Ready(Ok(wanted));
@@ -247,6 +263,15 @@ impl FlowState {
         }
     }
 
+    /// Takes credit for `bytes` if there is enough for all of them.
+    pub(crate) fn take_all(&self, bytes: usize) -> bool {
+        let bytes = saturated(bytes);
+        let mut mutable = self.mutable.lock();
+
+        (mutable.credit.as_mut())
+            .is_none_or(|credit| credit.available() >= bytes && credit.take(bytes) == bytes)
+    }
+
     /// Puts back credit that the stream could not use.
     pub(crate) fn put_back(&self, bytes: usize) {
         if let Some(credit) = &mut self.mutable.lock().credit {
@@ -257,12 +282,16 @@ impl FlowState {
     /// The reader has taken `bytes`. Returns the credit for the peer.
     pub(crate) fn on_read(&self, bytes: usize, rtt: Duration, now: Instant) -> u32 {
         let mut mutable = self.mutable.lock();
+        mutable.count_read(bytes as u64);
         (mutable.window.as_mut()).map_or(0, |window| window.on_read(saturated(bytes), rtt, now))
     }
 
     /// The peer has ended its direction.
     pub(crate) fn on_end(&self) {
-        self.mutable.lock().window = None;
+        let mut mutable = self.mutable.lock();
+        if mutable.window.take().is_some() {
+            mutable.count_read(1);
+        }
     }
 
     /// The most unread bytes that the peer has had credit for.
@@ -277,8 +306,8 @@ impl FlowState {
     /// Ready once the flow was reset from outside.
     pub(crate) fn poll_reset(&self, side: Side, cx: &Context<'_>) -> Poll<io::Error> {
         let mut mutable = self.mutable.lock();
-        match mutable.reset {
-            Some(reason) => Poll::Ready(reason.into()),
+        match mutable.failure() {
+            Some(error) => Poll::Ready(error),
             None => {
                 mutable.wait(side, cx);
                 Poll::Pending
@@ -286,13 +315,35 @@ impl FlowState {
         }
     }
 
-    /// Lets the reader and the writer fail. Returns false if that has happened before.
+    pub(crate) fn has_failed(&self) -> bool {
+        let mutable = self.mutable.lock();
+        mutable.is_dropped_by_peer || mutable.failure().is_some()
+    }
+
+    /// This side gives up the flow. Returns whether the peer may still read what was sent.
+    pub(crate) fn abort(&self) -> bool {
+        let mut mutable = self.mutable.lock();
+        mutable.is_aborted = true;
+        mutable.credit.is_some() && !mutable.is_given_up()
+    }
+
+    /// Ready once the peer has given up the flow, or the flow was reset from outside.
+    pub(crate) fn poll_given_up(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut mutable = self.mutable.lock();
+        if mutable.is_given_up() {
+            return Poll::Ready(());
+        }
+
+        mutable.wait(Side::Reader, cx);
+        Poll::Pending
+    }
+
+    /// Lets the reader and the writer fail. Returns false if the flow had ended before.
     pub(crate) fn reset(&self, reason: ResetReason) -> bool {
         let mut mutable = self.mutable.lock();
-        let is_first = mutable.reset.is_none();
+        let is_first = mutable.reset.is_none() && !mutable.is_aborted;
         mutable.reset.get_or_insert(reason);
-        mutable.wake(Side::Reader);
-        mutable.wake(Side::Writer);
+        mutable.wake_both();
         is_first
     }
 
@@ -336,15 +387,52 @@ impl FlowState {
         if let Some(is_silent) = update.path_silent {
             self.is_path_silent.store(is_silent, Ordering::Relaxed);
         }
+        if let Some(bytes) = update.aborted_after {
+            let mut mutable = self.mutable.lock();
+            mutable.peer_abort.get_or_insert(bytes);
+            mutable.is_dropped_by_peer |= bytes == DROPPED;
+            mutable.wake_both();
+        }
     }
 
     fn return_unused(&self) -> u32 {
         let mut mutable = self.mutable.lock();
-        mutable.credit.as_mut().map_or(0, SendCredit::return_unused)
+        // The credit of a UDP flow is no part of the peer's budget.
+        let is_udp = mutable.is_udp;
+        (mutable.credit.as_mut().filter(|_| !is_udp)).map_or(0, SendCredit::return_unused)
     }
 }
 
 impl Mutable {
+    fn failure(&self) -> Option<io::Error> {
+        if let Some(reason) = self.reset {
+            return Some(reason.into());
+        }
+
+        let error = || io::Error::new(io::ErrorKind::ConnectionReset, "the other side reset the flow");
+        self.has_reached_abort().then(error)
+    }
+
+    fn has_reached_abort(&self) -> bool {
+        self.peer_abort.is_some_and(|bytes| self.read >= bytes)
+    }
+
+    fn is_given_up(&self) -> bool {
+        self.reset.is_some() || self.peer_abort.is_some()
+    }
+
+    fn count_read(&mut self, bytes: u64) {
+        self.read += bytes;
+        if self.has_reached_abort() {
+            self.wake_both();
+        }
+    }
+
+    fn wake_both(&mut self) {
+        self.wake(Side::Reader);
+        self.wake(Side::Writer);
+    }
+
     fn wait(&mut self, side: Side, cx: &Context<'_>) {
         let slot = &mut self.waiting[side as usize];
         if !slot.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {

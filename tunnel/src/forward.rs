@@ -1,18 +1,21 @@
 //! Forwards bytes between a flow and a local connection or another flow, until both directions have ended.
 //!
 //! The end of one direction (FIN) is forwarded and leaves the other direction open. An error or reset on either side
-//! resets both, so that truncated data never looks complete.
+//! resets both, so that truncated data never looks complete. The data before a reset is forwarded first, as in TCP.
+
+mod local;
 
 use std::future::{pending, poll_fn};
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep_until};
 use tombolo_daemon::seam::net::Stream;
 
+use self::local::LocalConnection;
 use crate::compat::FIXED_WINDOW;
 use crate::compat::stalls::must_reset;
 use crate::flow::{Flow, FlowGuard};
@@ -20,10 +23,6 @@ use crate::flow_table::Side;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
 use crate::shell::halves::{RecvHalf, SendHalf};
-
-/// Unsent bytes in a local socket. Without this limit, the kernel takes megabytes for a reader that has stopped, and the
-/// flow's window grows as for a fast one.
-const UNSENT_MAX: u32 = 128 * 1024;
 
 /// How often a flow whose reader is behind checks that the peer keeps to its credit. The check copies the unread bytes.
 const AUDIT_EVERY: Duration = Duration::from_secs(1);
@@ -54,28 +53,23 @@ pub async fn forward_counting(
     mut flow: Box<Flow>,
     on_read: impl Fn(u64, u64) + Send + Sync,
 ) -> ForwardEnd {
-    // Until both directions have ended, dropping the socket must send a reset.
-    set_option(local.reset_on_drop(true));
-    set_option(local.limit_unsent(UNSENT_MAX));
-    let (mut reader, mut writer) = tokio::io::split(local);
+    let local = LocalConnection::new(local);
 
     let ended = SetOnce::new();
     let (mut sender, mut receiver) = split(&mut flow, &ended, ForwardEnd::ByFlow);
     let both = tokio::try_join!(
-        outward(&mut reader, &mut sender, |bytes| on_read(bytes, 0)),
-        inward(&mut receiver, &mut writer, |bytes| on_read(0, bytes)),
+        outward(&local, &mut sender, |bytes| on_read(bytes, 0)),
+        inward(&mut receiver, &local, |bytes| on_read(0, bytes)),
     );
 
-    let local = reader.unsplit(writer);
     match both {
         Ok(_) => {
-            // The data in the socket's buffer must still be delivered.
-            set_option(local.reset_on_drop(false));
+            local.close();
             ForwardEnd::Normally
         }
         Err(end) => {
-            flow.reset();
-            local.abort();
+            flow.abort();
+            Box::pin(local.abort()).await;
             end
         }
     }
@@ -101,8 +95,8 @@ pub async fn relay(
     match both {
         Ok(_) => ForwardEnd::Normally,
         Err(end) => {
-            client.reset();
-            flow.reset();
+            client.abort();
+            flow.abort();
             end
         }
     }
@@ -110,7 +104,7 @@ pub async fn relay(
 
 /// From the local side into the tunnel.
 async fn outward(
-    from: &mut ReadHalf<Stream>,
+    mut from: &LocalConnection,
     to: &mut Sender<'_>,
     count: impl Fn(u64),
 ) -> Result<(), ForwardEnd> {
@@ -119,25 +113,40 @@ async fn outward(
         let credit = to.guard.state().credit();
         let piece = tokio::select! {
             biased;
-            piece = pieces.next(from, credit) => piece.map_err(by_local)?,
+            piece = pieces.next(&mut from, credit) => piece.map_err(by_local)?,
             end = to.stopped() => return Err(end),
         };
         if piece.is_empty() {
-            return to.finish();
+            break;
         }
 
         count(piece.len() as u64);
-        to.write(piece).await?;
+        tokio::select! {
+            biased;
+            written = to.write(piece) => written?,
+            error = from.until_reset() => return Err(by_local(error)),
+        }
+    }
+
+    from.on_end().map_err(by_local)?;
+    to.finish()?;
+    tokio::select! {
+        biased;
+        () = to.peer_ended.wait() => Ok(()),
+        error = from.until_reset() => Err(by_local(error)),
     }
 }
 
 /// From the tunnel to the local side.
 async fn inward(
     from: &mut Receiver<'_>,
-    to: &mut WriteHalf<Stream>,
+    mut to: &LocalConnection,
     count: impl Fn(u64),
 ) -> Result<(), ForwardEnd> {
-    while let Some(piece) = from.next().await? {
+    let written = loop {
+        let Some(piece) = from.next().await? else {
+            break to.shutdown().await;
+        };
         count(piece.len() as u64);
 
         // A TLS stream may have buffered bytes that its socket could not take yet.
@@ -145,14 +154,21 @@ async fn inward(
             to.write_all(&piece).await?;
             to.flush().await
         };
-        tokio::select! {
+        let written = tokio::select! {
             biased;
-            written = written => written.map_err(by_local)?,
+            written = written => written,
             end = from.failed() => return Err(end),
+        };
+        if written.is_err() {
+            break written;
         }
         from.guard.on_read(piece.len());
+    };
+
+    if written.is_err() {
+        to.after_failed_write().await;
     }
-    to.shutdown().await.map_err(by_local)
+    written.map_err(by_local)
 }
 
 /// From one tunnel into another.
@@ -216,7 +232,7 @@ impl Sender<'_> {
         let state = self.guard.state();
 
         while !piece.is_empty() {
-            let allowed = poll_fn(|cx| state.poll_take(cx, piece.len()))
+            let allowed = poll_fn(|cx| self.guard.poll_allowed(cx, piece.len()))
                 .await
                 .map_err(failed)?;
             tokio::select! {
@@ -322,12 +338,6 @@ impl Receiver<'_> {
             Ok(()) => pending().await,
             Err(error) => error,
         }
-    }
-}
-
-fn set_option(result: io::Result<()>) {
-    if let Err(error) = result {
-        tracing::trace!(%error, "connection was gone already");
     }
 }
 

@@ -43,6 +43,7 @@ pub mod identity;
 pub mod limits;
 pub mod liveness;
 pub mod metrics;
+mod pace;
 pub mod pieces;
 pub mod reply;
 mod shell;

@@ -55,6 +55,12 @@ pub const TUNNELS_PER_CLUSTER: usize = 8_192;
 /// Concurrent flows of one tunnel. QUIC uses about 50 bytes for each allowed stream.
 pub const FLOWS_PER_TUNNEL: usize = 8192;
 
+/// Flows that a peer may open before it has used [`MANY_FLOWS`]. QUIC reserves memory for each, and most tunnels carry few.
+pub const FIRST_FLOWS: usize = 1024;
+
+/// With so many flows in a tunnel, the peer may open all. It learns that before it has used up [`FIRST_FLOWS`], except in a burst.
+pub const MANY_FLOWS: usize = 128;
+
 /// Concurrent flows of one sidecar's tunnel: the connections of one pod to one cluster. There are many such tunnels, so
 /// the limit is lower.
 pub const FLOWS_PER_SIDECAR: usize = 1024;
@@ -84,9 +90,6 @@ pub const SEND_WINDOW: u64 = 16 * 1024 * 1024;
 /// Unsent bytes of one flow over HTTP/2.
 pub const SEND_BUFFER: usize = 256 * 1024;
 
-/// Unsent bytes of a tunnel over HTTP/2, in the process and again in the kernel. Pings and small calls wait behind them.
-pub const UNSENT_MAX: u32 = 64 * 1024;
-
 /// Unread payloads of one UDP flow. Further ones are dropped and counted, as in a full socket buffer.
 pub const UDP_QUEUE: usize = 256;
 
@@ -98,6 +101,10 @@ pub const DATAGRAM_SEND_BUFFER: usize = 256 * 1024;
 
 /// How long UDP payloads use the streams of their flows after the datagram send buffer was full.
 pub const DATAGRAM_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Bytes of one UDP flow that may be on their way in its QUIC stream. Further payloads are dropped, because they would be late.
+/// Both sides assume this credit.
+pub const UDP_STREAM_WINDOW: u32 = 512 * 1024;
 
 /// Stored datagrams with an unknown flow id. They can arrive before the reply that contains the id.
 pub const EARLY_DATAGRAMS: usize = 64;

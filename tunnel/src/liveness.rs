@@ -5,12 +5,13 @@
 //! | what is silent | ends | after |
 //! |---|---|---|
 //! | the tunnel, and the peer's host refuses its packets | the tunnel | 1 s |
+//! | the replica, and its host refuses the packets of another tunnel | the tunnel | 1 s |
 //! | the replica | flows that have another place to go | `reset_after` |
 //! | the replica, while another one answers | the tunnel | `reset_after` |
 //! | a QUIC tunnel, while its replica answers in another | the tunnel | `reset_after` |
 //! | anything else | the tunnel | 2 minutes |
 //!
-//! Everything authenticated that arrives ends a silence. Time in which this process did not run does not count.
+//! Answers and payload end a silence. Time in which this process did not run does not count.
 
 use std::time::Duration;
 
@@ -39,6 +40,27 @@ const TICK_INTERVALS_MAX: u32 = 2;
 /// loss. So many round trips allow two losses.
 const PATIENT_ROUND_TRIPS: u32 = 24;
 
+/// What one tunnel has received so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Received {
+    /// Everything authenticated.
+    pub arrivals: u64,
+    /// What shows that the peer receives too.
+    pub answers: u64,
+    /// Bytes that the readers of flows have taken. They may have arrived long ago.
+    pub payload: u64,
+}
+
+impl Received {
+    /// Whether the tunnel has worked since `earlier`. The peer's own pings do not show that, because they also pass a path that is
+    /// lost in the other direction.
+    #[must_use]
+    pub fn has_sign_since(self, earlier: Self) -> bool {
+        let has_payload = self.arrivals != earlier.arrivals && self.payload != earlier.payload;
+        self.answers != earlier.answers || has_payload
+    }
+}
+
 /// What has arrived since the last tick.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Signs {
@@ -50,6 +72,8 @@ pub struct Signs {
     pub cluster: bool,
     /// The peer's host has reported that nothing listens at its port.
     pub refusal: bool,
+    /// The same for any tunnel of the same process. The next process may have the port of this one already.
+    pub replica_refusal: bool,
 }
 
 /// Why a tunnel is given up.
@@ -85,9 +109,10 @@ pub struct Liveness {
     tunnel_silence: Duration,
     replica_silence: Duration,
     cluster_silence: Duration,
-    /// The part of the tunnel's silence that had passed when the cluster was heard again.
+    /// The part of the tunnel's silence in which the whole cluster was silent, up to when it was last heard again.
     gap: Duration,
     is_refused: bool,
+    is_replica_refused: bool,
 }
 
 impl Liveness {
@@ -102,6 +127,7 @@ impl Liveness {
             cluster_silence: Duration::ZERO,
             gap: Duration::ZERO,
             is_refused: false,
+            is_replica_refused: false,
         }
     }
 
@@ -120,11 +146,12 @@ impl Liveness {
         let hears_cluster = signs.replica || signs.cluster;
         self.tunnel_silence += step;
         if hears_cluster && !self.hears_cluster() {
-            self.gap = self.tunnel_silence;
+            self.gap += self.cluster_silence + step;
         }
         self.replica_silence = after(self.replica_silence, signs.replica);
         self.cluster_silence = after(self.cluster_silence, hears_cluster);
         self.is_refused |= signs.refusal;
+        self.is_replica_refused = signs.replica_refusal || (self.is_replica_refused && !signs.replica);
 
         step
     }
@@ -156,7 +183,9 @@ impl Liveness {
     /// Whether the tunnel is to be closed, with all its flows. `rtt` includes the time in queues.
     #[must_use]
     pub fn loss(&self, rtt: Duration) -> Option<Loss> {
-        if self.is_refused && self.tunnel_silence >= REFUSED_AFTER {
+        let is_port_gone = self.is_refused && self.tunnel_silence >= REFUSED_AFTER;
+        let is_replica_gone = self.is_replica_refused && self.replica_silence >= REFUSED_AFTER;
+        if is_port_gone || is_replica_gone {
             return Some(Loss::PeerGone);
         }
         if self.cluster_silence >= SILENCE_MAX {
@@ -218,6 +247,7 @@ mod tests {
         replica: false,
         cluster: false,
         refusal: false,
+        replica_refusal: false,
     };
     const TUNNEL: Signs = Signs {
         tunnel: true,
@@ -262,6 +292,30 @@ mod tests {
     }
 
     #[test]
+    fn answers_and_payload_are_signs_of_life() {
+        // (arrivals, answers, payload, sign)
+        let table = [
+            (1, 1, 0, true),
+            (1, 0, 1, true),
+            (1, 0, 0, false),
+            (0, 0, 1, false),
+        ];
+
+        for (arrivals, answers, payload, expected) in table {
+            let received = Received {
+                arrivals,
+                answers,
+                payload,
+            };
+            assert_eq!(
+                received.has_sign_since(Received::default()),
+                expected,
+                "{received:?}"
+            );
+        }
+    }
+
+    #[test]
     fn the_only_path_is_kept_for_two_minutes() {
         for is_tcp in [false, true] {
             check(is_tcp, &[(NOTHING, 1_190), (TUNNEL, 1), (NOTHING, 1_190)], None);
@@ -295,9 +349,27 @@ mod tests {
     }
 
     #[test]
+    fn short_gaps_do_not_keep_a_lost_tunnel() {
+        let phases = [(CLUSTER, 26), (NOTHING, 4)].repeat(100);
+
+        check(false, &phases, Some((70, Loss::PathLost)));
+    }
+
+    #[test]
     fn a_refusal_counts_only_if_the_peer_stays_silent() {
         check(false, &[(REFUSAL, 1), (NOTHING, 20)], Some((10, Loss::PeerGone)));
         check(false, &[(REFUSAL, 5), (TUNNEL, 1), (NOTHING, 100)], None);
+    }
+
+    #[test]
+    fn a_refusal_in_another_tunnel_counts_only_if_the_replica_stays_silent() {
+        let refusal = Signs {
+            replica_refusal: true,
+            ..NOTHING
+        };
+
+        check(false, &[(refusal, 1), (CLUSTER, 20)], Some((10, Loss::PeerGone)));
+        check(false, &[(refusal, 5), (REPLICA, 1), (NOTHING, 100)], None);
     }
 
     #[test]

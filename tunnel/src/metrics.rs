@@ -243,6 +243,11 @@ impl Metrics {
             .inc();
     }
 
+    #[cfg(test)]
+    pub(crate) fn dropped_datagrams(&self) -> u64 {
+        self.datagrams_dropped.get()
+    }
+
     pub(crate) fn datagram_dropped(&self) {
         self.datagrams_dropped.inc();
     }

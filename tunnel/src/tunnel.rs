@@ -22,7 +22,9 @@ use crate::compat::stalls::Stalls;
 use crate::control::{Hello, Kind};
 use crate::endpoint::Accept;
 use crate::flow_table::{FlowState, FlowTable};
-use crate::limits::{CONTROL_QUEUE, EVENT_QUEUE, FLOWS_PER_SIDECAR, FlowControl, Limits};
+use crate::limits::{
+    CONTROL_QUEUE, EVENT_QUEUE, FIRST_FLOWS, FLOWS_PER_SIDECAR, FlowControl, Limits, MANY_FLOWS,
+};
 use crate::liveness::SILENCE_MAX;
 use crate::metrics::{Direction, Metrics, ResetReason, Transport};
 use crate::shell::carrier::Carrier;
@@ -208,7 +210,7 @@ impl Tunnel {
         let (control_sender, commands) = mpsc::channel(CONTROL_QUEUE);
         let metrics = context.metrics.clone();
         let stalls = Stalls::new(context.limits.stall_after, STALLED_MAX);
-        carrier.allow_flows(allowed_flows(&context.limits, peer_hello.kind));
+        carrier.allow_flows(allowed_flows(&context.limits, peer_hello.kind).min(FIRST_FLOWS));
         metrics.tunnel_opened(carrier.transport(), direction);
         let inner = Inner {
             id,
@@ -517,6 +519,10 @@ impl Inner {
         &self.peer
     }
 
+    pub(crate) fn tasks(&self) -> &TaskTracker {
+        &self.context.tasks
+    }
+
     /// Stalled flows of all tunnels of this process.
     pub(crate) fn all_stalls(&self) -> &Stalls<SpiffeId> {
         &self.context.stalls
@@ -575,10 +581,12 @@ impl Inner {
 
     pub(crate) fn flow_began(&self, direction: Direction) {
         self.flows.fetch_add(1, Ordering::AcqRel);
-        if direction == Direction::Inbound {
-            self.flows_taken.fetch_add(1, Ordering::AcqRel);
-        }
         self.metrics.flow_began(direction);
+
+        if direction == Direction::Inbound && self.flows_taken.fetch_add(1, Ordering::AcqRel) == MANY_FLOWS {
+            let allowed = allowed_flows(&self.context.limits, self.peer_hello.kind);
+            self.carrier.allow_flows(allowed);
+        }
     }
 
     pub(crate) fn flow_ended(&self, direction: Direction) {

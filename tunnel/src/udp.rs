@@ -18,8 +18,8 @@ use tombolo_daemon::connection_limit::ConnectionSlot;
 use crate::capsule;
 use crate::flow::{Flow, FlowError, FlowGuard, FlowPath};
 use crate::flow_table::Side;
-use crate::limits::{CAPSULE_WAIT, DATAGRAM_BACKOFF, EARLY_DATAGRAMS, UDP_QUEUE};
-use crate::metrics::{Direction, Metrics};
+use crate::limits::{CAPSULE_WAIT, DATAGRAM_BACKOFF, EARLY_DATAGRAMS, UDP_QUEUE, UDP_STREAM_WINDOW};
+use crate::metrics::{Direction, Metrics, Transport};
 use crate::shell::carrier::DatagramSent;
 use crate::shell::halves::{RecvHalf, SendHalf};
 use crate::tunnel::Tunnel;
@@ -46,12 +46,20 @@ impl UdpFlow {
         let Flow { send, recv, guard } = flow;
         guard.state().set_udp();
 
+        // HTTP/2 limits its unsent bytes itself.
+        let has_credit = tunnel.inner().has_credit() && tunnel.transport() == Transport::Quic;
+        if has_credit {
+            guard.state().expect_credit();
+            guard.state().add_credit(UDP_STREAM_WINDOW);
+        }
+
         let guard = Arc::new(guard);
         let receiver = UdpReceiver {
             recv,
             capsules: BytesMut::new(),
             queue,
             ended: false,
+            unannounced: has_credit.then_some(0),
             guard: Arc::clone(&guard),
             _place: place,
         };
@@ -143,6 +151,11 @@ impl UdpSender {
         }
         let rest = std::mem::take(&mut self.rest);
         let both = async {
+            let mut missing = capsule.len();
+            while missing > 0 {
+                missing -= poll_fn(|cx| self.guard.state().poll_take(cx, missing)).await?;
+            }
+
             self.send.write(rest).await?;
             self.send.write(capsule).await
         };
@@ -154,15 +167,17 @@ impl UdpSender {
 
     /// Writes `capsule` to the stream if it accepts a part of it at once. The rest is sent before the next capsule.
     fn push(&mut self, capsule: Bytes) -> io::Result<bool> {
-        if !self.rest.is_empty() {
+        let whole = capsule.len();
+        if !self.rest.is_empty() || !self.guard.state().take_all(whole) {
             return Ok(false);
         }
-        let whole = capsule.len();
+
         self.rest = capsule;
         self.push_rest()?;
         let taken = self.rest.len() < whole;
         if !taken {
             self.rest.clear();
+            self.guard.state().put_back(whole);
         }
         Ok(taken)
     }
@@ -200,6 +215,8 @@ pub struct UdpReceiver {
     capsules: BytesMut,
     queue: DatagramQueue,
     ended: bool,
+    /// Bytes of the stream for which the peer has no new credit yet. None if it needs no credit.
+    unannounced: Option<usize>,
     guard: Arc<FlowGuard>,
     _place: Option<ConnectionSlot<()>>,
 }
@@ -210,6 +227,19 @@ impl UdpReceiver {
         let payload = self.next_payload().await?;
         self.guard.on_read(payload.len());
         Some(payload)
+    }
+
+    fn on_stream_read(&mut self, bytes: &[u8]) {
+        self.capsules.extend_from_slice(bytes);
+        let Some(unannounced) = &mut self.unannounced else {
+            return;
+        };
+
+        *unannounced += bytes.len();
+        if *unannounced >= UDP_STREAM_WINDOW as usize / 8 {
+            self.guard
+                .give_credit(u32::try_from(std::mem::take(unannounced)).unwrap_or(UDP_STREAM_WINDOW));
+        }
     }
 
     async fn next_payload(&mut self) -> Option<Bytes> {
@@ -231,7 +261,7 @@ impl UdpReceiver {
                 biased;
                 Some(payload) = self.queue.payloads.recv() => return Some(payload),
                 more = self.recv.next(READ) => match more {
-                    Ok(Some(bytes)) => self.capsules.extend_from_slice(&bytes),
+                    Ok(Some(bytes)) => self.on_stream_read(&bytes),
                     Ok(None) => self.ended = true,
                     Err(error) => {
                         tracing::trace!(%error, "UDP flow was reset");

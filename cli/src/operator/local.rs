@@ -70,6 +70,7 @@ impl ObservedCluster {
                 state: report.state,
                 rtt: report.rtt,
                 both_lost_for: both.then_some(WITHDRAW_GRACE),
+                reset_after: None,
             }
         };
         let links = self.links.iter().map(|(id, report)| (id.clone(), link(report)));

@@ -95,7 +95,8 @@ fn path_with_100_ms_rtt_comes_up_and_stays_up() {
         Link {
             state: Up,
             rtt: Some(RTT),
-            both_lost_for: None
+            both_lost_for: None,
+            reset_after: None,
         }
     );
 }

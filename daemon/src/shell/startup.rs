@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
+use tokio::sync::SetOnce;
 
 use crate::admin::{self, Admin};
 use crate::ready::{Blocker, Readiness};
@@ -22,6 +23,7 @@ pub struct Startup {
     readiness: Readiness,
     registry: Registry,
     further: Router,
+    handover: Arc<SetOnce<()>>,
 }
 
 /// The two phases of a role's shutdown.
@@ -50,6 +52,7 @@ impl Startup {
             readiness: Readiness::new(),
             registry: telemetry::registry(Identity::new(role, cluster)),
             further: Router::new(),
+            handover: Arc::default(),
         }
     }
 
@@ -99,6 +102,12 @@ impl Startup {
         &self.readiness
     }
 
+    /// Set this during the drain to close the admin address, so that the next process can have it.
+    #[must_use]
+    pub fn handover(&self) -> Arc<SetOnce<()>> {
+        Arc::clone(&self.handover)
+    }
+
     /// Blocks readiness until the blocker is marked as ready.
     pub fn block(&self, name: &'static str) -> Blocker {
         self.readiness.block(name)
@@ -122,7 +131,13 @@ impl Startup {
             state,
         };
         let server = admin::serve(listener, admin.router().merge(self.further), seams.clock.clone());
-        supervisor.companion("admin", server);
+        let handover = self.handover;
+        supervisor.companion("admin", async move {
+            tokio::select! {
+                served = server => served,
+                () = handover.wait() => Ok(()),
+            }
+        });
         supervisor
     }
 }

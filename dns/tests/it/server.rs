@@ -50,6 +50,7 @@ async fn server_starts_without_agent_and_follows_its_snapshots() {
     );
     let report = LinkReport {
         load: Default::default(),
+        reset_after: None,
         relay: None,
         cluster: id(EKS),
         state: LinkState::Suspect,

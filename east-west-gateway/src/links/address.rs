@@ -22,6 +22,10 @@ pub(super) struct Address {
     backoff: Backoff,
     /// Whether the last dial has failed.
     is_failing: bool,
+    /// Since when the running dials have brought no tunnel.
+    waits_since: Instant,
+    /// Whether that is longer than a dial needs. As of the last poll.
+    is_overdue: bool,
 }
 
 impl Address {
@@ -32,6 +36,8 @@ impl Address {
             paused_until: now,
             backoff: Backoff::decorrelated(REDIAL_BASE, REDIAL_MAX),
             is_failing: false,
+            waits_since: now,
+            is_overdue: false,
         }
     }
 
@@ -39,8 +45,14 @@ impl Address {
         self.running
     }
 
-    pub(super) fn is_failing(&self) -> bool {
-        self.is_failing
+    /// `dial_time` is the time in which a dial should succeed.
+    pub(super) fn poll(&mut self, dial_time: Duration, now: Instant) {
+        self.is_overdue = self.running > 0 && now >= self.waits_since + dial_time;
+    }
+
+    /// Whether a further tunnel can be expected soon.
+    pub(super) fn is_promising(&self) -> bool {
+        !self.is_failing && !self.is_overdue
     }
 
     /// When to dial if no tunnel to this address works. None: after one of the running dials has ended.
@@ -58,11 +70,15 @@ impl Address {
     }
 
     pub(super) fn on_dial_begun(&mut self, now: Instant) {
+        if self.running == 0 {
+            self.waits_since = now;
+        }
         self.running += 1;
         self.probe_at = now + PROBE_EVERY;
     }
 
-    pub(super) fn on_dialled(&mut self) {
+    pub(super) fn on_dialled(&mut self, now: Instant) {
+        self.waits_since = now;
         self.running = self.running.saturating_sub(1);
         self.is_failing = false;
     }
@@ -83,5 +99,27 @@ impl Address {
     /// A new tunnel has answered its first ping.
     pub(super) fn on_confirmed(&mut self) {
         self.backoff.reset();
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "a test starts at any instant")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flow_waits_for_dials_that_hang() {
+        let dial_time = Duration::from_millis(350);
+        let start = Instant::now();
+        let mut address = Address::new(start);
+        address.on_dial_begun(start);
+        address.on_dial_begun(start);
+
+        address.on_dialled(start + dial_time / 2);
+        address.poll(dial_time, start + dial_time);
+        assert!(address.is_promising());
+
+        address.poll(dial_time, start + 2 * dial_time);
+        assert!(!address.is_promising());
     }
 }

@@ -23,6 +23,8 @@ const ADDRESS_REMOVED: &str = "the gateway's address was removed";
 pub(super) struct Peer {
     id: ClusterId,
     settings: LinkSettings,
+    /// Whether a snapshot has named the cluster.
+    is_member: bool,
     lease: Lease,
     both_lost: BothLost,
     addresses: BTreeMap<SocketAddr, Address>,
@@ -43,6 +45,7 @@ impl Peer {
         Self {
             id,
             settings,
+            is_member: false,
             lease: Lease::Unknown,
             both_lost: BothLost::default(),
             addresses: BTreeMap::new(),
@@ -57,6 +60,7 @@ impl Peer {
     }
 
     pub(super) fn set_view(&mut self, gateways: &[SocketAddr], lease: Lease, now: Instant) -> Vec<Action> {
+        self.is_member = true;
         self.lease = lease;
         self.addresses.retain(|address, _| gateways.contains(address));
         for address in gateways {
@@ -67,6 +71,11 @@ impl Peer {
 
         let is_removed = |member: &Member| member.dialled.is_some_and(|address| !gateways.contains(&address));
         self.retire_where(is_removed, ADDRESS_REMOVED)
+    }
+
+    /// Whether the cluster is a member, or has a tunnel.
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_member || !self.members.is_empty() || !self.retired.is_empty()
     }
 
     pub(super) fn close_all(&self, reason: &'static str) -> Vec<Action> {
@@ -83,7 +92,7 @@ impl Peer {
         let Some(dials) = self.addresses.get_mut(&address) else {
             return vec![self.retire(info.id, ADDRESS_REMOVED)];
         };
-        dials.on_dialled();
+        dials.on_dialled(now);
 
         let is_new_replica = !self.replicas().contains(&info.replica);
         self.search.on_dial_ended(is_new_replica);
@@ -179,6 +188,11 @@ impl Peer {
             member.poll(now);
         }
 
+        let dial_time = self.limit().wait();
+        for dials in self.addresses.values_mut() {
+            dials.poll(dial_time, now);
+        }
+
         let actions = self.resize(now);
         self.update_link(now);
         actions
@@ -231,6 +245,7 @@ impl Peer {
             reversed: used.is_some_and(|used| used.dialled.is_none()),
             reason: self.reason(),
             load: LinkLoad::default(),
+            reset_after: Some(self.settings.reset_after),
         }
     }
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use futures_util::stream::{Stream, StreamExt};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio_stream::wrappers::WatchStream;
 use tombolo_clusterset::places::BoundPlaces;
 use tombolo_daemon::Shutdown;
@@ -30,6 +30,7 @@ pub(super) struct LocalServer {
     bound: Weak<watch::Sender<Arc<BoundPlaces>>>,
     relay: String,
     shutdown: Shutdown,
+    handover: Arc<SetOnce<()>>,
 }
 
 type Updates<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -87,6 +88,20 @@ impl Gateway for LocalServer {
         let updates = WatchStream::new(bound.subscribe());
         Ok(Response::new(Box::pin(updates.map(update))))
     }
+
+    async fn hand_over(
+        &self,
+        _: Request<v1::HandOverRequest>,
+    ) -> Result<Response<v1::HandOverReply>, Status> {
+        if !self.shutdown.is_draining() {
+            return Err(Status::failed_precondition("the gateway is not shutting down"));
+        }
+
+        if self.handover.set(()).is_ok() {
+            tracing::info!("the next gateway takes over; this one only finishes its flows");
+        }
+        Ok(Response::new(v1::HandOverReply {}))
+    }
 }
 
 /// A socket that listens on all addresses also accepts IPv4.
@@ -97,20 +112,22 @@ fn on_this_machine(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Serves until the process ends, because readers need the links during a drain too. Tunnels are accepted at `tunnels`.
+/// Serves until the process ends or hands over, because readers need the links during a drain too. Tunnels are accepted at `tunnels`.
 pub(super) async fn serve(
     socket: Socket,
     tunnels: Option<SocketAddr>,
     links: Arc<watch::Sender<Arc<LinkView>>>,
     bound: Arc<watch::Sender<Arc<BoundPlaces>>>,
     shutdown: Shutdown,
+    handover: Arc<SetOnce<()>>,
 ) -> TaskResult {
-    tonic::transport::Server::builder()
+    let server = tonic::transport::Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .add_service(GatewayServer::new(LocalServer {
             links: Arc::downgrade(&links),
             bound: Arc::downgrade(&bound),
             shutdown: shutdown.clone(),
+            handover: Arc::clone(&handover),
             relay: tunnels
                 .map(|address| on_this_machine(address).to_string())
                 .unwrap_or_default(),
@@ -118,8 +135,13 @@ pub(super) async fn serve(
         .serve_with_incoming_shutdown(
             incoming_uds(socket),
             async move { shutdown.deadline_passed().await },
-        )
-        .await?;
+        );
+
+    tokio::select! {
+        served = server => served?,
+        () = handover.wait() => {}
+    }
+
     // Kept until here, so that readers get the last values while the server runs.
     drop((links, bound));
     Ok(())

@@ -30,6 +30,7 @@ use super::inbound::Inbound;
 use super::listeners::ListenerTask;
 use super::metrics::Metrics;
 use super::peers::{INBOUND_QUEUE, Peers};
+use super::takeover::Takeover;
 use super::tunnels::LinkTunnels;
 use super::{drill, local_server, state};
 use crate::config::{Section, Transport};
@@ -126,13 +127,21 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     startup.answer(report::PATH, move || {
         json!(reporting.get().map(|proxy| proxy.traffic()).unwrap_or_default())
     });
-    let listener = seams.network.listen(section.admin).await;
+
+    let socket = layout.gateway_socket(&site);
+    let takeover = Takeover::ask(&socket, &seams).await;
+    let handover = startup.handover();
+    let listener = takeover
+        .listen(&seams, || seams.network.listen(section.admin))
+        .await;
     let listener = listener.map_err(|source| Error::Admin {
         address: section.admin,
         source,
     })?;
     let mut supervisor = startup.supervise(listener, phases, &seams, state::late(Arc::clone(&state)));
-    let links_socket = seams.network.listen_local(layout.gateway_socket(&site)).await?;
+    let links_socket = takeover
+        .listen(&seams, || seams.network.listen_local(socket.clone()))
+        .await?;
 
     let agent_socket = layout.agent_socket(&site, tombolo_wire::local::Role::Gateway);
     let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
@@ -205,23 +214,27 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         tunnels: inbound,
     });
     let profile = LinkProfile::from(section.profile);
+    let reset_after = Duration::from_secs(section.reset_after_seconds);
     let listen = (!section.outbound_only).then_some(section.listen);
     let endpoint = EndpointConfig {
         ping_every: profile.ping_interval,
-        reset_after: Duration::from_secs(section.reset_after_seconds),
+        reset_after,
         limits: Limits {
             budget: section.buffer_bytes(),
             ..Limits::default()
         },
         metrics: tunnel_metrics,
+        waits_for_udp: takeover.has_predecessor,
         ..EndpointConfig::gateway(context.site.cluster.clone(), listen)
     };
-    let endpoint = Endpoint::bind(endpoint, identity, seams, handler).await?;
+    let bind = || Endpoint::bind(endpoint.clone(), identity.clone(), seams.clone(), handler.clone());
+    let endpoint = takeover.listen(&seams, bind).await?;
     info!(address = ?endpoint.local_addr(), section.outbound_only, "accepting tunnels");
 
     let link_settings = LinkSettings {
         outbound_only: section.outbound_only,
         profile,
+        reset_after,
         tunnels_max: usize::try_from(section.tunnels_max).unwrap_or(usize::MAX),
     };
     let peers = Peers {
@@ -240,7 +253,14 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     };
     supervisor.essential("links", peers.run());
     let published = Arc::new(watch::channel(Arc::default()).0);
-    let local = local_server::serve(links_socket, listen, view, Arc::clone(&published), shutdown);
+    let local = local_server::serve(
+        links_socket,
+        listen,
+        view,
+        Arc::clone(&published),
+        shutdown,
+        handover,
+    );
     supervisor.companion("local server", local);
     supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
     let reports = Arc::clone(&proxy.upstream).report_drains(agent.clone());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
-use tombolo_clusterset::{ClusterId, LinkState};
+use tombolo_clusterset::ClusterId;
 use tombolo_daemon::Seams;
 use tombolo_proxy::upstream::{NoTunnel, Tunnels};
 use tombolo_tunnel::Tunnel;
@@ -95,7 +95,7 @@ impl Tunnels for LinkTunnels {
                     None if now < gives_up_at => gives_up_at,
                     None => return Err(no_tunnel(&view, cluster)),
                     Some((_, Choice::Take(tunnel))) => return Ok(tunnel.clone()),
-                    Some((_, Choice::WaitOrTake(tunnel))) if is_failing_over(&view) => {
+                    Some((_, Choice::WaitOrTake(tunnel))) if pool::is_failing_over(view.links.values()) => {
                         return Ok(tunnel.clone());
                     }
                     Some((pool, Choice::WaitOrTake(tunnel))) => {
@@ -150,11 +150,6 @@ impl LinkTunnels {
             false => Some(Choice::Take(tunnels[best])),
         }
     }
-}
-
-/// Whether new flows are leaving a link. They have waited there already.
-fn is_failing_over(view: &LinkView) -> bool {
-    (view.reports.values()).any(|report| report.state == LinkState::Suspect)
 }
 
 fn candidate(tunnel: &Tunnel) -> Candidate {

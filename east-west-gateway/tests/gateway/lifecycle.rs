@@ -7,7 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tombolo_clusterset::LinkState;
-use tombolo_gateway::Transport;
+use tombolo_daemon::{Seams, Shutdown};
+use tombolo_gateway::{Error, Transport};
 
 use crate::backend::{self, ask};
 use crate::world::{Service, TIMEOUT, World, eventually, only};
@@ -163,6 +164,52 @@ async fn an_address_in_use_is_bound_when_it_becomes_free() {
     drop(taken);
     eventually("the VIP serves", async || {
         (ask(vip, "q").await.ok()? == "aks:q").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_gateway_serves_while_the_old_one_drains() {
+    let world = World::new(&BOTH);
+    let backend = world.backend("kind", 0);
+    let world = world.with(Service::tcp("k", 0).at("kind", [backend]));
+    backend::tcp(backend, "kind").await;
+    let aks = world.start("aks", Transport::Quic).await;
+    let mut kind = world.start_with("kind", Transport::Quic, 3 * TIMEOUT).await;
+    aks.wait_up(["kind"]).await;
+    kind.wait_up(["aks"]).await;
+
+    let vip = world.vip("aks", 0);
+    let mut long = TcpStream::connect(vip).await.unwrap();
+    long.write_all(b"half").await.unwrap();
+    eventually("the flow runs", async || {
+        kind.http("/state").await?.contains(r#""tcp":1"#).then_some(())
+    })
+    .await;
+
+    let config = kind.config.clone();
+    let next = || tombolo_gateway::run(config.clone(), Seams::host(), Shutdown::new(TIMEOUT));
+    assert!(
+        matches!(next().await, Err(Error::Admin { .. })),
+        "a running gateway keeps its place"
+    );
+
+    kind.shutdown.begin(Instant::now());
+    let _next = tokio::spawn(next());
+    kind.wait_ready().await;
+    kind.wait_state("aks", LinkState::Up).await;
+    eventually("a new call works", async || ask(vip, "new").await.ok()).await;
+
+    long.write_all(b"+half").await.unwrap();
+    long.shutdown().await.unwrap();
+    let mut answer = String::new();
+    long.read_to_string(&mut answer).await.unwrap();
+    assert_eq!(answer, "kind:half+half");
+
+    (&mut kind.gateway).await.unwrap().unwrap();
+    eventually("the next gateway accepts QUIC", async || {
+        let link = aks.links.current().get("kind")?.clone();
+        (link.state == LinkState::Up && !link.reversed).then_some(())
     })
     .await;
 }

@@ -315,19 +315,21 @@ impl World {
             ..Section::new(self.listen(cluster), admin)
         };
         let shutdown = Shutdown::new(grace);
+        let config = Config {
+            site,
+            section,
+            own_ports: self.with_ports == Some(cluster),
+            layout: FileLayout::Shared,
+        };
         let gateway = tokio::spawn(tombolo_gateway::run(
-            Config {
-                site,
-                section,
-                own_ports: self.with_ports == Some(cluster),
-                layout: FileLayout::Shared,
-            },
+            config.clone(),
             Seams::host(),
             shutdown.clone(),
         ));
         Site {
             cluster,
             agent,
+            config,
             shutdown,
             gateway,
             links,

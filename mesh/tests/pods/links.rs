@@ -43,6 +43,13 @@ impl Gateway for TestGateway {
     ) -> Result<Response<Self::WatchListenersStream>, Status> {
         Err(Status::unimplemented("mesh does not need the listeners"))
     }
+
+    async fn hand_over(
+        &self,
+        _: Request<v1::HandOverRequest>,
+    ) -> Result<Response<v1::HandOverReply>, Status> {
+        Err(Status::unimplemented("only a gateway takes over"))
+    }
 }
 
 #[tokio::test]

@@ -90,8 +90,14 @@ impl Caller {
         limit: Duration,
         handshake: impl Future<Output = io::Result<(Stream, Self)>>,
     ) -> Result<(Stream, Self), FlowError> {
-        let handshake = timeout(limit, handshake).await;
-        handshake.map_err(io::Error::from).flatten().map_err(|error| {
+        let Ok(handshake) = timeout(limit, handshake).await else {
+            let detail = format!(
+                "the caller has not finished its TLS handshake in {limit:?}; check the network to it"
+            );
+            return Err(FlowError::new(ErrorKind::Unauthenticated, detail));
+        };
+
+        handshake.map_err(|error| {
             let kind = match error.kind() {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => ErrorKind::PortCheck,
                 _ => ErrorKind::Unauthenticated,
@@ -156,7 +162,7 @@ impl Caller {
         !self.chain.is_empty() || matches!(self.peer, Peer::Foreign(_))
     }
 
-    /// Resolves when the caller's certificate is revoked because its cluster was evicted.
+    /// Resolves when the caller's certificate is revoked: its cluster was evicted, or its root was dropped by force.
     pub(super) async fn revoked(&self, identity: &LocalIdentity) -> TrustError {
         if self.chain.is_empty() {
             return std::future::pending().await;

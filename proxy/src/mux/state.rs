@@ -261,6 +261,10 @@ impl State {
         Ok(())
     }
 
+    pub(super) fn is_reset(&self, id: u32) -> bool {
+        self.streams.get(&id).is_none_or(|stream| stream.is_reset)
+    }
+
     pub(super) fn reset_on_drop(&mut self, id: u32, resets: bool) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.resets_on_drop = resets;

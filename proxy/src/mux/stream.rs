@@ -41,6 +41,10 @@ impl Duplex for Substream {
         self.state.lock().reset_on_drop(self.id, resets);
         Ok(())
     }
+
+    fn has_failed(&self) -> bool {
+        self.state.lock().is_reset(self.id)
+    }
 }
 
 impl AsyncRead for Substream {

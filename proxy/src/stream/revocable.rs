@@ -98,6 +98,10 @@ impl Revocable {
 }
 
 impl Duplex for Revocable {
+    fn has_failed(&self) -> bool {
+        self.state.lock().stream.as_ref().is_none_or(Stream::has_failed)
+    }
+
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.with(Stream::peer_addr)
     }

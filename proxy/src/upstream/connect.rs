@@ -44,7 +44,6 @@ use super::route::{Attempt, NoRoute, Route};
 use super::{Links, Upstream};
 use crate::callee::Callee;
 use crate::keyed_semaphore::KeyedSemaphore;
-use crate::stream::of_flow;
 use crate::telemetry::{EndpointLabels, FlowError};
 
 /// Reasons that an error lists: those of the attempts that failed first.
@@ -105,7 +104,7 @@ impl Backend {
     pub(crate) fn into_stream(self) -> io::Result<(Stream, Option<OwnConnection>)> {
         match self {
             Self::Connection(stream, own) => Ok((stream, own)),
-            Self::Flow(flow) => Ok((of_flow(flow), None)),
+            Self::Flow(flow) => Ok((flow.into(), None)),
             Self::Datagrams(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }

@@ -155,6 +155,7 @@ impl Tracker {
                 state,
                 rtt: None,
                 both_lost_for: both_lost.update(*lease, state, now),
+                reset_after: None,
             };
             let mut seen = vec![Change::Link(state), Change::Lease(*lease)];
             seen.extend(POLICIES.map(|policy| Change::Verdict(policy, verdict(*lease, link, policy))));

@@ -13,11 +13,12 @@ use tombolo_clusterset::ClusterId;
 use tombolo_trust::Permit;
 
 use super::{Shared, TransportChoice, fallback};
-use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START, UNSENT_MAX};
+use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START};
 use crate::metrics::{Direction, Transport};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutStream, canonical};
 use crate::shell::h2::{self, H2Carrier};
+use crate::shell::paced::PacedStream;
 use crate::shell::quic;
 use crate::shell::read_ahead::ReadAhead;
 use crate::tunnel::{Tunnel, greet};
@@ -200,7 +201,7 @@ type Connected = (Vec<CertificateDer<'static>>, Carrier);
 async fn quic_connection(shared: &Shared, address: SocketAddr, expect: &ClusterId) -> io::Result<Connected> {
     let address = canonical(address);
     let source = shared.local_addr.map(|local| local.ip());
-    let (endpoint, socket) = quic::dialler(
+    let quic::QuicEndpoint { endpoint, socket } = quic::dialler(
         source,
         address,
         shared.seams.network.as_ref(),
@@ -222,7 +223,6 @@ async fn quic_connection(shared: &Shared, address: SocketAddr, expect: &ClusterI
     };
 
     let chain = quic::peer_chain(&connection);
-    let socket = Some(socket);
     Ok((
         chain,
         Carrier::Quic {
@@ -234,8 +234,7 @@ async fn quic_connection(shared: &Shared, address: SocketAddr, expect: &ClusterI
 }
 
 async fn h2_connection(shared: &Shared, address: SocketAddr, expect: &ClusterId) -> io::Result<Connected> {
-    let stream = shared.seams.network.dial(address).await?;
-    stream.limit_unsent(UNSENT_MAX)?;
+    let stream = PacedStream::new(shared.seams.network.dial(address).await?)?;
     let cluster = Arc::new(OnceLock::from(expect.clone()));
     let stream = ReadAhead::new(CutStream::new(stream, Arc::clone(&shared.cut), cluster));
 

@@ -4,43 +4,49 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsAcceptor;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionSlot, source_of};
+use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener};
 use tombolo_trust::CertificateDer;
 
 use super::{BindError, Shared, dialler_permit};
 use crate::identity::LocalIdentity;
-use crate::limits::{FlowControl, HANDSHAKE_TIMEOUT, Limits, UNSENT_MAX};
+use crate::limits::{FlowControl, HANDSHAKE_TIMEOUT, Limits};
 use crate::metrics::Direction;
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutSet, CutStream, canonical};
 use crate::shell::h2::{self, H2Carrier};
-use crate::shell::quic;
+use crate::shell::paced::PacedStream;
+use crate::shell::quic::{self, QuicEndpoint};
 use crate::shell::read_ahead::ReadAhead;
 use crate::tunnel::greet;
 
 /// With port 0: how many ports are tried. One that is free for TCP may be in use for UDP.
 const PORTS_TRIED: u32 = 16;
 
+/// How often the UDP port of an earlier process is tried.
+const UDP_RETRY_EVERY: Duration = Duration::from_millis(250);
+
 /// The listening sockets.
 pub(super) struct Sockets {
     pub(super) address: SocketAddr,
     pub(super) tcp: Listener,
-    pub(super) quic: quinn::Endpoint,
+    /// None while an earlier process has the UDP port.
+    pub(super) quic: Option<QuicEndpoint>,
     pub(super) configs: QuicConfigs,
-    /// The size of the UDP receive buffer.
-    pub(super) udp_buffer: usize,
 }
 
 impl Sockets {
     pub(super) async fn bind(
         wanted: SocketAddr,
         configs: QuicConfigs,
+        waits_for_udp: bool,
         seams: &Seams,
         cut: &Arc<CutSet>,
     ) -> Result<Self, BindError> {
@@ -53,19 +59,19 @@ impl Sockets {
 
             let server = quinn::ServerConfig::clone(&configs.fixed);
             let may_choose = wanted.port() == 0 && ports_left > 0;
-            match quic::listen(address, seams.network.as_ref(), server, Arc::clone(cut)) {
-                Ok((quic, udp_buffer)) => {
-                    return Ok(Self {
-                        address,
-                        tcp,
-                        quic,
-                        configs,
-                        udp_buffer,
-                    });
-                }
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_choose => {}
+            let quic = match quic::listen(address, seams.network.as_ref(), server, Arc::clone(cut)) {
+                Ok(quic) => Some(quic),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_choose => continue,
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && waits_for_udp => None,
                 Err(error) => return Err(BindError::Udp(error)),
-            }
+            };
+
+            return Ok(Self {
+                address,
+                tcp,
+                quic,
+                configs,
+            });
         }
     }
 }
@@ -100,7 +106,9 @@ impl QuicConfigs {
 }
 
 /// Accepts QUIC connections until the endpoint closes.
-pub(super) async fn quic(shared: Arc<Shared>, endpoint: quinn::Endpoint, configs: QuicConfigs) {
+pub(super) async fn quic(shared: Arc<Shared>, address: SocketAddr, configs: QuicConfigs) {
+    let QuicEndpoint { endpoint, socket } = when_udp_is_free(&shared, address, &configs).await;
+
     while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
         let slot = match decide(&shared, &incoming) {
@@ -122,6 +130,7 @@ pub(super) async fn quic(shared: Arc<Shared>, endpoint: quinn::Endpoint, configs
             }
         };
         let (flow_control, config) = configs.choose(&incoming);
+        let socket = Arc::clone(&socket);
         shared.spawn(|shared| async move {
             let generation = shared.identity.generation();
             let greeted = AtomicBool::new(false);
@@ -135,7 +144,7 @@ pub(super) async fn quic(shared: Arc<Shared>, endpoint: quinn::Endpoint, configs
                     Carrier::Quic {
                         connection,
                         flow_control,
-                        socket: None,
+                        socket,
                     },
                 ))
             };
@@ -146,6 +155,25 @@ pub(super) async fn quic(shared: Arc<Shared>, endpoint: quinn::Endpoint, configs
                 tokio::time::sleep(shared.limits.idle_timeout).await;
             }
         });
+    }
+}
+
+async fn when_udp_is_free(shared: &Shared, address: SocketAddr, configs: &QuicConfigs) -> QuicEndpoint {
+    let failures = LogLimit::default();
+
+    loop {
+        if let Some(endpoint) = shared.quic.get() {
+            return endpoint.clone();
+        }
+
+        let server = quinn::ServerConfig::clone(&configs.fixed);
+        match quic::listen(address, shared.seams.network.as_ref(), server, Arc::clone(&shared.cut)) {
+            Ok(endpoint) => return shared.quic.get_or_init(|| endpoint).clone(),
+            Err(error) => failures.write(shared.seams.clock.now(), |_| {
+                tracing::info!(%address, %error, "accepting only TCP until the old gateway has closed the UDP port");
+            }),
+        }
+        tokio::time::sleep(UDP_RETRY_EVERY).await;
     }
 }
 
@@ -224,7 +252,7 @@ pub(super) async fn h2(shared: Arc<Shared>, listener: Listener) {
             let generation = shared.identity.generation();
             let cluster = Arc::new(OnceLock::new());
             let handshake = async {
-                stream.limit_unsent(UNSENT_MAX)?;
+                let stream = PacedStream::new(stream)?;
                 let stream = CutStream::new(stream, Arc::clone(&shared.cut), Arc::clone(&cluster));
                 let tls = acceptor.accept(ReadAhead::new(stream)).await?;
                 let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

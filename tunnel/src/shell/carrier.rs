@@ -12,7 +12,7 @@ use quinn::{SendDatagramError, VarInt};
 use super::cut::canonical;
 use super::h2::H2Carrier;
 use super::halves::{RecvHalf, SendHalf};
-use super::quic::DialSocket;
+use super::quic::{QuicSocket, acknowledged};
 use crate::limits::FlowControl;
 use crate::metrics::Transport;
 
@@ -27,8 +27,7 @@ pub(crate) enum Carrier {
     Quic {
         connection: quinn::Connection,
         flow_control: FlowControl,
-        /// None if the peer has dialled.
-        socket: Option<Arc<DialSocket>>,
+        socket: Arc<QuicSocket>,
     },
     H2(H2Carrier),
 }
@@ -38,6 +37,8 @@ pub(crate) enum Carrier {
 pub(crate) struct Sample {
     /// Grows whenever something authenticated arrives.
     pub(crate) arrivals: u64,
+    /// Grows whenever that shows that the peer receives too. TCP stops sending when it gets no answers.
+    pub(crate) answers: u64,
     /// The smoothed round trip time, if the transport tells it.
     pub(crate) rtt: Option<Duration>,
     /// Whether the peer's host has refused a packet since the last sample.
@@ -80,12 +81,14 @@ impl Carrier {
                 let frames = stats.frame_rx;
                 Sample {
                     arrivals: frames.acks + frames.stream + frames.datagram + frames.ping,
+                    answers: acknowledged(connection),
                     rtt: Some(stats.path.rtt),
-                    is_refused: socket.as_ref().is_some_and(|socket| socket.take_refusal()),
+                    is_refused: socket.take_refusal(self.remote_addr()),
                 }
             }
             Self::H2(connection) => Sample {
                 arrivals: connection.arrivals(),
+                answers: connection.arrivals(),
                 rtt: None,
                 is_refused: false,
             },
@@ -100,6 +103,14 @@ impl Carrier {
                 (path.sent_packets, path.lost_packets)
             }
             Self::H2(_) => (0, 0),
+        }
+    }
+
+    /// The most bytes that a flow should write at once. QUIC lets its streams take turns by itself.
+    pub(crate) fn write_max(&self) -> usize {
+        match self {
+            Self::Quic { .. } => usize::MAX,
+            Self::H2(connection) => connection.batch_bytes(),
         }
     }
 

@@ -17,7 +17,8 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::seam::net::Stream;
+
+use super::paced::{BatchSize, PacedStream};
 
 /// The cut clusters, and the cluster of each peer address.
 #[derive(Debug, Default)]
@@ -204,14 +205,14 @@ impl AsyncUdpSocket for CutSocket {
 /// A TCP connection that stalls while its peer is cut. The peer's cluster may be set after the handshake.
 #[derive(Debug)]
 pub(crate) struct CutStream {
-    inner: Stream,
+    inner: PacedStream,
     cut: Arc<CutSet>,
     cluster: Arc<OnceLock<ClusterId>>,
     reads: Arc<AtomicU64>,
 }
 
 impl CutStream {
-    pub(crate) fn new(inner: Stream, cut: Arc<CutSet>, cluster: Arc<OnceLock<ClusterId>>) -> Self {
+    pub(crate) fn new(inner: PacedStream, cut: Arc<CutSet>, cluster: Arc<OnceLock<ClusterId>>) -> Self {
         Self {
             inner,
             cut,
@@ -223,6 +224,10 @@ impl CutStream {
     /// Counts the reads that have brought something. TLS ends the connection if that was not authentic.
     pub(crate) fn reads(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.reads)
+    }
+
+    pub(crate) fn batch(&self) -> BatchSize {
+        self.inner.batch()
     }
 
     fn stalls(&self, cx: &Context<'_>) -> bool {

@@ -13,7 +13,9 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Default of the bytes that may wait. A task that writes more has to wait for the connection.
+use super::paced::BatchSize;
+
+/// The bytes that may wait without a [`BatchSize`]. A task that writes more has to wait for the connection.
 const WAITING_MAX: usize = 256 * 1024;
 
 /// Capacity that the buffer keeps when it is empty: enough for the frames of an idle tunnel.
@@ -27,7 +29,7 @@ pub struct Gathered<T>(Arc<Mutex<Buffered<T>>>);
 struct Buffered<T> {
     inner: T,
     waiting: BytesMut,
-    waiting_max: usize,
+    batch: Option<BatchSize>,
     /// The connection may hold back what it has taken: a TLS session does when its socket is full.
     unflushed: bool,
     /// Why sending failed. The next write returns it.
@@ -43,15 +45,19 @@ impl<T> Clone for Gathered<T> {
 impl<T: AsyncWrite + Unpin> Gathered<T> {
     /// Collects writes to `inner`.
     pub fn new(inner: T) -> Self {
-        Self::with_limit(inner, WAITING_MAX)
+        Self::build(inner, None)
     }
 
-    /// Collects up to about `waiting_max` bytes.
-    pub(crate) fn with_limit(inner: T, waiting_max: usize) -> Self {
+    /// Collects about one batch, and nothing while `inner` holds back the last one.
+    pub(crate) fn paced(inner: T, batch: BatchSize) -> Self {
+        Self::build(inner, Some(batch))
+    }
+
+    fn build(inner: T, batch: Option<BatchSize>) -> Self {
         Self(Arc::new(Mutex::new(Buffered {
             inner,
             waiting: BytesMut::new(),
-            waiting_max,
+            batch,
             unflushed: false,
             failed: None,
         })))
@@ -112,10 +118,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         if let Some(error) = buffered.failed.take() {
             return Poll::Ready(Err(error));
         }
-        if buffered.waiting.len() >= buffered.waiting_max {
+
+        let waiting_max = buffered.batch.as_ref().map_or(WAITING_MAX, BatchSize::bytes);
+        let is_held_back = buffered.batch.is_some() && buffered.unflushed;
+        if is_held_back || buffered.waiting.len() >= waiting_max {
             ready!(buffered.poll_send(cx))?;
         }
-        let len = bytes.len().min(buffered.waiting_max);
+
+        let len = bytes.len().min(waiting_max);
         buffered.waiting.extend_from_slice(&bytes[..len]);
         Poll::Ready(Ok(len))
     }

@@ -31,9 +31,10 @@ use super::carrier::Stream;
 use super::cut::CutStream;
 use super::gathered::Gathered;
 use super::halves::{RecvHalf, SendHalf, h2_error};
+use super::paced::BatchSize;
 use super::read_ahead::ReadAhead;
 use crate::compat;
-use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER, UNSENT_MAX};
+use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER};
 
 /// The protocol of the TLS handshake (RFC 7301).
 const ALPN: &[u8] = b"tombolo-h2/2";
@@ -46,7 +47,7 @@ const REVERSE: HeaderValue = HeaderValue::from_static("reverse");
 /// Authority of parked streams, for people who read a packet capture.
 const REVERSE_AUTHORITY: &str = "reverse.tombolo.internal:0";
 
-/// Largest DATA frame. Fewer frames are needed than with 16 KiB, and a ping waits for at most 64 KiB.
+/// Largest DATA frame. Fewer frames are needed than with 16 KiB.
 const FRAME_MAX: u32 = 64 * 1024;
 
 /// Largest header list. Requests have one short header.
@@ -94,6 +95,7 @@ pub(crate) struct H2Carrier {
     remote: SocketAddr,
     flow_control: FlowControl,
     reads: Arc<AtomicU64>,
+    batch: BatchSize,
     opener: Opener,
     incoming: Mutex<mpsc::Receiver<Stream>>,
     pings: parking_lot::Mutex<Option<PingPong>>,
@@ -120,7 +122,8 @@ impl H2Carrier {
     ) -> io::Result<Self> {
         let flow_control = negotiated(&tls)?;
         let reads = tls.get_ref().0.get_ref().reads();
-        let io = Gathered::with_limit(tls, UNSENT_MAX as usize);
+        let batch = tls.get_ref().0.get_ref().batch();
+        let io = Gathered::paced(tls, batch.clone());
         let handshake = h2::client::Builder::new()
             .initial_window_size(flow_control.stream_window())
             .initial_connection_window_size(flow_control.tunnel_window(limits))
@@ -165,6 +168,7 @@ impl H2Carrier {
             remote,
             flow_control,
             reads,
+            batch,
             opener: Opener::Client(requests),
             incoming: Mutex::new(incoming),
             pings,
@@ -183,7 +187,8 @@ impl H2Carrier {
         let flow_control = negotiated(&tls)?;
         let reads = tls.get_ref().0.get_ref().reads();
         let streams = limits.flows_per_tunnel + PARKED_STREAMS + 1;
-        let io = Gathered::with_limit(tls, UNSENT_MAX as usize);
+        let batch = tls.get_ref().0.get_ref().batch();
+        let io = Gathered::paced(tls, batch.clone());
         let handshake = h2::server::Builder::new()
             .initial_window_size(flow_control.stream_window())
             .initial_connection_window_size(flow_control.tunnel_window(limits))
@@ -210,6 +215,7 @@ impl H2Carrier {
             remote,
             flow_control,
             reads,
+            batch,
             opener,
             incoming: Mutex::new(incoming),
             pings,
@@ -229,6 +235,10 @@ impl H2Carrier {
     /// A number that grows whenever something arrives.
     pub(crate) fn arrivals(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.batch.bytes()
     }
 
     /// The handle for PING frames. Only the first caller gets it.

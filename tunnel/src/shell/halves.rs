@@ -85,6 +85,10 @@ impl SendHalf {
         }
     }
 
+    pub(crate) fn is_finished(&self) -> bool {
+        self.finished
+    }
+
     /// The number of the stream, which is the same on both sides.
     pub(crate) fn id(&self) -> u64 {
         match &self.sink {
@@ -328,6 +332,11 @@ impl RecvHalf {
             }
         }
         Ok(())
+    }
+
+    /// Whether everything has been read, also the end.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.ended && self.ahead.is_empty()
     }
 
     /// The bytes that were fetched and not read.

@@ -1,6 +1,7 @@
 //! The QUIC transport: one socket listens, and each dialled tunnel has its own. The first bidirectional stream is the control stream.
 
 mod congestion;
+mod refusals;
 mod runtime;
 mod socket;
 
@@ -11,16 +12,17 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    Connection, ConnectionError, ConnectionId, Endpoint, IdleTimeout, MtuDiscoveryConfig, Runtime,
-    TransportConfig, TransportErrorCode, VarInt,
+    Connection, ConnectionError, ConnectionId, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig,
+    TransportErrorCode, VarInt,
 };
 use rustls_pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::net::UdpSocket;
 use tombolo_daemon::seam::net::Network;
 
+pub(crate) use self::congestion::acknowledged;
 use self::runtime::DeferringRuntime;
-pub(crate) use self::socket::DialSocket;
+pub(crate) use self::socket::QuicSocket;
 use super::cut::{CutSet, CutSocket};
 use crate::compat;
 use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, Limits, SEND_WINDOW};
@@ -51,12 +53,24 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// A lost packet of a handshake is sent again after three times this. The default would make that a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
+/// A packet that others have overtaken counts as lost after this time, as in TCP (RFC 8985 §6.2). quinn's default of three packets
+/// takes each slight reordering for congestion.
+const LOST_AFTER_ROUND_TRIPS: f32 = 1.25;
+const LOST_AFTER_PACKETS: u32 = 10_000;
+
 /// Streams that a peer may open before its hello: the control stream and some first flows, which wait for the hello.
 /// [`Carrier::allow_flows`](super::carrier::Carrier::allow_flows) raises the limit.
 const FIRST_STREAMS: u32 = 64;
 
 /// Unidirectional streams are not used.
 const UNI_STREAMS: u32 = 0;
+
+/// An endpoint of quinn, and its socket.
+#[derive(Debug, Clone)]
+pub(crate) struct QuicEndpoint {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) socket: Arc<QuicSocket>,
+}
 
 /// The only protocol that a side offers in one handshake, because the windows belong to it.
 pub(crate) fn protocol(flow_control: FlowControl) -> &'static [u8] {
@@ -74,19 +88,23 @@ pub(crate) fn expected(incoming: &quinn::Incoming) -> FlowControl {
     }
 }
 
-/// Opens the endpoint that listens. Also returns the size of its receive buffer.
+/// The size of the receive buffer that a socket at `ip` gets.
+pub(crate) fn receive_buffer(ip: IpAddr, network: &dyn Network) -> io::Result<usize> {
+    let socket = with_buffers(network.udp((ip, 0).into())?)?;
+
+    // Linux reports twice the size, because it counts its own overhead.
+    Ok(SockRef::from(&socket).recv_buffer_size()? / 2)
+}
+
+/// Opens the endpoint that listens.
 pub(crate) fn listen(
     address: SocketAddr,
     network: &dyn Network,
     server: quinn::ServerConfig,
     cut: Arc<CutSet>,
-) -> io::Result<(Endpoint, usize)> {
+) -> io::Result<QuicEndpoint> {
     let socket = with_buffers(network.udp(address)?)?;
-    // Linux reports twice the size, because it counts its own overhead.
-    let buffer = SockRef::from(&socket).recv_buffer_size()? / 2;
-
-    let inner = DeferringRuntime.wrap_udp_socket(socket)?;
-    Ok((endpoint(CutSocket { inner, cut }, Some(server))?, buffer))
+    endpoint(QuicSocket::new(socket, None)?, Some(server), cut)
 }
 
 /// Opens an endpoint for one tunnel to `peer`. It ends with its connection. It sends from `source`, if that can reach the peer.
@@ -95,7 +113,7 @@ pub(crate) fn dialler(
     peer: SocketAddr,
     network: &dyn Network,
     cut: Arc<CutSet>,
-) -> io::Result<(Endpoint, Arc<DialSocket>)> {
+) -> io::Result<QuicEndpoint> {
     let any: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -103,18 +121,23 @@ pub(crate) fn dialler(
     let source = source.filter(|source| source.is_ipv4() == peer.is_ipv4());
     let socket = with_buffers(network.udp((source.unwrap_or(any), 0).into())?)?;
 
-    let socket = DialSocket::connect(socket, peer)?;
-    let inner = Arc::clone(&socket) as _;
-    Ok((endpoint(CutSocket { inner, cut }, None)?, socket))
+    endpoint(QuicSocket::new(socket, Some(peer))?, None, cut)
 }
 
-fn endpoint(socket: CutSocket, server: Option<quinn::ServerConfig>) -> io::Result<Endpoint> {
+fn endpoint(
+    socket: Arc<QuicSocket>,
+    server: Option<quinn::ServerConfig>,
+    cut: Arc<CutSet>,
+) -> io::Result<QuicEndpoint> {
     let mut config = quinn::EndpointConfig::default();
     config
         .max_udp_payload_size(PACKET_MAX)
         .map_err(io::Error::other)?;
 
-    Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), Arc::new(DeferringRuntime))
+    let inner = Arc::clone(&socket) as _;
+    let with_cuts = Arc::new(CutSocket { inner, cut });
+    let endpoint = Endpoint::new_with_abstract_socket(config, server, with_cuts, Arc::new(DeferringRuntime))?;
+    Ok(QuicEndpoint { endpoint, socket })
 }
 
 fn with_buffers(socket: UdpSocket) -> io::Result<std::net::UdpSocket> {
@@ -171,6 +194,8 @@ fn transport(flow_control: FlowControl, limits: &Limits) -> Arc<TransportConfig>
     transport.datagram_receive_buffer_size(Some(DATAGRAM_BUFFER));
     transport.datagram_send_buffer_size(DATAGRAM_SEND_BUFFER);
     transport.initial_rtt(INITIAL_RTT);
+    transport.time_threshold(LOST_AFTER_ROUND_TRIPS);
+    transport.packet_threshold(LOST_AFTER_PACKETS);
     let cubic = Arc::new(quinn::congestion::CubicConfig::default());
     transport.congestion_controller_factory(Arc::new(congestion::WithProbes(cubic)));
     transport.keep_alive_interval(Some(KEEP_ALIVE));

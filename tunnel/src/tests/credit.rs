@@ -21,6 +21,7 @@ on_both_transports!(
     unused_credit_returns_when_the_budget_is_short,
     a_writer_without_credit_learns_of_a_reset,
     a_flow_that_ignores_its_credit_is_reset,
+    a_reset_ends_a_flow_whose_reader_is_behind,
     each_side_can_be_of_an_earlier_release,
 );
 
@@ -84,7 +85,8 @@ async fn unused_credit_returns_when_the_budget_is_short(transport: Transport) {
     }
 
     let mut ticks = interval(Duration::from_millis(20));
-    while pair.west.endpoint.budget_used() > FLOWS * WINDOW_MIN as usize {
+    // The first windows of all flows are more than this quarter of the budget.
+    while pair.west.endpoint.budget_used() >= 16 * MIB {
         ticks.tick().await;
     }
 
@@ -120,6 +122,19 @@ async fn a_flow_that_ignores_its_credit_is_reset(transport: Transport) {
 
     assert_eq!(pair.east.metrics.resets(ResetReason::ProtocolError), 1);
     pair.assert_carries().await;
+}
+
+async fn a_reset_ends_a_flow_whose_reader_is_behind(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let backend = TcpListener::bind(loopback()).await.unwrap();
+    let header = pair.west.header("tcp", backend.local_addr().unwrap().port());
+    let (flow, _never_reads) = tokio::join!(pair.tunnel.open(&header), backend.accept());
+    let mut flow = flow.unwrap();
+    super::flows::fill(&mut flow, 64 * 1024, 64 * MIB).await;
+
+    flow.reset();
+
+    pair.inbound.no_flows().await;
 }
 
 async fn each_side_can_be_of_an_earlier_release(transport: Transport) {

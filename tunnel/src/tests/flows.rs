@@ -6,12 +6,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 
 use super::on_both_transports;
 use super::site::{Pair, SiteEvent, connected, pattern};
+use crate::limits::FIRST_FLOWS;
 use crate::{OpenError, Refusal, Transport};
 
 on_both_transports!(
@@ -23,6 +25,9 @@ on_both_transports!(
     a_reset_of_the_client_reaches_the_backend,
     a_reset_of_the_backend_reaches_the_client,
     a_dropped_flow_is_a_reset,
+    the_bytes_before_a_reset_arrive,
+    a_reset_passes_a_reader_that_has_stopped,
+    a_reset_after_the_end_ends_the_flow,
     refusals_have_a_reason,
     a_refusing_backend_is_reported,
     forged_sources_are_refused,
@@ -31,6 +36,7 @@ on_both_transports!(
     a_slow_reader_of_small_writes_does_not_block_others,
     flows_from_the_listener,
     many_concurrent_flows,
+    a_tunnel_takes_more_than_its_first_flows,
     a_full_tunnel_refuses_flows,
 );
 
@@ -181,6 +187,63 @@ async fn a_reset_arrives(mut one: TcpStream, mut other: TcpStream) {
         other.read(&mut [0]).await.unwrap_err().kind(),
         ErrorKind::ConnectionReset
     );
+}
+
+async fn the_bytes_before_a_reset_arrive(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let sent = pattern(10_000);
+
+    for upload in [0, 30_000].repeat(10) {
+        let (mut client, mut backend) = pair.through().await;
+        client.write_all(&vec![7; upload]).await.unwrap();
+        backend.write_all(&sent).await.unwrap();
+        Stream::from(backend).abort();
+
+        let mut received = Vec::new();
+        let error = client.read_to_end(&mut received).await.unwrap_err();
+        assert_eq!(
+            (received.len(), error.kind()),
+            (sent.len(), ErrorKind::ConnectionReset)
+        );
+    }
+    pair.tunnel.no_flows().await;
+    pair.inbound.no_flows().await;
+}
+
+async fn a_reset_passes_a_reader_that_has_stopped(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let (mut client, backend) = pair.through().await;
+    let piece = vec![7; 1 << 20];
+    while timeout(Duration::from_secs(1), client.write_all(&piece))
+        .await
+        .is_ok()
+    {}
+
+    Stream::from(client).abort();
+
+    assert!(backend.ready(Interest::ERROR).await.unwrap().is_error());
+}
+
+async fn a_reset_after_the_end_ends_the_flow(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let (mut client, mut backend) = pair.through().await;
+    client.shutdown().await.unwrap();
+    assert_eq!(backend.read(&mut [0]).await.unwrap(), 0);
+
+    Stream::from(client).abort();
+
+    assert!(backend.ready(Interest::ERROR).await.unwrap().is_error());
+    pair.tunnel.no_flows().await;
+}
+
+async fn a_tunnel_takes_more_than_its_first_flows(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let header = pair.west.header("sink", 1);
+
+    let flows = (0..FIRST_FLOWS + 100).map(|_| pair.tunnel.open(&header));
+    let flows = futures_util::future::try_join_all(flows).await.unwrap();
+
+    assert_eq!(pair.inbound.open_flows(), flows.len());
 }
 
 async fn a_dropped_flow_is_a_reset(transport: Transport) {

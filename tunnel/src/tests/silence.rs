@@ -1,10 +1,13 @@
 //! What the silence of a peer does to open flows.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use super::on_both_transports;
@@ -96,17 +99,65 @@ async fn an_old_tunnel_keeps_its_flows(transport: Transport) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_whose_port_is_closed_is_gone() {
     run(TEST_TIMEOUT, async {
-        let pair = Pair::new(Transport::H2).await;
+        let mut pair = Pair::new(Transport::H2).await;
         let address = super::site::loopback();
         let (address, relay) = super::lifecycle::udp_relay(address, pair.east.addr()).await;
         let dialled = (pair.west.endpoint).dial(address, &pair.east.member.cluster, choice(Transport::Quic));
         let tunnel = dialled.await.unwrap();
         let mut flow = tunnel.open(&pair.west.header("echo", 1)).await.unwrap();
 
+        let accepted = pair.east.tunnel().await;
+
         drop(relay);
 
         assert!(flow.read(&mut [0]).await.is_err());
         assert_eq!(pair.west.metrics.resets(ResetReason::PeerGone), 1);
+        assert!(accepted.closed().await.contains("the peer is gone"));
+        assert!(pair.tunnel.is_usable(), "the peer answers in this one");
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_that_only_sends_is_silent() {
+    run(TEST_TIMEOUT, async {
+        let pair = Pair::new(Transport::H2).await;
+        let socket = UdpSocket::bind(super::site::loopback()).await.unwrap();
+        let is_lost = Cell::new(false);
+        let test = async {
+            let address = socket.local_addr().unwrap();
+            let dialled =
+                (pair.west.endpoint).dial(address, &pair.east.member.cluster, choice(Transport::Quic));
+            let tunnel = dialled.await.unwrap();
+            let flow = tunnel.open(&pair.west.header("echo", 1)).await.unwrap();
+
+            is_lost.set(true);
+
+            tunnel.until_silent().await;
+            assert!(flow.path().is_silent());
+            // The peer's probes must not end the silence.
+            assert!(tunnel.closed().await.contains("nothing arrives"));
+        };
+
+        tokio::select! {
+            () = lossy_relay(&socket, pair.east.addr(), &is_lost) => panic!("the relay has failed"),
+            () = test => {}
+        }
+    })
+    .await;
+}
+
+/// Forwards between one client and `server`. While `is_lost`, only the packets of the server pass.
+async fn lossy_relay(socket: &UdpSocket, server: SocketAddr, is_lost: &Cell<bool>) {
+    let mut packet = vec![0; 64 * 1024];
+    let mut client = server;
+
+    while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+        if from == server {
+            socket.send_to(&packet[..length], client).await.unwrap();
+        } else if !is_lost.get() {
+            client = from;
+            socket.send_to(&packet[..length], server).await.unwrap();
+        }
+    }
 }

@@ -1,16 +1,20 @@
 //! UDP flows.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use tombolo_clusterset::endpoint::Protocol;
 
 use super::on_both_transports;
 use super::site::{Pair, pattern};
+use crate::limits::UDP_STREAM_WINDOW;
 use crate::{FlowHeader, OpenError, Transport};
 
 on_both_transports!(
     payloads_of_all_sizes,
     flows_from_the_listener,
     the_end_of_a_flow_is_reported,
+    a_flow_carries_more_than_its_window,
     two_blocked_senders_time_out,
     tcp_and_udp_flows_are_not_mixed_up
 );
@@ -29,6 +33,34 @@ async fn payloads_of_all_sizes(transport: Transport) {
         let sent = Bytes::from(pattern(size));
         flow.send(sent.clone()).await.unwrap();
         assert_eq!(flow.recv().await, Some(sent), "{size} bytes");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quic_drops_payloads_instead_of_queueing_them() {
+    const SENT: u64 = 20_000;
+    let pair = Pair::new(Transport::Quic).await;
+    let mut flow = pair.tunnel.open_udp(&header(&pair.west)).await.unwrap();
+    let payload = Bytes::from(pattern(1_000));
+    pair.west.endpoint.set_cut(BTreeSet::new(), true);
+
+    for _ in 0..SENT {
+        flow.send(payload.clone()).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+
+    let queued = SENT - pair.west.metrics.dropped_datagrams();
+    assert!(queued < 1_000, "{queued} payloads wait");
+}
+
+async fn a_flow_carries_more_than_its_window(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let mut flow = pair.tunnel.open_udp(&header(&pair.west)).await.unwrap();
+    let sent = Bytes::from(pattern(60_000));
+
+    for _ in 0..4 * UDP_STREAM_WINDOW / 60_000 {
+        flow.send(sent.clone()).await.unwrap();
+        assert_eq!(flow.recv().await.as_ref(), Some(&sent));
     }
 }
 

@@ -28,6 +28,9 @@ async fn udp_flows_leave_half_of_a_tunnel_to_others(transport: Transport) {
     let others = (0..4).map(|_| pair.tunnel.open(&tcp));
     let others = try_join_all(others).await.unwrap();
     drop(held);
+    while pair.inbound.open_flows() > others.len() {
+        tokio::task::yield_now().await;
+    }
     pair.tunnel.open_udp(&udp).await.unwrap();
     drop(others);
 }

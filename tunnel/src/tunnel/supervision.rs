@@ -13,7 +13,7 @@ use super::{Tunnel, TunnelEvent};
 use crate::control::{Hello, Kind};
 use crate::flow_table::SilenceCheck;
 use crate::limits::{BUSY_BYTES, RECLAIM_EVERY, UPDATES_WAITING_MAX};
-use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, Signs, Timing};
+use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, Received, Signs, Timing};
 use crate::metrics::{ResetReason, Transport};
 
 /// The table is cleaned when it has doubled, but not below this size.
@@ -29,7 +29,7 @@ pub(crate) struct Heartbeats(Mutex<HeartbeatTable>);
 #[derive(Debug, Default)]
 struct HeartbeatTable {
     /// The key is identity and replica. The entry without a replica counts all gateways of a cluster, which share one identity.
-    counters: HashMap<(SpiffeId, Option<u64>), Weak<AtomicU64>>,
+    counters: HashMap<(SpiffeId, Option<u64>), Weak<SignCounts>>,
     size_after_cleaning: usize,
 }
 
@@ -45,24 +45,44 @@ impl Heartbeats {
         let counter = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&counter);
 
-        Heartbeat { counter, seen: 0 }
+        Heartbeat {
+            refusals_seen: counter.refusals.load(Ordering::Relaxed),
+            counter,
+            seen: 0,
+        }
     }
 }
 
-/// One tunnel's view of a shared counter.
+#[derive(Debug, Default)]
+struct SignCounts {
+    life: AtomicU64,
+    refusals: AtomicU64,
+}
+
+/// One tunnel's view of shared counts.
 #[derive(Debug, Default)]
 struct Heartbeat {
-    counter: Arc<AtomicU64>,
+    counter: Arc<SignCounts>,
     seen: u64,
+    refusals_seen: u64,
 }
 
 impl Heartbeat {
     /// Counts a sign of life if there is one. Returns whether any tunnel has counted one since the last call.
     fn exchange(&mut self, has_sign: bool) -> bool {
-        let added = u64::from(has_sign);
-        let count = self.counter.fetch_add(added, Ordering::Relaxed) + added;
-        std::mem::replace(&mut self.seen, count) != count
+        exchange(&self.counter.life, &mut self.seen, has_sign)
     }
+
+    /// The same for refusals.
+    fn exchange_refusal(&mut self, is_refused: bool) -> bool {
+        exchange(&self.counter.refusals, &mut self.refusals_seen, is_refused)
+    }
+}
+
+fn exchange(counter: &AtomicU64, seen: &mut u64, has_sign: bool) -> bool {
+    let added = u64::from(has_sign);
+    let count = counter.fetch_add(added, Ordering::Relaxed) + added;
+    std::mem::replace(seen, count) != count
 }
 
 /// The state between two ticks of a tunnel.
@@ -72,7 +92,7 @@ pub(super) struct Supervision {
     reset_after: Duration,
     replica: Heartbeat,
     cluster: Heartbeat,
-    arrivals: u64,
+    received: Received,
     /// Whether a ping was answered since the last tick.
     has_pong: bool,
     reclaimed_at: Instant,
@@ -100,7 +120,7 @@ impl Supervision {
             reset_after,
             replica: heartbeat(replica != 0, Some(replica)),
             cluster: heartbeat(kind == Kind::Gateway, None),
-            arrivals: 0,
+            received: Received::default(),
             has_pong: false,
             reclaimed_at: now,
             payload: (now, 0),
@@ -114,13 +134,20 @@ impl Supervision {
     pub(super) fn tick(&mut self, tunnel: &Tunnel, now: Instant) {
         let inner = &tunnel.0;
         let sample = inner.carrier.sample();
-        let is_heard = std::mem::replace(&mut self.arrivals, sample.arrivals) != sample.arrivals;
+        let received = Received {
+            arrivals: sample.arrivals,
+            answers: sample.answers,
+            payload: inner.traffic.received.load(Ordering::Relaxed),
+        };
+        let is_heard = received.has_sign_since(std::mem::replace(&mut self.received, received));
+
         let signs = Signs {
             tunnel: is_heard,
             replica: self.replica.exchange(is_heard),
             // A gateway that is shutting down is no place for new flows.
             cluster: self.cluster.exchange(is_heard && !inner.is_leaving()),
             refusal: sample.is_refused,
+            replica_refusal: self.replica.exchange_refusal(sample.is_refused),
         };
         let step = self.liveness.tick(signs, now);
 

@@ -172,6 +172,7 @@ pub(crate) fn west() -> ObservedCluster {
     snapshot.imports = [(key(), Arc::new(import))].into_iter().collect();
     let link = LinkReport {
         load: Default::default(),
+        reset_after: None,
         relay: None,
         cluster: id("east"),
         state: LinkState::Up,

@@ -4,12 +4,13 @@ use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_linger;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 /// A connection that is not a socket of the host.
@@ -29,6 +30,11 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + Debug {
     /// See [`Stream::limit_unsent`]. A connection without a socket has no such buffer.
     fn limit_unsent(&self, _bytes: u32) -> io::Result<()> {
         Ok(())
+    }
+
+    /// See [`Stream::has_failed`].
+    fn has_failed(&self) -> bool {
+        false
     }
 }
 
@@ -90,12 +96,54 @@ impl Stream {
         }
     }
 
+    /// Ready when the kernel holds less than half of the bytes of [`Stream::limit_unsent`]. A write does not wait for that: it
+    /// fills the last buffer of the socket to 64 KiB.
+    pub fn poll_few_unsent(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Stream::Tcp(tcp) = self else {
+            return Poll::Ready(Ok(()));
+        };
+        let check = || match events(tcp, PollFlags::OUT)?.is_empty() {
+            true => Err(io::ErrorKind::WouldBlock.into()),
+            false => Ok(()),
+        };
+
+        loop {
+            ready!(tcp.poll_write_ready(cx))?;
+            match tcp.try_io(Interest::WRITABLE, check) {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    ) => {}
+                checked => return Poll::Ready(checked),
+            }
+        }
+    }
+
+    /// Whether the peer has reset the connection. A read would report that only after all unread data, and never after the end.
+    pub fn has_failed(&self) -> bool {
+        match self {
+            Stream::Tcp(tcp) => {
+                events(tcp, PollFlags::ERR).is_ok_and(|events| events.contains(PollFlags::ERR))
+            }
+            Stream::Unix(_) => false,
+            Stream::Other(other) => other.has_failed(),
+        }
+    }
+
     /// Closes the stream with a reset.
     pub fn abort(self) {
         if let Err(error) = self.reset_on_drop(true) {
             tracing::debug!(%error, "connection was already closed");
         }
     }
+}
+
+/// Those of `wanted` that hold now, and all errors.
+fn events(tcp: &TcpStream, wanted: PollFlags) -> io::Result<PollFlags> {
+    let mut sockets = [PollFd::new(tcp, wanted)];
+    poll(&mut sockets, Some(&Timespec::default()))?;
+    Ok(sockets[0].revents())
 }
 
 fn no_address() -> io::Error {

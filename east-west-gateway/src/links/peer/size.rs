@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::Peer;
+use crate::links::address::Address;
 use crate::links::member::{Fitness, Member};
 use crate::links::{Action, TunnelId};
 
@@ -57,10 +58,7 @@ impl Peer {
                 other.dialled.is_some() != best.dialled.is_some()
             });
         let is_dialled = match best.dialled {
-            Some(address) => self
-                .addresses
-                .get(&address)
-                .is_some_and(|dials| !dials.is_failing()),
+            Some(address) => self.addresses.get(&address).is_some_and(Address::is_promising),
             None => best.info.replica.is_some(),
         };
 

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tombolo_clusterset::places::BoundPlaces;
 use tombolo_clusterset::{LinkState, Snapshot};
 use tombolo_daemon::Shutdown;
-use tombolo_gateway::Error;
+use tombolo_gateway::{Config, Error};
 use tombolo_wire::local::{LinksFeed, ListenersFeed};
 
 use super::{TIMEOUT, eventually, within};
@@ -23,6 +23,7 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(50);
 pub(crate) struct Site {
     pub(crate) cluster: &'static str,
     pub(crate) agent: TestAgent,
+    pub(crate) config: Config,
     pub(crate) shutdown: Shutdown,
     pub(crate) gateway: JoinHandle<Result<(), Error>>,
     pub(crate) links: LinksFeed,

@@ -42,6 +42,7 @@ fn links(states: &[(&str, LinkState, u64)]) -> Signals {
         state,
         rtt: Some(Duration::from_millis(rtt)),
         both_lost_for: None,
+        reset_after: None,
     };
     let links = states
         .iter()

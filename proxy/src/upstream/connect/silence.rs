@@ -96,6 +96,7 @@ async fn until_lost(
         let mut checks = interval(CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         checks.reset();
+        let reset_after = link(&links.borrow(), cluster).reset_after.unwrap_or(RESET_AFTER);
         let reads_before = reads();
         let mut silence = DOWN_AFTER;
         let mut patience = Patience::default();
@@ -108,7 +109,7 @@ async fn until_lost(
 
             silence += CHECK_EVERY;
             if silence >= SILENCE_MAX
-                || patience.runs_out(silence, RESET_AFTER, CHECK_EVERY, &has_alternative)
+                || patience.runs_out(silence, reset_after, CHECK_EVERY, &has_alternative)
             {
                 return;
             }
@@ -129,7 +130,11 @@ mod tests {
 
     /// Each step has the state of the link, whether the connection receives, and its length in seconds. Returns the step in which
     /// the connection is reset.
-    async fn reset_in(has_alternative: bool, steps: &[(LinkState, bool, f32)]) -> Option<usize> {
+    async fn reset_in(
+        has_alternative: bool,
+        reset_after: Option<Duration>,
+        steps: &[(LinkState, bool, f32)],
+    ) -> Option<usize> {
         let cluster: ClusterId = "west".parse().unwrap();
         let (sender, links) = watch::channel(Arc::default());
         let receives = Cell::new(false);
@@ -143,6 +148,7 @@ mod tests {
         for (at, (state, is_receiving, seconds)) in steps.iter().enumerate() {
             let link = Link {
                 state: *state,
+                reset_after,
                 ..Link::default()
             };
             sender.send_replace(Arc::new([(cluster.clone(), link)].into()));
@@ -168,11 +174,17 @@ mod tests {
             (Down, false, 3.5),
             (Down, false, 1.0),
         ];
-        assert_eq!(reset_in(true, &flapping).await, Some(3));
+        assert_eq!(reset_in(true, None, &flapping).await, Some(3));
         assert_eq!(
-            reset_in(false, &[(Down, false, 118.0), (Down, false, 2.0)]).await,
+            reset_in(false, None, &[(Down, false, 118.0), (Down, false, 2.0)]).await,
             Some(1)
         );
-        assert_eq!(reset_in(true, &[(Down, true, 600.0)]).await, None);
+        assert_eq!(reset_in(true, None, &[(Down, true, 600.0)]).await, None);
+
+        let setting = Some(Duration::from_secs(30));
+        assert_eq!(
+            reset_in(true, setting, &[(Down, false, 28.0), (Down, false, 2.0)]).await,
+            Some(1)
+        );
     }
 }

@@ -18,7 +18,6 @@ use crate::callee::PortId;
 use crate::codec::Version;
 use crate::mtls::is_workload;
 use crate::mtls::nested::Offer;
-use crate::stream::of_flow;
 use crate::upstream::Upstream;
 use crate::upstream::route::Route;
 
@@ -104,7 +103,7 @@ pub(super) async fn open(
             is_nested: true,
             path,
         } => {
-            let stream = offer.finish(of_flow(flow)).await.map_err(failed)?;
+            let stream = offer.finish(flow.into()).await.map_err(failed)?;
             Ok(Success {
                 backend: Backend::Connection(stream, None),
                 is_nested: true,

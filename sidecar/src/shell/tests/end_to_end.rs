@@ -31,11 +31,16 @@ use crate::config::Mode;
 const SERVICE: &str = "shop/ledger";
 const MARKER: &str = "the secret of the caller";
 
+/// Longer than a handshake within a cluster may take.
+const GAP: std::time::Duration = std::time::Duration::from_secs(6);
+
 /// What the gateway of `gke` does with a flow.
 #[derive(Debug, Clone, Copy)]
 enum Behaviour {
     /// It passes the caller's TLS to the sidecar.
     Nests,
+    /// The same, with a gap of the link in the middle of the handshake.
+    NestsWithGap,
     /// It tells the caller that there is no sidecar, and names the caller to the sidecar.
     NamesCaller,
     /// It tells the caller the same, and calls the sidecar in its own name.
@@ -69,7 +74,7 @@ impl Gateway {
         let hello = header.client_hello.clone().unwrap_or_default().to_vec();
         let source = header.source.to_string();
         let (address, protocol, first) = match behaviour {
-            Behaviour::Nests => (self.sidecar, NESTED, hello),
+            Behaviour::Nests | Behaviour::NestsWithGap => (self.sidecar, NESTED, hello),
             Behaviour::Diverts(address) => {
                 let mut sidecar = TcpStream::connect(address).await?;
                 sidecar.write_all(&hello).await?;
@@ -101,6 +106,10 @@ impl Gateway {
         sidecar: impl AsyncRead + AsyncWrite,
     ) -> io::Result<()> {
         let flow = flow.accept_nested(is_nested).await.map_err(io::Error::other)?;
+        if matches!(*self.behaviour.lock(), Behaviour::NestsWithGap) {
+            tokio::time::sleep(GAP).await;
+        }
+
         let ((from_caller, to_caller), (from_sidecar, to_sidecar)) =
             (tokio::io::split(flow), tokio::io::split(sidecar));
         tokio::try_join!(
@@ -235,6 +244,13 @@ async fn a_gateway_cannot_read_calls_between_sidecars() {
     // Unless mTLS from pod to pod is required, gateways of earlier releases work, and read the call.
     assert!(pair.answers(Behaviour::NamesCaller).await);
     assert!(pair.gateway_saw_the_marker());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_handshake_between_sidecars_outlasts_a_gap() {
+    let pair = Pair::start(|_, _| ()).await;
+
+    assert!(pair.answers(Behaviour::NestsWithGap).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

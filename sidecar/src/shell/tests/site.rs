@@ -296,6 +296,7 @@ impl Site {
         let report = |(id, state, rtt): &(&str, LinkState, u64)| {
             let report = LinkReport {
                 load: Default::default(),
+                reset_after: None,
                 cluster: cluster(id),
                 state: *state,
                 rtt: Some(Duration::from_millis(*rtt)),

@@ -21,7 +21,7 @@ const STOPPED: usize = 1_000;
 /// Connections that are opened at once.
 const AT_ONCE: usize = 200;
 
-/// Less than the guide tells users to request: the default buffer, 16 KiB for each flow, and 64 MiB for itself.
+/// What the guide tells users to request: the default buffer, 16 KiB for each flow, and 64 MiB for itself.
 const MEMORY_MAX_MIB: usize = 512 + (IDLE + STOPPED) * 16 / 1024 + 64;
 
 /// How long the other client calls. The windows of the stopped readers fill meanwhile.

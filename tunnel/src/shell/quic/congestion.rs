@@ -13,6 +13,12 @@ use quinn_proto::RttEstimator;
 /// A full window lets one more packet pass after so long: 23 kbit/s.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 
+/// Grows whenever the peer acknowledges a new packet. quinn's count of ACK frames does not tell that, because a peer repeats them.
+pub(crate) fn acknowledged(connection: &quinn::Connection) -> u64 {
+    let controller = connection.congestion_state().into_any();
+    (controller.downcast_ref::<Probing>()).map_or(0, |probing| probing.acknowledged)
+}
+
 /// Adds the probes to the controllers of another factory.
 pub(super) struct WithProbes(pub(super) Arc<dyn ControllerFactory + Send + Sync>);
 
@@ -22,6 +28,7 @@ impl ControllerFactory for WithProbes {
             inner: Arc::clone(&self.0).build(now, mtu),
             mtu,
             in_flight: 0,
+            acknowledged: 0,
             last_sent: now,
         })
     }
@@ -32,6 +39,7 @@ struct Probing {
     mtu: u16,
     /// At least the unacknowledged bytes.
     in_flight: u64,
+    acknowledged: u64,
     last_sent: Instant,
 }
 
@@ -53,6 +61,7 @@ impl Controller for Probing {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.acknowledged += 1;
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 

@@ -1,0 +1,105 @@
+//! The TCP connection of a tunnel. It keeps as few unsent bytes as [`crate::pace`] decides.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
+use tombolo_daemon::seam::net::Stream;
+
+use crate::pace::{BATCH_MAX, Pace};
+
+/// The current size of batches, for the layers that write to the connection.
+#[derive(Debug, Clone)]
+pub(crate) struct BatchSize(Arc<AtomicUsize>);
+
+impl BatchSize {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PacedStream {
+    inner: Stream,
+    pace: Pace,
+    batch: BatchSize,
+}
+
+impl PacedStream {
+    pub(crate) fn new(inner: Stream) -> io::Result<Self> {
+        let stream = Self {
+            inner,
+            pace: Pace::new(Instant::now()),
+            batch: BatchSize(Arc::default()),
+        };
+        stream.set_batch(BATCH_MAX)?;
+        Ok(stream)
+    }
+
+    pub(crate) fn batch(&self) -> BatchSize {
+        self.batch.clone()
+    }
+
+    fn set_batch(&self, bytes: usize) -> io::Result<()> {
+        if self.batch.0.swap(bytes, Ordering::Relaxed) == bytes {
+            return Ok(());
+        }
+
+        // The kernel wakes a writer at half of the limit.
+        self.inner
+            .limit_unsent(u32::try_from(2 * bytes).unwrap_or(u32::MAX))
+    }
+}
+
+impl AsyncRead for PacedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for PacedStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let has_room = self.batch.bytes() == BATCH_MAX || self.inner.poll_few_unsent(cx)?.is_ready();
+        let written = match has_room {
+            true => Pin::new(&mut self.inner).poll_write_vectored(cx, bytes)?,
+            false => Poll::Pending,
+        };
+        let Poll::Ready(written) = written else {
+            self.pace.on_full();
+            return Poll::Pending;
+        };
+
+        if let Some(batch) = self.pace.on_written(written, Instant::now()) {
+            self.set_batch(batch)?;
+        }
+        Poll::Ready(Ok(written))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
