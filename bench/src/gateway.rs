@@ -88,7 +88,36 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     // Their addresses are needed again.
     drop(pairs);
     rows.push(second_core(&clusterset, bed, &runtime, effort)?);
+    rows.extend(over_tcp(&clusterset, bed, &runtime, effort)?);
     Ok(rows)
+}
+
+/// Requests and new connections with tunnels over TCP.
+fn over_tcp(clusterset: &Clusterset, bed: &Bed, runtime: &Runtime, effort: &Effort) -> Result<[Row; 2]> {
+    let mut pairs = [
+        clusterset.gateways_over_tcp(bed, SERVER_CORE)?,
+        peers::haproxy(bed, clusterset)?,
+    ];
+    let mut field = Field::new(&mut pairs, runtime, effort);
+
+    let calls =
+        field.measure(|pair, effort| runtime.block_on(load::calls(pair.entry, CLIENTS, effort.turn)))?;
+    let connections = field
+        .measure(|pair, effort| runtime.block_on(load::connections(pair.entry, NEWCOMERS, effort.turn)))?;
+
+    let row = |figure, taken| {
+        field.row(
+            figure,
+            "",
+            Goal::at_least(1.0, "HAProxy"),
+            taken,
+            Seen::per_second,
+        )
+    };
+    Ok([
+        row("TCP: requests a second, 64 clients", &calls),
+        row("TCP: new connections a second", &connections),
+    ])
 }
 
 /// What a second core gives: the load shares it.

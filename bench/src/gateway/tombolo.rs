@@ -112,12 +112,30 @@ impl Clusterset {
 
     /// Starts the pair of gateways on `cores`, with QUIC between them.
     pub(super) fn gateways(&self, bed: &Bed, cores: impl ToString) -> Result<Contender> {
+        self.gateways_over(bed, cores, "quic")
+    }
+
+    /// The same with TCP, which all later gateways use too.
+    pub(super) fn gateways_over_tcp(&self, bed: &Bed, cores: impl ToString) -> Result<Contender> {
+        for cluster in [NEAR, FAR] {
+            let file = self.folder.join(cluster.name).join("cluster.toml");
+            let config = fs::read_to_string(&file)?;
+            fs::write(
+                file,
+                config.replace("[gateway]\n", "[gateway]\ntransport = 'h2'\n"),
+            )?;
+        }
+
+        self.gateways_over(bed, cores, "h2")
+    }
+
+    fn gateways_over(&self, bed: &Bed, cores: impl ToString, transport: &str) -> Result<Contender> {
         let start = |cluster| start_role(bed, &self.folder, cores.to_string(), "gateway", cluster, &[]);
         let (far, mut near) = (start(FAR)?, start(NEAR)?);
         let entry = near.until("it has a link and an address for shop/backend", || {
             let state: Value = serde_json::from_str(&get(NEAR.admin("gateway"), "/state")?)?;
             let link = &state["links"][0];
-            ensure!(link["state"] == "up" && link["transport"] == "quic", "{link}");
+            ensure!(link["state"] == "up" && link["transport"] == transport, "{link}");
             listener(&state)
         })?;
         Ok(Contender {
