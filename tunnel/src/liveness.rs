@@ -66,9 +66,9 @@ impl Received {
 pub struct Signs {
     /// Something in this tunnel.
     pub tunnel: bool,
-    /// Something from the same process, in any tunnel.
+    /// An answer of the same process, in any tunnel.
     pub replica: bool,
-    /// Something from any gateway of the same cluster.
+    /// An answer of any gateway of the same cluster.
     pub cluster: bool,
     /// The peer's host has reported that nothing listens at its port.
     pub refusal: bool,

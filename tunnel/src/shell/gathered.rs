@@ -14,9 +14,15 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::paced::BatchSize;
+use crate::pace::BATCH_MAX;
+use crate::pieces::poll_piece;
 
 /// The bytes that may wait without a [`BatchSize`]. A task that writes more has to wait for the connection.
 const WAITING_MAX: usize = 256 * 1024;
+
+/// The most bytes that a tunnel reads for `h2` while it cannot write. `h2` reads nothing while its answer to a ping waits. If both
+/// sides did that with full sockets, neither would ever go on. The peer needs to send less than half of this to go on.
+const UNREAD_MAX: usize = 1024 * 1024;
 
 /// Capacity that the buffer keeps when it is empty: enough for the frames of an idle tunnel.
 const KEPT_CAPACITY: usize = 4 * 1024;
@@ -30,6 +36,8 @@ struct Buffered<T> {
     inner: T,
     waiting: BytesMut,
     batch: Option<BatchSize>,
+    /// See [`UNREAD_MAX`].
+    unread: BytesMut,
     /// The connection may hold back what it has taken: a TLS session does when its socket is full.
     unflushed: bool,
     /// Why sending failed. The next write returns it.
@@ -42,7 +50,7 @@ impl<T> Clone for Gathered<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> Gathered<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> Gathered<T> {
     /// Collects writes to `inner`.
     pub fn new(inner: T) -> Self {
         Self::build(inner, None)
@@ -58,6 +66,7 @@ impl<T: AsyncWrite + Unpin> Gathered<T> {
             inner,
             waiting: BytesMut::new(),
             batch,
+            unread: BytesMut::new(),
             unflushed: false,
             failed: None,
         })))
@@ -69,13 +78,34 @@ impl<T: AsyncWrite + Unpin> Gathered<T> {
         poll_fn(|cx| {
             let polled = task.as_mut().poll(cx);
             let mut buffered = self.0.lock();
-            if let Poll::Ready(Err(error)) = buffered.poll_send(cx) {
+            let progress = match buffered.poll_send(cx) {
+                Poll::Pending if buffered.batch.is_some() => buffered.read_meanwhile(cx),
+                Poll::Pending => Ok(()),
+                Poll::Ready(sent) => sent,
+            };
+
+            if let Err(error) = progress {
                 buffered.failed = Some(error);
                 cx.waker().wake_by_ref();
             }
             polled
         })
         .await
+    }
+}
+
+impl<T: AsyncRead + Unpin> Buffered<T> {
+    /// Takes what has arrived and the task has not read.
+    fn read_meanwhile(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.unread.len() < UNREAD_MAX {
+            match poll_piece(&mut self.inner, cx, BATCH_MAX)? {
+                Poll::Ready(piece) if !piece.is_empty() => self.unread.extend_from_slice(&piece),
+                Poll::Ready(_) | Poll::Pending => break,
+            }
+            // The task may be waiting for these bytes.
+            cx.waker().wake_by_ref();
+        }
+        Ok(())
     }
 }
 
@@ -108,7 +138,17 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().inner).poll_read(cx, buffer)
+        let mut buffered = self.0.lock();
+        if buffered.unread.is_empty() {
+            return Pin::new(&mut buffered.inner).poll_read(cx, buffer);
+        }
+
+        let len = buffered.unread.len().min(buffer.remaining());
+        buffer.put_slice(&buffered.unread.split_to(len));
+        if buffered.unread.is_empty() {
+            buffered.unread = BytesMut::new();
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -203,5 +243,26 @@ mod tests {
             writer.write_all(b"again").await.unwrap_err().kind()
         };
         assert_eq!(connection.drive(task).await, io::ErrorKind::BrokenPipe);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_tunnels_that_write_before_they_read_go_on() {
+        const LEN: usize = 4 * BATCH_MAX;
+        let side = async |stream| {
+            let connection = Gathered::paced(stream, BatchSize::largest());
+            let mut io = connection.clone();
+            let task = async {
+                io.write_all(&vec![7; LEN]).await.unwrap();
+                io.shutdown().await.unwrap();
+                io.read_to_end(&mut Vec::new()).await.unwrap()
+            };
+            connection.drive(task).await
+        };
+        let (near, far) = duplex(1024);
+
+        let both = async { tokio::join!(side(near), side(far)) };
+        let received = tokio::time::timeout(std::time::Duration::from_secs(1), both).await;
+
+        assert_eq!(received, Ok((LEN, LEN)));
     }
 }

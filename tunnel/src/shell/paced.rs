@@ -17,6 +17,11 @@ use crate::pace::{BATCH_MAX, Pace};
 pub(crate) struct BatchSize(Arc<AtomicUsize>);
 
 impl BatchSize {
+    #[cfg(test)]
+    pub(crate) fn largest() -> Self {
+        Self(Arc::new(AtomicUsize::new(BATCH_MAX)))
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }

@@ -139,13 +139,16 @@ impl Supervision {
             answers: sample.answers,
             payload: inner.traffic.received.load(Ordering::Relaxed),
         };
-        let is_heard = received.has_sign_since(std::mem::replace(&mut self.received, received));
+        let earlier = std::mem::replace(&mut self.received, received);
+        let is_heard = received.has_sign_since(earlier);
+        // Only an answer shows that other tunnels should work too.
+        let is_answered = received.answers != earlier.answers;
 
         let signs = Signs {
             tunnel: is_heard,
-            replica: self.replica.exchange(is_heard),
+            replica: self.replica.exchange(is_answered),
             // A gateway that is shutting down is no place for new flows.
-            cluster: self.cluster.exchange(is_heard && !inner.is_leaving()),
+            cluster: self.cluster.exchange(is_answered && !inner.is_leaving()),
             refusal: sample.is_refused,
             replica_refusal: self.replica.exchange_refusal(sample.is_refused),
         };
