@@ -151,7 +151,10 @@ impl Liveness {
         self.replica_silence = after(self.replica_silence, signs.replica);
         self.cluster_silence = after(self.cluster_silence, hears_cluster);
         self.is_refused |= signs.refusal;
-        self.is_replica_refused = signs.replica_refusal || (self.is_replica_refused && !signs.replica);
+
+        // After a gap, a refusal can concern a dial that the peer has given up meanwhile.
+        let begins_silence = signs.replica_refusal && self.replica_silence < REFUSED_AFTER;
+        self.is_replica_refused = begins_silence || (self.is_replica_refused && !signs.replica);
 
         step
     }
@@ -370,6 +373,7 @@ mod tests {
 
         check(false, &[(refusal, 1), (CLUSTER, 20)], Some((10, Loss::PeerGone)));
         check(false, &[(refusal, 5), (REPLICA, 1), (NOTHING, 100)], None);
+        check(false, &[(NOTHING, 70), (refusal, 1), (NOTHING, 100)], None);
     }
 
     #[test]

@@ -150,7 +150,10 @@ impl Supervision {
             // A gateway that is shutting down is no place for new flows.
             cluster: self.cluster.exchange(is_answered && !inner.is_leaving()),
             refusal: sample.is_refused,
-            replica_refusal: self.replica.exchange_refusal(sample.is_refused),
+            // The port of a retired tunnel closes with it.
+            replica_refusal: self
+                .replica
+                .exchange_refusal(sample.is_refused && !inner.is_leaving()),
         };
         let step = self.liveness.tick(signs, now);
 
