@@ -290,8 +290,8 @@ impl Gateway {
         (!is_reserved).then_some(best)
     }
 
-    /// The listener that answers a TLS handshake. `server_name` is empty if the client has named none. The only listener of a port
-    /// for HTTPS then answers whatever its host is.
+    /// The listener that answers a TLS handshake. `server_name` is empty if the client has named none. Such a client gets
+    /// the HTTPS listener of the port if the port has no other listener.
     #[must_use]
     pub fn listener_of_handshake(&self, port: u16, server_name: &str) -> Option<&Listener> {
         self.listener(port, server_name).or_else(|| {

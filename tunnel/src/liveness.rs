@@ -42,7 +42,7 @@ const PATIENT_ROUND_TRIPS: u32 = 24;
 
 /// What one tunnel has received so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Received {
+pub struct ReceiveCounts {
     /// Everything authenticated.
     pub arrivals: u64,
     /// What shows that the peer receives too.
@@ -51,7 +51,7 @@ pub struct Received {
     pub payload: u64,
 }
 
-impl Received {
+impl ReceiveCounts {
     /// Whether the tunnel has worked since `earlier`. The peer's own pings do not show that, because they also pass a path that is
     /// lost in the other direction.
     #[must_use]
@@ -305,13 +305,13 @@ mod tests {
         ];
 
         for (arrivals, answers, payload, expected) in table {
-            let received = Received {
+            let received = ReceiveCounts {
                 arrivals,
                 answers,
                 payload,
             };
             assert_eq!(
-                received.has_sign_since(Received::default()),
+                received.has_sign_since(ReceiveCounts::default()),
                 expected,
                 "{received:?}"
             );

@@ -1,7 +1,8 @@
 //! A reset that follows the data.
 //!
 //! A server often writes an error and closes with unread input, which TCP turns into a reset. Its client still gets the error. The
-//! reset of a QUIC or HTTP/2 stream would overtake it. So the peer is told after which byte the flow ends, and resets it there.
+//! reset of a QUIC or HTTP/2 stream would discard the error. So this side sends the number of bytes that it has written. The peer
+//! reads them, and then resets the flow.
 
 use std::future::poll_fn;
 use std::sync::Arc;

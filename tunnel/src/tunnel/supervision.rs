@@ -13,7 +13,7 @@ use super::{Tunnel, TunnelEvent};
 use crate::control::{Hello, Kind};
 use crate::flow_table::SilenceCheck;
 use crate::limits::{BUSY_BYTES, RECLAIM_EVERY, UPDATES_WAITING_MAX};
-use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, Received, Signs, Timing};
+use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, ReceiveCounts, Signs, Timing};
 use crate::metrics::{ResetReason, Transport};
 
 /// The table is cleaned when it has doubled, but not below this size.
@@ -92,7 +92,7 @@ pub(super) struct Supervision {
     reset_after: Duration,
     replica: Heartbeat,
     cluster: Heartbeat,
-    received: Received,
+    received: ReceiveCounts,
     /// Whether a ping was answered since the last tick.
     has_pong: bool,
     reclaimed_at: Instant,
@@ -120,7 +120,7 @@ impl Supervision {
             reset_after,
             replica: heartbeat(replica != 0, Some(replica)),
             cluster: heartbeat(kind == Kind::Gateway, None),
-            received: Received::default(),
+            received: ReceiveCounts::default(),
             has_pong: false,
             reclaimed_at: now,
             payload: (now, 0),
@@ -134,7 +134,7 @@ impl Supervision {
     pub(super) fn tick(&mut self, tunnel: &Tunnel, now: Instant) {
         let inner = &tunnel.0;
         let sample = inner.carrier.sample();
-        let received = Received {
+        let received = ReceiveCounts {
             arrivals: sample.arrivals,
             answers: sample.answers,
             payload: inner.traffic.received.load(Ordering::Relaxed),

@@ -104,7 +104,7 @@ fn the_log_names_a_certificate_of_version_1(clusterset: &Clusterset) {
     });
 }
 
-/// A certificate without extensions, and its `key`. OpenSSL makes one of version 3 from its release 3.2 on, unless it is told otherwise.
+/// Creates an X.509 version 1 certificate and its `key`. OpenSSL 3.2 and later create version 3 by default.
 fn version_1(clusterset: &Clusterset, key: &str) -> Vec<u8> {
     let make = |option: &[&str]| {
         let mut openssl = Command::new("openssl");

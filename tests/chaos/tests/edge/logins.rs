@@ -74,7 +74,8 @@ fn start() -> (Site, Arc<IdentityProvider>) {
     let site = Site::start("");
     let provider = IdentityProvider::start();
 
-    let (address, port) = (provider.address.ip().to_string(), provider.address.port());
+    let address = provider.address.ip().to_string();
+    let port = provider.address.port();
     let manifests = include_str!("logins.yaml")
         .replace("ISSUER", &provider.issuer())
         .replace("PORT", &port.to_string());

@@ -1,6 +1,6 @@
 //! Finds the peers whose own host answers that nothing listens at their port (ICMP port unreachable).
 //!
-//! A firewall on the path sends the same message from its own address. That says nothing about the peer, and TCP ignores it too.
+//! A firewall on the path sends the same message from its own address. The peer may still run, so such a message is ignored.
 
 use std::collections::HashSet;
 use std::io;
@@ -47,7 +47,7 @@ impl Refusals {
 
         for peer in errors.flatten() {
             let mut peers = self.0.lock();
-            // Nobody takes the refusals of closed tunnels. Those of open ones return with the next ping.
+            // Entries of closed tunnels are never removed. Clearing is safe: the next ping of an open tunnel is refused again.
             if peers.len() >= TUNNELS_MAX {
                 peers.clear();
             }

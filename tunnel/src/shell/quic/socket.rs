@@ -139,7 +139,7 @@ impl AsyncUdpSocket for QuicSocket {
 }
 
 /// Copies the packets that `received` describes into `buffers`, without splitting one. Returns how many buffers it has used.
-/// A packet that is larger than a buffer is dropped, because QUIC has told the peer that size.
+/// A packet that is larger than a buffer is dropped. The QUIC handshake forbids the peer to send one.
 fn distribute(
     bytes: &[u8],
     received: RecvMeta,
