@@ -9,7 +9,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::exchange::{call, connect, request};
+use super::exchange::{RESET_KEY, call, connect, request};
 use super::plan::Client;
 
 const KB: u32 = 1_000;
@@ -19,6 +19,9 @@ pub(super) const ENDLESS: u32 = u32::MAX;
 
 /// The pause of clients that do not send all the time.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// Plain TCP does not repeat a lost reset, so its client would wait for ever.
+const RESET_LIMIT: Duration = Duration::from_secs(20);
 
 /// Tells the clients whether to go on.
 pub(super) type Running = watch::Receiver<bool>;
@@ -63,6 +66,11 @@ pub(super) async fn run(
             let mut content = request(&mut stream, key, 0, ENDLESS).await?;
             repeat(&running, PAUSE, async || content.read(&mut stream, 5_000).await).await?;
             return is_open(&stream);
+        }
+        Client::Reset => {
+            until_end(&mut running).await?;
+            call(&mut stream, key, 10, 10).await?;
+            return timeout(RESET_LIMIT, last_call(stream)).await?;
         }
         Client::Stopped => {
             let mut content = request(&mut stream, key, 0, ENDLESS).await?;
@@ -111,6 +119,16 @@ async fn half_closed_call(address: SocketAddr, key: u16) -> io::Result<()> {
             io::ErrorKind::InvalidData,
             "bytes follow the answer",
         )),
+    }
+}
+
+/// The answer must arrive before the reset, and the reset must not look like an orderly end.
+async fn last_call(mut stream: TcpStream) -> io::Result<()> {
+    call(&mut stream, RESET_KEY, 10, KB).await?;
+
+    match stream.read(&mut [0]).await {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
+        other => Err(io::Error::other(format!("a reset was expected: {other:?}"))),
     }
 }
 

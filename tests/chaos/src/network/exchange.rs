@@ -18,6 +18,9 @@ const PERIOD: usize = 65_521;
 /// The most bytes of one read or write.
 const PIECE: usize = 32 * 1024;
 
+/// After its answer to a request with this key, the server resets the connection.
+pub(super) const RESET_KEY: u16 = u16::MAX;
+
 static PATTERN: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut bytes = vec![0; PERIOD];
     StdRng::seed_from_u64(1).fill_bytes(&mut bytes);
@@ -119,5 +122,9 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
         let mut content = Content(key);
         content.read(&mut stream, upload).await?;
         content.write(&mut stream, download).await?;
+
+        if key == usize::from(RESET_KEY) {
+            return stream.set_zero_linger();
+        }
     }
 }

@@ -57,6 +57,8 @@ pub enum Client {
     Slow,
     /// It asks for a large download, and reads only at the end.
     Stopped,
+    /// At the end it gets a last answer, and then a reset.
+    Reset,
     /// It exchanges datagrams.
     Udp,
 }
@@ -92,6 +94,7 @@ impl Plan {
             (Client::Slow, one_of(rng, &[0, 4])),
             (Client::Stopped, one_of(rng, &[0, 2, 48])),
             (Client::Udp, one_of(rng, &[0, 2])),
+            (Client::Reset, 1),
         ];
 
         let way = one_of(rng, &[Way::Gateways, Way::Sidecars]);
@@ -111,12 +114,13 @@ impl Plan {
         }
     }
 
-    /// The same with only what earlier releases survive: no disturbance, no loss, and few readers that stop.
+    /// The same with only what earlier releases survive: no disturbance, no loss, no reset, and few readers that stop.
     #[must_use]
     pub fn calm(mut self) -> Self {
         self.disturbances.clear();
         self.link.shape = Shape::default();
         self.gateways.has_replicas = false;
+        self.clients.retain(|(client, _)| *client != Client::Reset);
         for (_, count) in &mut self.clients {
             *count = 1;
         }
