@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -36,7 +36,10 @@ pub(super) async fn run(
     if client == Client::Udp {
         return datagrams(address, key, &running).await;
     }
-    let mut stream = connect(address).await?;
+    let mut stream = match client {
+        Client::Stopped => connect_with_small_buffer(address).await?,
+        _ => connect(address).await?,
+    };
     call(&mut stream, key, 10, 10).await?;
 
     match client {
@@ -80,6 +83,13 @@ pub(super) async fn run(
         }
     }
     call(&mut stream, key, 10, 10).await
+}
+
+/// The buffers on the way fill within a seed, also on a thin link.
+async fn connect_with_small_buffer(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(8 * KB)?;
+    socket.connect(address).await
 }
 
 async fn until_end(running: &mut Running) -> io::Result<()> {

@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{self, Running};
-use super::lab::{Lab, Way, as_client};
+use super::lab::{CALLER, Lab, Way, as_client};
 use super::plan::{Client, Disturbance, Plan};
+use crate::command;
 
 /// The time before, between and after the disturbances.
 const QUIET: Duration = Duration::from_secs(2);
@@ -27,6 +28,8 @@ type Twins = [SocketAddr; 2];
 /// # Errors
 /// Names the clients that failed only with Tombolo, and the resets that the gateways have counted.
 pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
+    // With the packets of a pod's network, the kernel holds little for a reader that stops. With those of loopback, it holds megabytes.
+    command::ip(Some(CALLER), "link set lo mtu 1500\n")?;
     lab.set_link(plan.link, &[]);
     lab.start(plan.gateways).await?;
 
