@@ -236,7 +236,7 @@ impl Checks<'_> {
         self.check_tokens(call, head, removals)
     }
 
-    fn found_tokens(self, head: &RequestHead) -> BTreeSet<String> {
+    fn found_tokens(self, head: &RequestHead) -> BTreeSet<(usize, String)> {
         let of_gateway = self.passed_tokens.filter(|_| self.tokens.is_empty());
         of_gateway
             .map_or(self.tokens, |passed| passed.tokens)

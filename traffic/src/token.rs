@@ -136,11 +136,13 @@ impl Tokens {
         self.issuers().flat_map(Issuer::own_headers)
     }
 
-    /// All tokens of `request`, valid or not.
+    /// All tokens of `request`, valid or not, each with the number of its location.
     #[must_use]
-    pub fn found_in(&self, request: &dyn Request) -> BTreeSet<String> {
-        let locations = self.issuers().flat_map(Issuer::locations);
-        locations.flat_map(|location| location.tokens(request)).collect()
+    pub fn found_in(&self, request: &dyn Request) -> BTreeSet<(usize, String)> {
+        let locations = self.issuers().flat_map(Issuer::locations).enumerate();
+        let found = locations
+            .flat_map(|(at, location)| location.tokens(request).into_iter().map(move |token| (at, token)));
+        found.collect()
     }
 
     /// The claims of a token that an earlier check has removed from its request. None if no issuer accepts it.

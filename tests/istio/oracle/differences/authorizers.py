@@ -49,7 +49,7 @@ def each_success_allows(ask: Ask, answer: Answer) -> Answer:
 
 
 def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
-    """A valid token of the client still gives its claims. An invalid one is gone before it can be refused."""
+    """A valid token of the client still gives its claims. Another one is gone before it can be refused or match."""
     if not has_asked_over_http(answer):
         return answer
 
@@ -58,7 +58,7 @@ def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
     if has_logged_in(answer):
         return changed
 
-    if changed.refuses_token:
+    if changed.refuses_token or not specs_of(answer.question.objects, "RequestAuthentication"):
         changed = ask(answer.question, with_headers(request, {"authorization": None}))
 
     def without_token(outcome: Outcome) -> Outcome:

@@ -1,10 +1,11 @@
 """The differences in the check of tokens."""
 
 from collections.abc import Iterable
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from ..case import Outcome, Request, specs_of, with_headers
+from ..case import EDGE, Outcome, Request, specs_of, with_headers
 from ..istio import Answer, Ask
 from ..tokens import NAME
 from .authorizers import has_logged_in
@@ -87,7 +88,19 @@ def preflight_is_checked(ask: Ask, answer: Answer) -> Answer:
     has_issuers = bool(specs_of(answer.question.objects, "RequestAuthentication"))
     if not has_issuers or PREFLIGHT not in answer.request.get("headers", {}) or answer.details == "cors_response":
         return answer
-    return ask(answer.question, with_headers(answer.request, {PREFLIGHT: None}))
+
+    checked = ask(answer.question, with_headers(answer.request, {PREFLIGHT: None}))
+    if answer.question.side != EDGE or checked.is_refusal or "corsPolicy" not in checked.rule:
+        return checked
+
+    # The claims have chosen a rule that may answer the preflight.
+    rule = {name: value for name, value in checked.rule.items() if name != "match"}
+    objects = deepcopy(answer.question.objects)
+    for spec in specs_of(objects, "VirtualService"):
+        spec["http"] = [rule]
+
+    answered = ask(replace(answer.question, objects=objects), answer.request)
+    return answered if answered.details == "cors_response" else checked
 
 
 def is_refused(ask: Ask, answer: Answer, token: Token) -> bool:
