@@ -33,9 +33,11 @@ pub type RemoteEndpoint = (ClusterId, IpAddr);
 /// Remote endpoints of a headless service that are reachable only through a local address of their own.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteEndpoints {
-    /// Ready endpoints. Each needs a local address.
+    /// They get addresses first.
     pub(crate) ready: BTreeSet<RemoteEndpoint>,
-    /// Unready endpoints. They get no new address, but keep the one they have.
+    /// They get the addresses that are left.
+    pub(crate) terminating: BTreeSet<RemoteEndpoint>,
+    /// They keep an address of the platform, if there is room.
     pub(crate) unready: BTreeSet<RemoteEndpoint>,
 }
 
@@ -113,7 +115,7 @@ impl Addresses {
         now_unix_ms: u64,
     ) -> ServiceAddresses {
         match self {
-            Self::Book(book) => assign_from_book(book, key, families, &remotes.ready, now_unix_ms),
+            Self::Book(book) => assign_from_book(book, key, families, remotes, now_unix_ms),
             Self::Platform(platform) => {
                 let none = AssignedAddresses::default();
                 assigned_by_platform(platform.services.get(key).unwrap_or(&none), remotes)
@@ -143,7 +145,7 @@ fn assign_from_book(
     book: &mut VipBook,
     key: &ServiceKey,
     families: &[IpFamily],
-    remotes: &BTreeSet<RemoteEndpoint>,
+    remotes: &RemoteEndpoints,
     now_unix_ms: u64,
 ) -> ServiceAddresses {
     let holder = |(cluster, endpoint): &RemoteEndpoint| Holder::StandIn {
@@ -155,7 +157,7 @@ fn assign_from_book(
         wanted_stand_ins: select_stand_ins(remotes, |remote| book.held(&holder(remote)).is_some()),
         ..ServiceAddresses::default()
     };
-    assigned.problem = over_limit(remotes);
+    assigned.problem = over_limit(&remotes.ready);
     for remote in assigned.wanted_stand_ins.clone() {
         let holder = holder(&remote);
         match book.assign(&holder, now_unix_ms) {
@@ -181,10 +183,10 @@ fn assign_from_book(
 
 fn assigned_by_platform(assigned: &AssignedAddresses, remotes: &RemoteEndpoints) -> ServiceAddresses {
     let has = |remote: &RemoteEndpoint| assigned.stand_ins.contains_key(remote);
-    let mut wanted = select_stand_ins(&remotes.ready, has);
-    let unready = remotes.unready.difference(&remotes.ready);
-    let room = MAX_STAND_INS - wanted.len();
-    wanted.extend(unready.filter(|remote| has(remote)).take(room).cloned());
+    let mut wanted = select_stand_ins(remotes, has);
+    let unready = remotes.unready.difference(&wanted).filter(|remote| has(remote));
+    let kept = Vec::from_iter(unready.take(MAX_STAND_INS - wanted.len()).cloned());
+    wanted.extend(kept);
     let stand_ins = assigned
         .stand_ins
         .iter()
@@ -199,12 +201,22 @@ fn assigned_by_platform(assigned: &AssignedAddresses, remotes: &RemoteEndpoints)
     }
 }
 
-/// Selects at most [`MAX_STAND_INS`] of `remotes`, shared evenly between clusters and families. Endpoints that have an address
-/// come first, so that a new endpoint does not displace them.
+/// Selects at most [`MAX_STAND_INS`] of `remotes`, the ready ones first.
 fn select_stand_ins(
-    remotes: &BTreeSet<RemoteEndpoint>,
+    remotes: &RemoteEndpoints,
     has: impl Fn(&RemoteEndpoint) -> bool,
 ) -> BTreeSet<RemoteEndpoint> {
+    let ready = in_fair_order(remotes.ready.iter(), &has);
+    let terminating = in_fair_order(remotes.terminating.difference(&remotes.ready), &has);
+
+    ready.chain(terminating).take(MAX_STAND_INS).cloned().collect()
+}
+
+/// Clusters and families take turns. Endpoints that have an address come first, so that a new endpoint does not displace them.
+fn in_fair_order<'a>(
+    remotes: impl Iterator<Item = &'a RemoteEndpoint>,
+    has: impl Fn(&RemoteEndpoint) -> bool,
+) -> impl Iterator<Item = &'a RemoteEndpoint> {
     let mut groups: BTreeMap<_, Vec<&RemoteEndpoint>> = BTreeMap::new();
     for remote in remotes {
         let (cluster, address) = remote;
@@ -214,8 +226,7 @@ fn select_stand_ins(
     for group in groups.values_mut() {
         group.sort_by_cached_key(|remote| !has(remote));
     }
-    let chosen = round_robin(groups.into_values());
-    chosen.take(MAX_STAND_INS).cloned().collect()
+    round_robin(groups.into_values())
 }
 
 fn over_limit(remotes: &BTreeSet<RemoteEndpoint>) -> Option<AssignmentProblem> {
@@ -231,6 +242,26 @@ fn over_limit(remotes: &BTreeSet<RemoteEndpoint>) -> Option<AssignmentProblem> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn ready_endpoints_take_the_addresses_of_terminating_ones() {
+        let pods = |net: u8, count: usize| {
+            let cluster = ClusterId::parse("east").unwrap();
+            BTreeSet::from_iter(
+                (0..)
+                    .take(count)
+                    .map(|host| (cluster.clone(), IpAddr::from([10, net, 0, host]))),
+            )
+        };
+        let remotes = RemoteEndpoints {
+            terminating: pods(1, MAX_STAND_INS),
+            ready: pods(2, MAX_STAND_INS - 1),
+            unready: BTreeSet::new(),
+        };
+
+        let selected = select_stand_ins(&remotes, |remote| remotes.terminating.contains(remote));
+        assert_eq!(selected, &remotes.ready | &pods(1, 1));
+    }
+
     fn key() -> ServiceKey {
         ServiceKey::parse("shop/db").unwrap()
     }
@@ -243,7 +274,7 @@ mod tests {
     fn ready(numbers: std::ops::Range<usize>) -> RemoteEndpoints {
         RemoteEndpoints {
             ready: numbers.map(remote).collect(),
-            unready: BTreeSet::new(),
+            ..RemoteEndpoints::default()
         }
     }
 
@@ -322,6 +353,7 @@ mod tests {
         addresses.update(BTreeMap::from([(key(), assigned(0..2))]));
         let remotes = |ready: std::ops::Range<usize>| RemoteEndpoints {
             ready: ready.map(remote).collect(),
+            terminating: BTreeSet::new(),
             unready: (0..4).map(remote).collect(),
         };
         let few = addresses.assign(&key(), &[], &remotes(1..3), 1);

@@ -286,7 +286,8 @@ fn remotes(clusters: &Contributions, kind: ServiceType) -> RemoteEndpoints {
         for endpoint in imported.slices.iter().flat_map(|slice| &slice.endpoints) {
             let of_readiness = match endpoint.readiness {
                 Readiness::NotReady => &mut remotes.unready,
-                Readiness::Ready | Readiness::Terminating => &mut remotes.ready,
+                Readiness::Terminating => &mut remotes.terminating,
+                Readiness::Ready => &mut remotes.ready,
             };
             of_readiness.insert((cluster.clone(), endpoint.address));
         }
