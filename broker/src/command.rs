@@ -277,6 +277,11 @@ pub enum Command {
     },
     /// Advances the replicated clock and removes expired items.
     Tick,
+    /// Sets the replicated clock back to the leader's, if it is ahead.
+    CorrectClock {
+        /// The time since the last batch, by the leader's monotonic clock.
+        idle_ms: u64,
+    },
 }
 
 impl Command {

@@ -32,6 +32,13 @@ impl LeaseTable {
         self.deadlines.insert(cluster.clone(), now + self.term);
     }
 
+    /// Gives every lease a full term, because renewals cannot arrive.
+    pub fn extend_all(&mut self, now: Instant) {
+        self.deadlines
+            .values_mut()
+            .for_each(|deadline| *deadline = now + self.term);
+    }
+
     /// Makes the table match the log: a member has a deadline if and only if its lease is alive there.
     pub fn align<'a>(&mut self, now: Instant, alive: impl IntoIterator<Item = &'a ClusterId>) {
         let mut known = std::mem::take(&mut self.deadlines);

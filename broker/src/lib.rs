@@ -5,7 +5,8 @@
 //!   [`watch_events`] (the events for watchers), [`send_rate`] (how often a watcher gets events), [`publishing`] (turns
 //!   publish requests into commands), [`failed_joins`] (rate limit of failed joins), [`problems`]
 //!   (what members report to operators), [`silent_brokers`] (which
-//!   followers do not answer the leader), [`limits`] (all limits).
+//!   followers do not answer the leader), [`follower`] (what a follower knows about its leader), [`succession`] (when a
+//!   leader hands over), [`samples`] (recent durations), [`limits`] (all limits).
 //! - `shell`: Raft and its storage, the gRPC services, the broker's own identity, and [`run`], which connects them.
 //!
 //! Any broker accepts a write and forwards it to the leader. The write is acknowledged after it is committed and
@@ -14,15 +15,18 @@
 
 pub mod command;
 pub mod failed_joins;
+pub mod follower;
 pub mod lease;
 pub mod limits;
 pub mod problems;
 pub mod publishing;
+pub mod samples;
 pub mod send_rate;
 pub mod shell;
 pub mod silent_brokers;
 pub mod state;
 pub mod stored;
+pub mod succession;
 pub mod watch_events;
 pub mod watch_log;
 

@@ -118,8 +118,9 @@ pub const BATCH_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes of one publish stream that are collected for one proposal. The command that exceeds this still fits in a log
 /// entry: an export, or the end of a full state with twice [`SERVICES_MAX`] keys of at most 140 bytes.
 pub const PUBLISH_BATCH_BYTES: usize = 1024 * 1024;
-/// Bytes of log entries in one Raft append. An append is at most this plus one entry.
-pub const APPEND_MAX_BYTES: usize = 4 * 1024 * 1024;
+/// Bytes of log entries in one Raft append. An append is at most this plus one entry. A new leader may send some in
+/// vain, while it searches for the end of a follower's log.
+pub const APPEND_MAX_BYTES: usize = 1024 * 1024;
 /// Proposals that wait for the current write. Further ones are refused at once, and agents retry them with jitter.
 pub const PROPOSALS_MAX: usize = 4_096;
 /// How long a write may take before the caller gets a timeout error. It covers several elections.

@@ -5,6 +5,7 @@
 //! Each topic has its own module. Changes are collected as [`EntryKey`]s for the watch log.
 
 mod brokers;
+mod clock;
 mod drains;
 mod drills;
 mod exports;
@@ -35,6 +36,7 @@ pub use members::{Admission, IssuedKey, Member};
 pub use operators::Standing;
 pub use refusal::{Class, Refusal};
 pub use tokens::TokenRecord;
+pub(crate) use tokens::millis;
 pub use trust::{DeniedKey, Stage, Trust, truncated_lagging};
 
 use crate::command::{Batch, Command, Reply};
@@ -117,7 +119,7 @@ struct Entry<'a> {
     state: &'a mut State,
     index: u64,
     /// Clock of the broker that wrote the entry. Clocks of members are compared with it. The replicated clock is
-    /// unsuitable, because it keeps the latest time of any past leader.
+    /// unsuitable, because it keeps the latest time of any past leader until it is corrected.
     unix_ms: u64,
     changed: std::collections::BTreeSet<EntryKey>,
 }
@@ -228,6 +230,7 @@ impl Entry<'_> {
             Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
             Command::Confine { namespace, label } => self.confine(namespace, label),
             Command::Tick => Ok(Reply::Done),
+            Command::CorrectClock { idle_ms } => self.correct_clock(idle_ms),
         }
     }
 
@@ -274,7 +277,13 @@ impl State {
             .trust
             .iter()
             .flat_map(|trust| trust.denied.iter().map(|key| key.until_ms));
-        let tokens = self.tokens.values().map(TokenRecord::deletion_ms);
+        // The log records the end of an unused token, so that no correction of the clock revives it.
+        let tokens = self.tokens.values().map(|token| {
+            match token.used_by.is_none() && token.expires_ms > self.clock_ms {
+                true => token.expires_ms,
+                false => token.deletion_ms(),
+            }
+        });
         drill
             .into_iter()
             .chain(self.next_drain_step_ms())

@@ -7,40 +7,39 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
-use openraft::storage::RaftLogStorageExt;
-use openraft::storage::{RaftLogReaderExt, RaftLogStorage};
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{EntryPayload, LeaderId, RaftLogReader, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
-use tokio::sync::watch;
 use tombolo_broker::shell::raft::log_store::{Closed, LogStore, OpenError};
 use tombolo_broker::shell::raft::state_machine::StateMachine;
-use tombolo_broker::shell::raft::types::{BrokerRaft, EncodedBatch, Entry, LogId, StorageError};
+use tombolo_broker::shell::raft::types::{BrokerRaft, EncodedBatch, Entry, LeaderId, LogId, Vote};
 use tombolo_daemon::seam::disk::{Disk, HostDisk, MemoryDisk, RandomAccess, Work};
 
 struct Builder;
 
 impl StoreBuilder<BrokerRaft, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<BrokerRaft>> {
         let directory = TempDir::new().unwrap();
         let (log, _) = LogStore::open(&directory.path().join("log"), Arc::new(HostDisk))
             .await
             .unwrap();
-        let (machine, _) =
-            StateMachine::open(&directory.path().join("snapshots"), Arc::new(HostDisk)).await?;
+        let (machine, _) = StateMachine::open(&directory.path().join("snapshots"), Arc::new(HostDisk))
+            .await
+            .unwrap();
         Ok((directory, log, machine))
     }
 }
 
-#[test]
-fn storage_passes_the_test_suite_of_openraft() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn storage_passes_the_test_suite_of_openraft() {
+    Suite::test_all(Builder).await.unwrap();
 }
 
 fn id(term: u64, index: u64) -> LogId {
-    LogId::new(LeaderId::new(term, 1), index)
+    LogId::new(LeaderId { term, node_id: 1 }, index)
 }
 
 async fn open(directory: &Path) -> (LogStore, Closed) {
@@ -65,7 +64,7 @@ async fn a_reopened_log_has_all_acknowledged_writes() {
     log.blocking_append((1..=10).map(|index| blank(2, index)))
         .await
         .unwrap();
-    log.truncate(id(2, 8)).await.unwrap();
+    log.truncate_after(Some(id(2, 7))).await.unwrap();
     log.purge(id(2, 3)).await.unwrap();
     log.blocking_append([blank(3, 8)]).await.unwrap();
     drop(log);
@@ -80,7 +79,6 @@ async fn a_reopened_log_has_all_acknowledged_writes() {
     let entries = log.try_get_log_entries(0..100).await.unwrap();
     let ids: Vec<_> = entries.iter().map(|entry| entry.log_id).collect();
     assert_eq!(ids, [id(2, 4), id(2, 5), id(2, 6), id(2, 7), id(3, 8)]);
-    assert_eq!(log.get_log_id(8).await.unwrap(), id(3, 8));
     drop(log);
     closed.await.unwrap();
 }
@@ -155,19 +153,34 @@ async fn log_files_are_deleted_when_their_entries_are_purged() {
 }
 
 #[tokio::test]
-async fn entries_are_purged_only_after_the_snapshot_is_installed() {
-    let disk = Arc::new(MemoryDisk::new());
-    let (log, _) = LogStore::open(Path::new(LOG), disk).await.unwrap();
-    let (installed, applied) = watch::channel(0);
-    let mut log = log.purge_only_applied(applied);
+async fn entries_are_readable_before_they_are_written() {
+    let (mut log, _) = LogStore::open(Path::new(LOG), Arc::new(MemoryDisk::new()))
+        .await
+        .unwrap();
     log.blocking_append([blank(1, 1)]).await.unwrap();
-    let mut reader = log.clone();
-    let mut purging = std::pin::pin!(log.purge(id(1, 5)));
-    assert!(futures_util::poll!(&mut purging).is_pending());
-    assert_eq!(reader.try_get_log_entries(..).await.unwrap().len(), 1);
-    installed.send_replace(5);
-    purging.await.unwrap();
-    assert!(reader.try_get_log_entries(..).await.unwrap().is_empty());
+
+    // The task that writes cannot run, because this one does not wait.
+    log.append([large(2), blank(1, 3)], IOFlushed::noop())
+        .await
+        .unwrap();
+    assert_eq!(log.sizes().len(), 1);
+
+    let all = [blank(1, 1), large(2), blank(1, 3)];
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), all);
+    assert_eq!(log.try_get_log_entries(3..4).await.unwrap(), all[2..]);
+    assert_eq!(log.limited_get_log_entries(1, 4).await.unwrap(), all[..1]);
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(1, 3)));
+}
+
+#[tokio::test]
+async fn committed_index_is_never_beyond_the_log() {
+    let (mut log, _) = LogStore::open(Path::new(LOG), Arc::new(MemoryDisk::new()))
+        .await
+        .unwrap();
+    log.blocking_append([blank(1, 1)]).await.unwrap();
+    log.save_committed(Some(id(1, 3))).await.unwrap();
+
+    assert_eq!(log.read_committed().await.unwrap(), Some(id(1, 1)));
 }
 
 /// A disk in memory that gets full once, after two sectors of a write.
@@ -310,7 +323,7 @@ async fn acknowledged_writes_survive_a_power_loss_at_any_time() {
 
 #[derive(Debug, PartialEq)]
 struct StoredLog {
-    vote: Option<Vote<u64>>,
+    vote: Option<Vote>,
     entries: Vec<Entry>,
 }
 

@@ -38,20 +38,20 @@ pub const EXPORT_IDENTITIES_VERSION: u32 = 1;
 impl ExportIdentities {
     /// Updates the identities of the services in `keys`. A new export gets the values that its object lacks. A deleted export
     /// loses its identity, because an export that is created again is a new one (KEP-1645 uses the ServiceExport's
-    /// `creationTimestamp`). Returns true if anything changed.
+    /// `creationTimestamp`). Returns the services whose identity changed.
     pub fn update(
         &mut self,
         manifests: &Manifests,
         keys: &BTreeSet<ServiceKey>,
         now_ms: u64,
         rng: &mut impl Rng,
-    ) -> bool {
+    ) -> Vec<ServiceKey> {
         self.version = EXPORT_IDENTITIES_VERSION;
-        let mut changed = false;
+        let mut changed = Vec::new();
         for key in keys {
             let export = manifests.exports.get(key);
             let Some(export) = export.filter(|export| identity_in_object(export).is_none()) else {
-                changed |= self.exports.remove(key).is_some();
+                changed.extend(self.exports.remove(key).map(|_| key.clone()));
                 continue;
             };
             let seen = self.exports.get(key);
@@ -64,7 +64,7 @@ impl ExportIdentities {
             };
             if seen != Some(&identity) {
                 self.exports.insert(key.clone(), identity);
-                changed = true;
+                changed.push(key.clone());
             }
         }
         changed
@@ -125,7 +125,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(now_ms);
         let changed = book.update(manifests, &BTreeSet::from([key()]), now_ms, &mut rng);
         let export = manifests.exports.get(&key());
-        (changed, export.and_then(|export| book.of(export)))
+        (!changed.is_empty(), export.and_then(|export| book.of(export)))
     }
 
     #[test]

@@ -4,16 +4,19 @@
 //! None. Call it again after each [`Publisher::set_wanted`], [`Publisher::accepted`] and [`Publisher::rejected`]. At the end of the
 //! stream, call [`Publisher::lost`].
 
+mod backlog;
 mod broker_answers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
 use tombolo_clusterset::{Export, ServiceKey};
 use tombolo_wire::v1;
 use tombolo_wire::v1::publish_request::Request;
 
+use self::backlog::{Backlog, Cost};
 use self::broker_answers::{BrokerAnswers, NextMessage};
 
 pub(crate) use self::broker_answers::same_declaration;
@@ -21,6 +24,9 @@ pub(crate) use self::broker_answers::same_declaration;
 /// Most unacknowledged changes. Enough for 5,000 changes a second to a broker 50 ms away, and a limit on what a slow broker
 /// must buffer.
 pub const MAX_IN_FLIGHT: usize = 256;
+
+/// No export is sent while so many bytes are unacknowledged. A later change waits for them, a second at 2 Mbit/s.
+const MAX_BYTES_IN_FLIGHT: usize = 256 * 1024;
 
 /// The broker's grant for this stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,8 +53,12 @@ struct Stream {
     /// The state of the broker after it has processed everything sent. None: it refused the last export and has an earlier
     /// version.
     held: BTreeMap<ServiceKey, Option<Arc<Export>>>,
-    in_flight: BTreeMap<u64, Sent>,
+    /// By sequence number, with their bytes.
+    in_flight: BTreeMap<u64, (Sent, usize)>,
+    bytes_in_flight: usize,
     init: Init,
+    /// The number of services in the full state.
+    full_state: usize,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -59,41 +69,12 @@ enum Init {
     Done,
 }
 
-/// Services whose wanted state may differ from what was sent, each once, in order of change. Empty without a granted stream,
-/// because a grant marks all services dirty.
-#[derive(Debug, Default)]
-struct Dirty {
-    order: VecDeque<ServiceKey>,
-    queued: BTreeSet<ServiceKey>,
-}
-
-impl Dirty {
-    fn all<'a>(keys: impl Iterator<Item = &'a ServiceKey>) -> Self {
-        let order: VecDeque<ServiceKey> = keys.cloned().collect();
-        Self {
-            queued: order.iter().cloned().collect(),
-            order,
-        }
-    }
-
-    fn push(&mut self, key: ServiceKey) {
-        if self.queued.insert(key.clone()) {
-            self.order.push_back(key);
-        }
-    }
-
-    fn pop(&mut self) -> Option<ServiceKey> {
-        let key = self.order.pop_front()?;
-        self.queued.remove(&key);
-        Some(key)
-    }
-}
-
 /// Decides what to publish. Pure: creates messages and processes replies.
 #[derive(Debug, Default)]
 pub struct Publisher {
     wanted: BTreeMap<ServiceKey, Arc<Export>>,
-    dirty: Dirty,
+    /// Empty without a granted stream, because a grant adds all services.
+    backlog: Backlog,
     answers: BrokerAnswers,
     stream: Option<Stream>,
     granted: bool,
@@ -122,9 +103,20 @@ impl Publisher {
     }
 
     fn mark_dirty(&mut self, key: ServiceKey) {
-        if self.granted {
-            self.dirty.push(key);
+        if !self.granted {
+            return;
         }
+
+        let slices = self
+            .wanted
+            .get(&key)
+            .into_iter()
+            .flat_map(|export| export.slices.iter());
+        let cost = Cost {
+            is_repeat: self.accepted_at(&key).is_some(),
+            endpoints: slices.map(|slice| slice.endpoints.len()).sum(),
+        };
+        self.backlog.push(key, cost);
     }
 
     /// The epoch to request: the current one, or 0 for a new one.
@@ -148,14 +140,21 @@ impl Publisher {
         self.answers.retain_accepted(|key| self.wanted.contains_key(key));
         // This broker may accept what the last one refused.
         self.answers.retry_refused();
-        self.dirty = Dirty::all(self.wanted.keys());
+
+        self.backlog = Backlog::default();
+        for key in Vec::from_iter(self.wanted.keys().cloned()) {
+            self.mark_dirty(key);
+        }
+        if let Some(stream) = &mut self.stream {
+            stream.full_state = self.wanted.len();
+        }
     }
 
     /// The stream ended. Unacknowledged changes are sent again on the next stream.
     pub fn lost(&mut self) {
         self.stream = None;
         self.granted = false;
-        self.dirty = Dirty::default();
+        self.backlog = Backlog::default();
     }
 
     /// The epoch is void: a newer agent took over, or the clusterset was restored.
@@ -184,10 +183,18 @@ impl Publisher {
             stream.init = Init::Running;
             return Some(request(Request::Init(v1::PublishInit {})));
         }
-        if stream.in_flight.len() >= MAX_IN_FLIGHT {
+        if stream.in_flight.len() >= MAX_IN_FLIGHT || stream.bytes_in_flight >= MAX_BYTES_IN_FLIGHT {
             return None;
         }
-        while let Some(key) = self.dirty.pop() {
+
+        loop {
+            // Later changes do not delay the end of the full state, which withdraws what it lacks.
+            if stream.init == Init::Running && !self.backlog.has_any_of_first(stream.full_state) {
+                stream.init = Init::Done;
+                return Some(stream.init_done());
+            }
+
+            let key = self.backlog.pop()?;
             let next = match self.wanted.get(&key) {
                 Some(wanted) => self.answers.next_message(wanted),
                 None => NextMessage::Withdraw,
@@ -199,11 +206,6 @@ impl Publisher {
                 (NextMessage::Withdraw, None) | (NextMessage::Nothing, _) => {}
             }
         }
-        if stream.init == Init::Running {
-            stream.init = Init::Done;
-            return Some(stream.init_done());
-        }
-        None
     }
 
     /// The broker accepted a change. Replies arrive in the order of the messages. Returns the export if its current declaration
@@ -275,7 +277,11 @@ impl Publisher {
     }
 
     fn acknowledge(&mut self, sequence: u64) -> Option<Sent> {
-        self.stream.as_mut()?.in_flight.remove(&sequence)
+        let stream = self.stream.as_mut()?;
+        let (sent, bytes) = stream.in_flight.remove(&sequence)?;
+
+        stream.bytes_in_flight -= bytes;
+        Some(sent)
     }
 
     /// The log index at which the brokers accepted the current export of `key`. None if they have not accepted it.
@@ -293,7 +299,7 @@ impl Publisher {
     /// Whether the broker has acknowledged everything.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.dirty.order.is_empty()
+        self.backlog.is_empty()
             && self
                 .stream
                 .as_ref()
@@ -302,16 +308,17 @@ impl Publisher {
 }
 
 impl Stream {
-    fn sequence(&mut self, sent: Sent) -> u64 {
+    fn sequence(&mut self, sent: Sent, bytes: usize) -> u64 {
         self.sequence += 1;
-        self.in_flight.insert(self.sequence, sent);
+        self.bytes_in_flight += bytes;
+        self.in_flight.insert(self.sequence, (sent, bytes));
         self.sequence
     }
 
     fn upsert(&mut self, key: ServiceKey, export: Arc<Export>) -> v1::PublishRequest {
         self.held.insert(key, Some(Arc::clone(&export)));
         let message = v1::Export::from(export.as_ref());
-        let sequence = self.sequence(Sent::Upsert(export));
+        let sequence = self.sequence(Sent::Upsert(export), message.encoded_len());
         request(Request::Upsert(v1::PublishUpsert {
             sequence,
             export: Some(message),
@@ -321,7 +328,7 @@ impl Stream {
     fn delete(&mut self, key: ServiceKey) -> v1::PublishRequest {
         self.held.remove(&key);
         let message = v1::ServiceKey::from(&key);
-        let sequence = self.sequence(Sent::Delete(key));
+        let sequence = self.sequence(Sent::Delete(key), 0);
         request(Request::Delete(v1::PublishDelete {
             sequence,
             key: Some(message),
@@ -329,7 +336,7 @@ impl Stream {
     }
 
     fn init_done(&mut self) -> v1::PublishRequest {
-        let sequence = self.sequence(Sent::InitDone);
+        let sequence = self.sequence(Sent::InitDone, 0);
         request(Request::InitDone(v1::PublishInitDone { sequence }))
     }
 }

@@ -56,6 +56,8 @@ pub struct Reconciler {
     manifests: Option<Manifests>,
     identities: ExportIdentities,
     identities_changed: bool,
+    /// Exports whose new identity is not on disk yet.
+    unstored: BTreeSet<ServiceKey>,
     exports: ExportView,
     export_states: BTreeMap<ServiceKey, Arc<ExportState>>,
     refused: BTreeMap<ServiceKey, Refusal>,
@@ -135,6 +137,7 @@ impl Reconciler {
             manifests: None,
             identities: restored.identities,
             identities_changed: false,
+            unstored: BTreeSet::new(),
             exports: ExportView::default(),
             export_states: BTreeMap::new(),
             refused: BTreeMap::new(),
@@ -203,7 +206,13 @@ impl Reconciler {
         let Some(manifests) = &self.manifests else {
             return;
         };
-        self.identities_changed |= self.identities.update(manifests, keys, now_unix_ms, rng);
+        for key in self.identities.update(manifests, keys, now_unix_ms, rng) {
+            self.identities_changed = true;
+            match self.identities.exports.contains_key(&key) {
+                true => self.unstored.insert(key),
+                false => self.unstored.remove(&key),
+            };
+        }
         let inputs = ExportInputs {
             manifests,
             cluster: &self.site.cluster,

@@ -62,6 +62,12 @@ impl Renewals {
         self.unanswered = 0;
     }
 
+    /// Whether a renewal before the last one has no answer.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.unanswered > 1
+    }
+
     /// Decides what to do at [`Renewals::next`]. With `is_silenced`, a drill forbids this cluster to renew its lease.
     ///
     /// If the call comes a whole period late, this process was suspended. Replies may be waiting unread, so the broker gets a new

@@ -15,4 +15,5 @@ mod restore;
 pub mod role_server;
 pub mod run;
 mod state_store;
+mod stored_file;
 pub mod sync;

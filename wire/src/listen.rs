@@ -21,7 +21,7 @@ use tombolo_daemon::Shutdown;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError, source_of};
 use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::clock::Clock;
-use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
+use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream, UNSENT_MAX};
 use tombolo_trust::{CertError, CertificateDer, Fingerprint, SpiffeId, cert, peer_identity};
 use tonic::transport::server::Connected;
 
@@ -225,6 +225,7 @@ impl Acceptor {
         source: IpAddr,
         place: ConnectionSlot<IpAddr>,
     ) -> Result<Connection, Refused> {
+        stream.limit_unsent(UNSENT_MAX)?;
         let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
         let stream = tokio::time::timeout(self.limits.handshake_timeout, self.tls.accept(stream))
             .await

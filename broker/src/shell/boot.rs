@@ -18,7 +18,6 @@ use tombolo_trust::{
 use super::authority::{AuthorityError, random, serial, wrap_root};
 use super::config::Config;
 use super::raft::log_store::{Closed, LogStore, OpenError};
-use super::raft::types::StorageError;
 use crate::command::Command;
 use crate::stored::{Corrupt, decode_batch, encode_commands};
 
@@ -71,9 +70,6 @@ pub enum BootError {
     /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// The log cannot be read.
-    #[error("the log cannot be read: {0}; remove this broker and add it under a new id")]
-    Storage(#[from] Box<StorageError>),
     /// The certificate authority failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),

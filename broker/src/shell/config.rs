@@ -53,47 +53,43 @@ pub enum Profile {
 /// The timing of one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval of the leader's heartbeats, and time limit of one append.
+    /// Interval of the leader's heartbeats.
     pub heartbeat: Duration,
     /// Shortest time without a leader before this broker starts an election.
     pub election_min: Duration,
-    /// Longest time without a leader before this broker starts an election. Raft waits this long again if it has
-    /// followed a leader before. It waits twice as long again, once, if its last candidacy failed because another
-    /// broker had a longer log (openraft 0.9, `smaller_log_timeout`).
+    /// Longest time without a leader before this broker starts an election. A follower first waits this long for its
+    /// leader, and gives no vote meanwhile. A leader that no quorum has answered for this long accepts no write.
     pub election_max: Duration,
     /// A member's lease is lost after this time without a renewal.
     pub lease_term: Duration,
 }
 
 impl Profile {
-    /// The timing of broker `id`. openraft draws the election timeout once per process. Each id has its own window,
-    /// because two brokers with the same timeout would split every vote.
+    /// Its name in `broker.toml`.
     #[must_use]
-    pub fn timing(self, id: u64) -> Timing {
-        // Windows repeat after seven ids, the maximum number of brokers in a group.
-        let window = u32::try_from(id % 7).unwrap_or_default();
-        let (heartbeat, first, width, lease_term) = match self {
-            // The seventh window ends at 680 ms, so a lost leader is replaced in less than 1.5 s.
-            Self::Lan => (100, 400, 40, 3),
-            // A heartbeat covers four round trips, an election timeout twenty.
-            Self::Wan => (500, 2_500, 300, 10),
-        };
-        let election_min = Duration::from_millis(first) + Duration::from_millis(width) * window;
-        Timing {
-            heartbeat: Duration::from_millis(heartbeat),
-            election_min,
-            election_max: election_min + Duration::from_millis(width),
-            lease_term: Duration::from_secs(lease_term),
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Lan => "lan",
+            Self::Wan => "wan",
         }
     }
-}
 
-impl Timing {
-    /// The leader's state counts as fresh if a quorum answered within this time. Followers of this leader cannot have
-    /// elected another one in that time.
+    /// Its timing.
     #[must_use]
-    pub fn fresh_within(&self) -> Duration {
-        self.election_min
+    pub fn timing(self) -> Timing {
+        let (heartbeat, election_min, election_max, lease_term) = match self {
+            // A lost leader is replaced in less than 1.5 s.
+            Self::Lan => (100, 400, 600, 3),
+            // A heartbeat covers four round trips, an election timeout twenty.
+            Self::Wan => (500, 2_500, 3_500, 10),
+        };
+
+        Timing {
+            heartbeat: Duration::from_millis(heartbeat),
+            election_min: Duration::from_millis(election_min),
+            election_max: Duration::from_millis(election_max),
+            lease_term: Duration::from_secs(lease_term),
+        }
     }
 }
 
@@ -147,31 +143,5 @@ impl Config {
     #[must_use]
     pub fn creation_path(&self) -> PathBuf {
         self.data_dir.join("founding")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn election_windows_of_a_group_do_not_overlap_and_stay_in_range() {
-        for (profile, most_ms) in [(Profile::Lan, 1_000), (Profile::Wan, 5_000)] {
-            let mut windows: Vec<_> = (1..=7).map(|id| profile.timing(id)).collect();
-            windows.sort_by_key(|timing| timing.election_min);
-            for pair in windows.windows(2) {
-                assert!(pair[0].election_max <= pair[1].election_min);
-            }
-            assert!(
-                windows
-                    .iter()
-                    .all(|timing| timing.election_max <= Duration::from_millis(most_ms))
-            );
-            assert!(
-                windows
-                    .iter()
-                    .all(|timing| timing.election_min >= timing.heartbeat * 4)
-            );
-        }
     }
 }

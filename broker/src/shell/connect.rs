@@ -1,4 +1,4 @@
-//! Connections to the other brokers: one lazy gRPC channel each, over mutual TLS.
+//! Connections to the other brokers: two lazy gRPC channels each, over mutual TLS.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,9 @@ use rustls::pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tombolo_daemon::seam::Seams;
+use tombolo_daemon::seam::net::{SilenceLimit, UNSENT_MAX};
 use tombolo_trust::{CertStore, Permit, TrustStore, client_config};
+use tombolo_wire::v1;
 use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -24,16 +26,40 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// An idle connection is pinged after this time, because a vanished peer does not close it.
 const PING_AFTER: Duration = Duration::from_secs(1);
 
+/// A ping may wait behind data for this long.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// A connection without progress for this long is lost.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// Which of the two connections to a broker a call takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Heartbeats, votes, lease renewals and reads. They are small, and must not wait.
+    Control,
+    /// Entries, snapshots and forwarded writes.
+    Bulk,
+}
+
+/// The last answer of a broker to a call of Raft.
+#[derive(Debug, Clone, Copy)]
+pub struct Answer {
+    /// When it arrived.
+    pub at: Instant,
+    /// The newest stored format that the broker reads.
+    pub reads_format: u32,
+    /// Whether the broker's own calls to its leader fail.
+    pub cannot_dial_leader: bool,
+}
+
 /// Client connections to the other brokers.
 #[derive(Debug)]
 pub struct Peers {
     seams: Seams,
     trust: Arc<TrustStore>,
     certs: Arc<CertStore>,
-    channels: Mutex<BTreeMap<(u64, SocketAddr), Channel>>,
+    channels: Mutex<BTreeMap<(u64, SocketAddr, Lane), Channel>>,
     formats: Mutex<stored::ReadableFormats>,
-    /// When each broker last answered.
-    answered: Mutex<BTreeMap<u64, Instant>>,
+    answers: Mutex<BTreeMap<u64, Answer>>,
 }
 
 impl Peers {
@@ -46,21 +72,21 @@ impl Peers {
             certs,
             channels: Mutex::default(),
             formats: Mutex::default(),
-            answered: Mutex::default(),
+            answers: Mutex::default(),
         }
     }
 
     /// A client for broker `id` at `address`. It connects on the first call, and reconnects after a connection loss.
     #[must_use]
-    pub fn client(&self, id: u64, address: SocketAddr) -> PeerClient<Channel> {
+    pub fn client(&self, id: u64, address: SocketAddr, lane: Lane) -> PeerClient<Channel> {
         let mut channels = self.channels.lock();
         // Channels of removed brokers are only dropped here. Removed ids are never reused, so their number must be
         // limited.
-        if channels.len() > 2 * BROKERS_MAX {
+        if channels.len() > 4 * BROKERS_MAX {
             channels.clear();
         }
         let channel = channels
-            .entry((id, address))
+            .entry((id, address, lane))
             .or_insert_with(|| self.channel(id, address))
             .clone();
         PeerClient::new(channel)
@@ -69,14 +95,21 @@ impl Peers {
     }
 
     /// Records an answer from broker `id`.
-    pub fn record_answer(&self, id: u64) {
-        self.answered.lock().insert(id, self.seams.clock.now());
+    pub fn record_answer(&self, id: u64, reply: &v1::RaftMessage) {
+        let answer = Answer {
+            at: self.seams.clock.now(),
+            reads_format: reply.reads_format,
+            cannot_dial_leader: reply.cannot_dial_leader,
+        };
+
+        self.answers.lock().insert(id, answer);
+        self.record_format(id, reply.reads_format);
     }
 
-    /// When broker `id` last answered.
+    /// The last answer of broker `id`.
     #[must_use]
-    pub fn last_answer(&self, id: u64) -> Option<Instant> {
-        self.answered.lock().get(&id).copied()
+    pub fn last_answer(&self, id: u64) -> Option<Answer> {
+        self.answers.lock().get(&id).copied()
     }
 
     /// Records that broker `id` reads stored formats up to `format`. 0 means that the broker is too old to report it.
@@ -99,12 +132,16 @@ impl Peers {
         );
         let tls = TlsConnector::from(tls);
         let network = Arc::clone(&self.seams.network);
+        let clock = Arc::clone(&self.seams.clock);
         let dial = move |_| {
+            let clock = Arc::clone(&clock);
             let (tls, network) = (tls.clone(), Arc::clone(&network));
             async move {
                 let dialled = async {
                     let stream = network.dial(address).await?;
                     stream.set_nodelay(true)?;
+                    stream.limit_unsent(UNSENT_MAX)?;
+                    let stream = SilenceLimit::new(stream, SILENCE_MAX, clock);
                     // This name is neither sent nor verified; the SPIFFE id is checked instead.
                     tls.connect(ServerName::from(address.ip()), stream).await
                 };
@@ -122,7 +159,7 @@ impl Peers {
         };
         Endpoint::from_static("http://broker")
             .http2_keep_alive_interval(PING_AFTER)
-            .keep_alive_timeout(PING_AFTER)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(service_fn(dial))
     }

@@ -35,12 +35,13 @@ use super::authority::{Authority, AuthorityError, trust_state};
 use super::metrics::Metrics;
 use super::raft::batcher::CommitResult;
 use super::raft::group::{Group, GroupError};
+use super::raft::log_store::LogStore;
 use super::renewals::{Leases, Renewals};
 use crate::command::{Command, Reply};
 use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
 use crate::problems::ReportedProblems;
-use crate::state::{Class, Refusal, Standing, State, Trust};
+use crate::state::{Class, Refusal, Standing, State, Trust, millis};
 use crate::stored::Outcome;
 use tombolo_wire::listen::Caller;
 
@@ -55,6 +56,8 @@ pub struct Broker {
     pub leases: Arc<Leases>,
     /// Forwards lease renewals to the leader.
     pub renewals: Renewals,
+    /// The log of Raft.
+    pub log: LogStore,
     /// Clock, disk, network and randomness.
     pub seams: Seams,
     /// Streams end when the shutdown begins.
@@ -70,11 +73,13 @@ pub struct Broker {
 impl Broker {
     /// Combines the parts.
     #[must_use]
+    #[expect(clippy::too_many_arguments, reason = "each part has its own type")]
     pub fn new(
         group: Arc<Group>,
         authority: Arc<Authority>,
         leases: Arc<Leases>,
         renewals: Renewals,
+        log: LogStore,
         seams: Seams,
         shutdown: Shutdown,
         metrics: Metrics,
@@ -84,6 +89,7 @@ impl Broker {
             authority,
             leases,
             renewals,
+            log,
             seams,
             shutdown,
             metrics,
@@ -97,6 +103,19 @@ impl Broker {
     /// Wall clock, milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64 {
         unix_ms(self.seams.clock.wall())
+    }
+
+    /// What this broker reports about itself to operators.
+    fn health(&self) -> v1::BrokerHealth {
+        let writes = self.log.write_times();
+        let clock_ahead_ms = self.read(|state| state.clock_ahead_ms(self.unix_ms()));
+
+        v1::BrokerHealth {
+            write_ms: writes.shortest.map_or(0, millis),
+            current_write_ms: writes.current.map_or(0, millis),
+            clock_ahead_ms: clock_ahead_ms.unwrap_or_default(),
+            ..self.group.health(self.seams.clock.now())
+        }
     }
 
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {

@@ -1,5 +1,5 @@
-//! Periodic tasks of the leader: it ends expired leases, advances the replicated clock, and adapts Raft's membership
-//! to the state.
+//! Periodic tasks of the leader: it ends expired leases, keeps the replicated clock, adapts Raft's membership to the
+//! state, and hands over if the others cannot dial it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,12 +13,15 @@ use tombolo_daemon::seam::clock::{Clock, unix_ms};
 
 use super::metrics::Metrics;
 use super::raft::group::Group;
+use super::raft::handover::hand_over;
 use super::raft::types::Addresses;
 use super::renewals::Leases;
 use crate::command::Command;
 use crate::lease::{LeaseTable, was_paused};
 use crate::silent_brokers::{BrokerChange, SilentBrokers};
-use crate::state::State;
+use crate::state::{State, millis};
+use crate::stored::CLOCK_CORRECTIONS;
+use crate::succession::is_unreachable;
 
 /// A learner has caught up if it is at most this many entries behind. One append transfers the rest.
 const CAUGHT_UP_WITHIN: u64 = 100;
@@ -90,22 +93,21 @@ impl LeaderTasks {
             };
             self.report_silent_brokers(&mut silent_brokers);
             self.update_lease_table(term);
-            // Proposals of an isolated leader would only pile up.
+
+            // In both cases, a member may have no way to renew its lease.
+            if is_unreachable(&self.group.other_voters()) {
+                self.extend_leases(term);
+                hand_over(&self.group, "the other brokers cannot dial this one").await;
+                self.extend_leases(term);
+                continue;
+            }
             if !self.group.has_recent_quorum(self.clock.now()) {
+                self.extend_leases(term);
                 continue;
             }
-            // After a restart, the leader keeps its old vote but has not written an entry in its term yet.
-            if self.group.replica().term() != Some(term) {
-                self.propose_as_leader(term, vec![Command::Tick]).await;
-                continue;
-            }
+
             let mut commands = self.expired_leases(term);
-            commands.extend(
-                self.group
-                    .replica()
-                    .read(|state| self.is_tick_due(state))
-                    .then_some(Command::Tick),
-            );
+            commands.extend(self.clock_command());
             if !commands.is_empty() {
                 self.propose_as_leader(term, commands).await;
             }
@@ -175,10 +177,29 @@ impl LeaderTasks {
         expired.unwrap_or_default().into_iter().map(lose).collect()
     }
 
-    fn is_tick_due(&self, state: &State) -> bool {
-        state
-            .next_expiry_ms()
-            .is_some_and(|expiry| expiry <= unix_ms(self.clock.wall()))
+    fn extend_leases(&self, term: u64) {
+        let now = self.clock.now().into_std();
+        self.leases.with(term, |table| table.extend_all(now));
+    }
+
+    /// The command that the replicated clock needs now.
+    fn clock_command(&self) -> Option<Command> {
+        let wall_ms = unix_ms(self.clock.wall());
+        let replica = self.group.replica();
+
+        if let Some(ahead_ms) = replica.read(|state| state.clock_ahead_ms(wall_ms))
+            && self.group.format() >= CLOCK_CORRECTIONS
+        {
+            tracing::warn!(
+                ahead_ms,
+                "the replicated clock is ahead of this broker's clock; setting it back"
+            );
+            let idle_ms = millis(replica.idle_for());
+            return Some(Command::CorrectClock { idle_ms });
+        }
+
+        let expiry_ms = replica.read(State::next_expiry_ms)?;
+        (expiry_ms <= wall_ms).then_some(Command::Tick)
     }
 
     /// Takes one step towards the intended membership. The next heartbeat takes the next step.

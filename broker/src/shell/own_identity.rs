@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{InitializeError, RaftError};
+use openraft::errors::{InitializeError, RaftError};
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_trust::shell::files::IdentityDir;

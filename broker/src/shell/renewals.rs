@@ -4,15 +4,22 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use tombolo_clusterset::{ClusterId, Lease};
 use tombolo_daemon::seam::clock::Clock;
 use tombolo_wire::v1;
+use tombolo_wire::v1::peer_client::PeerClient;
+use tonic::Code;
+use tonic::transport::Channel;
 
 use super::raft::group::Group;
 use crate::command::Command;
 use crate::lease::LeaseTable;
 use crate::limits::PUBLISHERS_MAX;
 use crate::state::State;
+
+/// A follower calls its leader at least this often in a lease term.
+const CHECKS_PER_TERM: u32 = 12;
 
 /// This broker's lease table while it is the leader, with the Raft term of that leadership. Renewals of one term do
 /// not count in another one.
@@ -76,23 +83,46 @@ async fn forward_renewals(
     mut renewals: mpsc::Receiver<Renewal>,
 ) {
     let mut waiting = Vec::new();
-    while renewals.recv_many(&mut waiting, PUBLISHERS_MAX).await > 0 {
+    let check_after = group.timing().lease_term / CHECKS_PER_TERM;
+
+    // A call without renewals shows whether this broker can dial the leader.
+    while timeout(check_after, renewals.recv_many(&mut waiting, PUBLISHERS_MAX)).await != Ok(0) {
         let clusters: Vec<ClusterId> = waiting.iter().map(|(cluster, _)| cluster.clone()).collect();
         let renewed = match group.leader_client() {
-            Some(mut leader) => {
-                let clusters = clusters.iter().map(ToString::to_string).collect();
-                let call = leader.renew_leases(v1::RenewLeasesRequest { clusters });
-                // A leader that needs longer than this may already have been replaced.
-                let answered = tokio::time::timeout(group.timing().election_min, call).await;
-                matches!(answered, Ok(Ok(_)))
+            Some((leader, client)) => {
+                renew_at_leader(&group, clock.as_ref(), leader, client, &clusters).await
             }
             None => renew_here(&group, &leases, clock.as_ref(), &clusters),
         };
+
         for (_, answer) in waiting.drain(..) {
             // The stream may have ended in the meantime.
             let _ = answer.send(renewed);
         }
     }
+}
+
+async fn renew_at_leader(
+    group: &Group,
+    clock: &dyn Clock,
+    leader: u64,
+    mut client: PeerClient<Channel>,
+    clusters: &[ClusterId],
+) -> bool {
+    let clusters = clusters.iter().map(ToString::to_string).collect();
+    let call = client.renew_leases(v1::RenewLeasesRequest { clusters });
+    let began = clock.now();
+
+    let result = tokio::select! {
+        // A leader that needs longer than this may already have been replaced.
+        result = timeout(group.timing().election_max, call) => result,
+        () = group.until_other_leader(leader) => return false,
+    };
+
+    let is_renewed = matches!(result, Ok(Ok(_)));
+    let is_refused = matches!(&result, Ok(Err(status)) if status.code() == Code::FailedPrecondition);
+    group.record_leader_call(leader, began, clock.now(), is_renewed || is_refused);
+    is_renewed
 }
 
 /// Renews leases in this broker's own table. Returns false if it is not the leader or has lost contact to the quorum.

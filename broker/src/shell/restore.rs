@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use openraft::{LeaderId, Membership, Vote};
+use openraft::Membership;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::Seams;
 use tombolo_trust::shell::files::{IdentityDir, load_kek};
@@ -18,7 +18,7 @@ use super::boot::{BootError, issue_broker, record_started, write_operator};
 use super::config::Config;
 use super::raft::log_store::LogStore;
 use super::raft::state_machine::{Snapshots, snapshot_meta};
-use super::raft::types::{Addresses, LogId, StoredMembership};
+use super::raft::types::{Addresses, LeaderId, LogId, StoredMembership, Vote};
 use super::sealed::{self, Kind, SealedError};
 use crate::stored::{Corrupt, decode_state, encode_state};
 
@@ -177,9 +177,15 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
     // One entry after the back-up, in a new term.
     let index = state.applied + 1;
     state.applied = index;
-    let last = LogId::new(LeaderId::new(1, config.id), index);
+    let last = LogId::new(
+        LeaderId {
+            term: 1,
+            node_id: config.id,
+        },
+        index,
+    );
     let nodes = BTreeMap::from([(config.id, Addresses::from(&config.addresses()))]);
-    let membership = Membership::new(vec![[config.id].into()], nodes);
+    let membership = Membership::new(vec![[config.id].into()], nodes).map_err(|error| write(&error))?;
     let meta = snapshot_meta(Some(last), StoredMembership::new(Some(last), membership));
     snapshots
         .write(&meta, &Bytes::from(encode_state(&state)))

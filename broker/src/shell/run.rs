@@ -4,9 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::RaftLogStorage;
 use openraft::{Raft, SnapshotPolicy};
-use rand::Rng;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
@@ -32,20 +30,26 @@ use super::own_identity::OwnIdentity;
 use super::raft::batcher::Batcher;
 use super::raft::early_election::EarlyElection;
 use super::raft::group::Group;
+use super::raft::handover::hand_over;
 use super::raft::log_size::limit_log_size;
 use super::raft::network::Network;
 use super::raft::reads::Reads;
 use super::raft::state_machine::StateMachine;
-use super::raft::types::StorageError;
 use super::renewals::{Leases, Renewals};
 use crate::limits::{
     self, LOG_KEPT, MEMBERSHIP_MESSAGE_MAX_BYTES, MESSAGE_MAX_BYTES, PEER_MESSAGE_MAX_BYTES,
     REQUESTS_PER_CONNECTION, SNAPSHOT_EVERY, STREAMS_PER_CONNECTION,
 };
+use crate::state::millis;
 use tombolo_wire::listen::{Counters, Limits, incoming};
 
-/// How long sending a snapshot may take: [`crate::limits::SNAPSHOT_MAX_BYTES`] at 10 MB/s.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a connection between brokers may outlive its age: [`crate::limits::SNAPSHOT_MAX_BYTES`] at 10 Mbit/s.
+const PEER_CONNECTION_GRACE: Duration = Duration::from_secs(450);
+/// What another broker may send ahead, bytes: 400 Mbit/s at 80 ms.
+const PEER_WINDOW: u32 = 4 * 1024 * 1024;
+/// What a client may send ahead on one stream, bytes. It is half the window of the connection, so that a publish stream
+/// leaves room for lease renewals.
+const API_STREAM_WINDOW: u32 = 512 * 1024;
 /// An idle client connection is pinged after this time.
 const PING_AFTER: Duration = Duration::from_secs(5);
 /// Time limit of an API call: until the whole request has arrived, and until the response starts. It is longer than
@@ -53,8 +57,8 @@ const PING_AFTER: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Concurrent streams of one broker-to-broker connection: one for each forwarded write.
 const PEER_STREAMS_MAX: u32 = 4_096;
-/// Age at which a broker-to-broker connection is closed after its current requests. [`SNAPSHOT_TIMEOUT`] later it is
-/// cut. This limits how long a stolen key works after its root was dropped. One handshake an hour costs little.
+/// Age at which a broker-to-broker connection is closed after its current requests. [`PEER_CONNECTION_GRACE`] later it
+/// is cut. This limits how long a stolen key works after its root was dropped. One handshake an hour costs little.
 const PEER_CONNECTION_AGE: Duration = Duration::from_secs(3600);
 /// Time limit for Raft's tasks to close the log. They end as soon as they are polled.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,7 +76,7 @@ pub enum Error {
     Listen(io::Error),
     /// The storage failed.
     #[error("the broker's storage failed: {0}")]
-    Storage(#[from] Box<StorageError>),
+    Storage(io::Error),
     /// Raft failed to start.
     #[error("Raft cannot start: {0}")]
     Raft(String),
@@ -102,7 +106,7 @@ pub fn run(config: Config, seams: Seams, shutdown: Shutdown) -> Role<Error> {
 }
 
 async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), Error> {
-    let timing = config.profile.timing(config.id);
+    let timing = config.profile.timing();
     tracing::info!(?config, ?timing, "starting broker");
     let mut startup = Startup::new("broker", "");
     let (raft_ready, api_ready) = (startup.block("raft"), startup.block("api"));
@@ -127,12 +131,10 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let admin = listen(config.admin).await.map_err(Error::Listen)?;
 
     let opened = StateMachine::open(&config.snapshots_path(), Arc::clone(&seams.disk)).await;
-    let (machine, replica) = opened.map_err(Box::new)?;
+    let (machine, replica) = opened.map_err(Error::Storage)?;
     let peers = Arc::new(Peers::new(seams.clone(), Arc::clone(&trust), Arc::clone(&certs)));
-    let raft_config = Arc::new(raft_config(timing, &mut seams.entropy.rng())?);
+    let raft_config = Arc::new(raft_config(timing)?);
     let network = Network::new(Arc::clone(&peers));
-    let mut log = log.purge_only_applied(replica.applied());
-    let last = log.get_log_state().await.map_err(Box::new)?.last_log_id;
     let raft = Raft::new(config.id, raft_config, network, log.clone(), machine).await;
     let raft = raft.map_err(|error| Error::Raft(error.to_string()))?;
     let (batcher, write_batches) = Batcher::new(
@@ -142,7 +144,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         Arc::clone(&seams.clock),
         metrics.clone(),
     );
-    let (reads, answer_reads) = Reads::new(raft.clone(), last);
+    let (reads, answer_reads) = Reads::new(raft.clone());
     let group = Arc::new(Group::new(
         config.id,
         raft.clone(),
@@ -150,7 +152,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         peers,
         batcher,
         reads,
-        timing,
+        config.profile,
     ));
 
     let authority = Arc::new(Authority::new(kek, Arc::clone(&seams.clock)));
@@ -169,6 +171,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         Arc::clone(&authority),
         leases,
         renewals,
+        log.clone(),
         seams.clone(),
         shutdown.clone(),
         metrics.clone(),
@@ -182,7 +185,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         Permit::agent_or_operator(),
         h2,
     );
-    let accept_on = |listener, tls, limits| {
+    let accept_on = |listener, tls, limits, shutdown: &Shutdown| {
         let counters = Counters {
             handshakes_failed: metrics.handshakes_failed.clone(),
             connections_refused: metrics.connections_refused.clone(),
@@ -196,7 +199,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
             shutdown.clone(),
         )
     };
-    let (connections, accept) = accept_on(api, tls, limits::connections());
+    let (connections, accept) = accept_on(api, tls, limits::connections(), &shutdown);
     tasks.essential("api-accept", infallible(accept));
     let membership = MembershipServer::new(MembershipService::new(Arc::clone(&broker)));
     let sync = SyncServer::new(SyncService::new(Arc::clone(&broker)));
@@ -204,6 +207,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let drains = DrainReportsServer::new(DrainService(Arc::clone(&broker)));
     let services = server()
         .timeout(REQUEST_TIMEOUT)
+        .initial_stream_window_size(API_STREAM_WINDOW)
+        .initial_connection_window_size(2 * API_STREAM_WINDOW)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .concurrency_limit_per_connection(REQUESTS_PER_CONNECTION)
         .add_service(limited!(membership, MEMBERSHIP_MESSAGE_MAX_BYTES))
@@ -219,19 +224,31 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let tls = server_config(Arc::clone(&trust), Arc::clone(&certs), Permit::AnyBroker, h2);
     let limits = Limits {
         // Cuts connections that did not close at `PEER_CONNECTION_AGE`.
-        authenticated_lifetime: Some(PEER_CONNECTION_AGE + SNAPSHOT_TIMEOUT),
+        authenticated_lifetime: Some(PEER_CONNECTION_AGE + PEER_CONNECTION_GRACE),
         ..limits::connections()
     };
-    let (connections, accept) = accept_on(peer, tls, limits);
+    // The other brokers are served until a stopping leader has handed over.
+    let peer_shutdown = Shutdown::new(Duration::ZERO);
+    tasks.essential(
+        "handover",
+        infallible(hand_over_at_shutdown(
+            Arc::clone(&group),
+            shutdown.clone(),
+            peer_shutdown.clone(),
+        )),
+    );
+    let (connections, accept) = accept_on(peer, tls, limits, &peer_shutdown);
     tasks.essential("peer-accept", infallible(accept));
     let services = server()
         .max_concurrent_streams(PEER_STREAMS_MAX)
+        .initial_stream_window_size(PEER_WINDOW)
+        .initial_connection_window_size(2 * PEER_WINDOW)
         .max_connection_age(PEER_CONNECTION_AGE)
         .add_service(limited!(
             PeerServer::new(PeerService::new(broker)),
             PEER_MESSAGE_MAX_BYTES
         ));
-    let drain = shutdown.clone();
+    let drain = peer_shutdown;
     tasks.essential("peer", async move {
         Ok(services
             .serve_with_incoming_shutdown(connections, async move { drain.drain().await })
@@ -257,7 +274,6 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     tasks.essential("leader-tasks", infallible(leader_tasks.run(shutdown.clone())));
     let early_election = EarlyElection {
         group: Arc::clone(&group),
-        profile: config.profile,
         seams: seams.clone(),
     };
     tasks.essential("early-election", infallible(early_election.run(shutdown.clone())));
@@ -288,16 +304,22 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     Ok(())
 }
 
-fn raft_config(timing: Timing, rng: &mut impl Rng) -> Result<openraft::Config, Error> {
-    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // Raft would draw the election timeout from its own random source. Draw it here and leave Raft a window of 1 ms.
-    let election = rng.random_range(ms(timing.election_min)..ms(timing.election_max));
+async fn hand_over_at_shutdown(group: Arc<Group>, shutdown: Shutdown, afterwards: Shutdown) {
+    shutdown.drain().await;
+    hand_over(&group, "this broker stops").await;
+    afterwards.begin(tokio::time::Instant::now());
+}
+
+fn raft_config(timing: Timing) -> Result<openraft::Config, Error> {
     let config = openraft::Config {
         cluster_name: "tombolo".to_owned(),
-        heartbeat_interval: ms(timing.heartbeat),
-        election_timeout_min: election,
-        election_timeout_max: election + 1,
-        install_snapshot_timeout: ms(SNAPSHOT_TIMEOUT),
+        heartbeat_interval: millis(timing.heartbeat),
+        election_timeout_min: millis(timing.election_min),
+        election_timeout_max: millis(timing.election_max),
+        enable_pre_vote: Some(true),
+        // A leader without a quorum is silent for this long, so that its followers can elect another one.
+        quorum_loss_probe_interval: Some(millis(2 * timing.election_max)),
+        broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_MAX_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
         max_in_snapshot_log_to_keep: LOG_KEPT,
@@ -327,6 +349,9 @@ async fn watch_raft(group: Arc<Group>, ready: Blocker, seams: Seams, shutdown: S
         match (metrics.current_leader, group.is_fresh(seams.clock.now())) {
             (None, _) => {
                 ready.mark_unready("no leader: fewer than half of the brokers are reachable from here")
+            }
+            (Some(leader), false) if group.is_behind(seams.clock.now()) => {
+                ready.mark_unready(format!("this broker catches up with the log of broker {leader}"));
             }
             (Some(leader), false) => {
                 ready.mark_unready(format!(

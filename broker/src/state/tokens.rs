@@ -144,6 +144,6 @@ impl Entry<'_> {
 }
 
 /// Milliseconds of a duration; `u64::MAX` if it does not fit.
-pub(super) fn millis(duration: std::time::Duration) -> u64 {
+pub(crate) fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

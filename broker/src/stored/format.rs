@@ -9,6 +9,7 @@
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
 //! | 6 | drains, settings and labels of clusters, confinements |
 //! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
+//! | 8 | corrections of the replicated clock: `CorrectClock` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -43,8 +44,11 @@ const STEERING: u32 = 6;
 /// Adds trust beyond the clusterset.
 const EXTERNAL_TRUST: u32 = 7;
 
+/// Adds corrections of the replicated clock.
+pub const CLOCK_CORRECTIONS: u32 = 8;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = EXTERNAL_TRUST;
+pub const FORMAT: u32 = CLOCK_CORRECTIONS;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -84,6 +88,7 @@ fn of_command(command: &Command) -> u32 {
         | Command::SetCluster { .. }
         | Command::Confine { .. } => STEERING,
         Command::External(_) => EXTERNAL_TRUST,
+        Command::CorrectClock { .. } => CLOCK_CORRECTIONS,
         _ => FIRST,
     }
 }
@@ -133,6 +138,9 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < CLOCK_CORRECTIONS && matches!(command, Command::CorrectClock { .. }) {
+        *command = Command::Tick;
+    }
     if format < STREAMS {
         *command = without_stream(std::mem::replace(command, Command::Tick));
     }

@@ -328,7 +328,7 @@ async fn leases_survive_a_pause_of_the_broker() {
     let west = group.operator.join(api, "west").await;
     let mut watch = west.watch(api, 0, 0).await.unwrap();
     init_done(&mut watch).await;
-    std::thread::sleep(2 * Profile::Lan.timing(1).lease_term);
+    std::thread::sleep(2 * Profile::Lan.timing().lease_term);
     group.operator.join(api, "east").await;
     let first = watch.until(|event| match entry_of(event) {
         Some(Entry::Member(member)) => member.view,

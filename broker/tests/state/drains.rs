@@ -68,6 +68,18 @@ impl Log {
 }
 
 #[test]
+fn a_step_keeps_its_remaining_time_when_the_clock_is_corrected() {
+    let mut log = Log::busy();
+    log.now += 600_000;
+    log.done(drain("west", &[50, 0], false));
+
+    log.now -= 600_000;
+    log.done(Command::CorrectClock { idle_ms: 100 });
+    log.done(Command::CorrectClock { idle_ms: 100 });
+    assert_eq!(log.state.next_expiry_ms(), Some(log.now + STEP_MS - 100));
+}
+
+#[test]
 fn a_drain_passes_its_steps_and_stays() {
     let mut log = Log::busy();
     log.done(drain("west", &[50, 0], false));

@@ -193,6 +193,20 @@ fn members_are_accepted_after_a_leaders_clock_was_ahead() {
 }
 
 #[test]
+fn an_expired_token_stays_expired_when_the_clock_is_corrected() {
+    let mut log = Log::with_clusterset();
+    log.done(create(1, "west"));
+    log.now = log.state.next_expiry_ms().unwrap();
+    log.done(create(2, "east"));
+
+    log.now = NOW;
+    log.done(Command::CorrectClock { idle_ms: 0 });
+    assert_eq!(log.state.clock_ms, NOW);
+    assert!(matches!(log.refused(join(1, "west")), Refusal::TokenExpired(..)));
+    log.done(join(2, "east"));
+}
+
+#[test]
 fn a_removed_member_loses_its_exports_and_its_keys_are_denied() {
     let mut log = Log::busy();
     log.done(Command::SetGrant {

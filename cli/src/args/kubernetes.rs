@@ -145,6 +145,9 @@ pub(crate) struct InstallBroker {
     /// StorageClass of the disks; default: the default class of the cluster
     #[arg(long)]
     pub(crate) storage_class: Option<String>,
+    /// Timing of the brokers; wan allows slower disks and longer round trips; default: lan
+    #[arg(long, value_parser = ["lan", "wan"])]
+    pub(crate) profile: Option<String>,
     /// Annotation for the load balancers; repeatable
     #[arg(long = "annotation", value_name = "KEY=VALUE", value_parser = parse_pair)]
     pub(crate) annotations: Vec<(String, String)>,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
+use tombolo_broker::Profile;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{CertificateDer, new_key_and_csr};
 use tombolo_wire::v1;
@@ -34,6 +35,7 @@ pub(crate) fn config_text(
     peer: SocketAddr,
     admin: SocketAddr,
     bootstrap: bool,
+    profile: Profile,
 ) -> String {
     let first = if bootstrap {
         "bootstrap = true        # creates the clusterset when data_dir is empty\nclusterset = \"demo\"\n"
@@ -41,7 +43,8 @@ pub(crate) fn config_text(
         ""
     };
     format!(
-        "id = {id}\n{first}api = \"{api}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\ndata_dir = \"data\"\nprofile = \"lan\"\n"
+        "id = {id}\n{first}api = \"{api}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\ndata_dir = \"data\"\nprofile = \"{}\"\n",
+        profile.as_str()
     )
 }
 
@@ -96,6 +99,13 @@ pub(crate) async fn add(connector: &BrokerConnector, request: &Request) -> Resul
         )
     })?;
     let mut client = connector.connect().await?;
+    let group = client.group_status(v1::GroupStatusRequest {}).await;
+    let profile = match group.map_err(|status| status_error(&status))?.into_inner().health {
+        Some(health) if health.profile == Profile::Wan.as_str() => Profile::Wan,
+        // Brokers before 0.4 do not tell their profile.
+        _ => Profile::Lan,
+    };
+
     let (key, csr) = new_key_and_csr()?;
     let reply = client
         .issue_certificate(v1::IssueCertificateRequest {
@@ -123,7 +133,7 @@ pub(crate) async fn add(connector: &BrokerConnector, request: &Request) -> Resul
         .add_broker(admitted)
         .await
         .map_err(|status| status_error(&status))?;
-    std::fs::write(&config, config_text(*id, *api, *peer, *admin, false))
+    std::fs::write(&config, config_text(*id, *api, *peer, *admin, false, profile))
         .with_context(|| format!("cannot write {}", config.display()))
 }
 

@@ -1,5 +1,6 @@
 //! `tombolo status`: the health of the clusterset. The exit code is 1 if there is a problem.
 
+mod brokers;
 mod external;
 pub(super) mod findings;
 pub(super) mod services;
@@ -264,18 +265,22 @@ impl Status {
 /// Combines the replies. The leader's reply is preferred, because only the leader knows the lag of the
 /// others.
 fn group(replies: &[v1::GroupStatusReply]) -> (Option<Group>, Vec<Broker>) {
+    let leads = |reply: &v1::GroupStatusReply| reply.leader != 0 && reply.leader == reply.answered_by;
+    let has_quorum =
+        |reply: &v1::GroupStatusReply| leads(reply) && reply.millis_since_quorum_ack <= QUORUM_AGE_MAX_MS;
+    // A broker that is cut off can have the highest term.
     let freshness =
-        |reply: &&v1::GroupStatusReply| (reply.term, reply.leader == reply.answered_by, reply.applied);
+        |reply: &&v1::GroupStatusReply| (has_quorum(reply), reply.term, leads(reply), reply.applied);
     let Some(best) = replies.iter().max_by_key(freshness) else {
         return (None, Vec::new());
     };
-    let by_leader = best.leader != 0 && best.leader == best.answered_by;
+    let by_leader = leads(best);
     let group = Group {
         trust_domain: best.trust_domain.clone(),
         incarnation: best.incarnation,
         term: best.term,
         leader: (best.leader != 0).then_some(best.leader),
-        quorum: by_leader && best.millis_since_quorum_ack <= QUORUM_AGE_MAX_MS,
+        quorum: has_quorum(best),
         millis_since_quorum_ack: best.millis_since_quorum_ack,
     };
     let newest = best
@@ -347,6 +352,7 @@ mod tests {
             removed: Vec::new(),
             problems: Vec::new(),
             outdated_members: Vec::new(),
+            health: None,
         }
     }
 

@@ -106,6 +106,13 @@ pub(super) fn write_bootstrap_config(layout: &Layout) -> Result<()> {
         return Ok(());
     }
     std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let text = broker_add::config_text(1, Layout::api(1), Layout::peer(1), Layout::admin(1), true);
+    let text = broker_add::config_text(
+        1,
+        Layout::api(1),
+        Layout::peer(1),
+        Layout::admin(1),
+        true,
+        tombolo_broker::Profile::Lan,
+    );
     std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))
 }

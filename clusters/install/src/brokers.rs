@@ -70,6 +70,8 @@ pub struct BrokerOptions {
     pub storage: String,
     /// StorageClass of the disks; `None`: the default class.
     pub storage_class: Option<String>,
+    /// `profile` of `broker.toml`; `None`: the default.
+    pub profile: Option<String>,
     /// Annotations of the load balancer Services, for the cloud provider.
     pub annotations: BTreeMap<String, String>,
     /// `loadBalancerClass` of the Services.
@@ -111,6 +113,7 @@ struct BrokerToml<'a> {
     listen: IpAddr,
     admin: SocketAddr,
     data_dir: &'a str,
+    profile: Option<&'a str>,
 }
 
 /// The shared objects, and the Services of the brokers `ids`.
@@ -169,6 +172,7 @@ pub fn configuration(options: &BrokerOptions, id: u64, addresses: Addresses, boo
         listen: any(0).ip(),
         admin: any(ADMIN_PORT),
         data_dir: DATA_DIR,
+        profile: options.profile.as_deref(),
     };
     let text = toml::to_string(&file).unwrap_or_default();
     config_map(options, &name(id), CONFIG_KEY, text)

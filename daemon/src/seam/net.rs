@@ -5,6 +5,7 @@
 
 mod faulty;
 mod host;
+mod silence;
 mod stream;
 
 use std::fmt::Debug;
@@ -20,6 +21,7 @@ use crate::uds::{Socket, UdsError};
 
 pub use faulty::FaultyNetwork;
 pub use host::HostNetwork;
+pub use silence::{SilenceLimit, UNSENT_MAX};
 pub use stream::{Accept, Duplex, Listener, Stream};
 
 /// Pause after a failed [`Listener::accept`]. In this time some connections end and release their descriptors.

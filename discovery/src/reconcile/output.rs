@@ -16,14 +16,8 @@ use crate::platform::View;
 use crate::vip::{VipBook, VipRecord};
 use crate::watched::WatchState;
 
-/// What to publish, and what to store before that.
-#[derive(Debug)]
-pub struct Publication {
-    /// Must be stored as `exports.json` first.
-    pub store_identities: Option<ExportIdentities>,
-    /// The changed exports of this cluster. None withdraws the export.
-    pub changed: BTreeMap<ServiceKey, Option<Arc<Export>>>,
-}
+/// The changed exports of this cluster. None withdraws the export.
+pub type Publication = BTreeMap<ServiceKey, Option<Arc<Export>>>;
 
 /// What to serve, and what to store before that.
 #[derive(Debug)]
@@ -163,27 +157,29 @@ impl Reconciler {
     /// connects to a broker only after it has a publication.
     pub fn publication(&mut self) -> Option<Publication> {
         self.manifests.as_ref()?;
-        if self.has_published && self.unpublished.is_empty() && !self.identities_changed {
+        let is_stored = |key: &ServiceKey| !self.unstored.contains(key);
+        let changed = Vec::from_iter(self.unpublished.extract_if(.., is_stored));
+        if std::mem::replace(&mut self.has_published, true) && changed.is_empty() {
             return None;
         }
-        self.has_published = true;
-        let changed = std::mem::take(&mut self.unpublished).into_iter();
-        Some(Publication {
-            store_identities: std::mem::take(&mut self.identities_changed).then(|| self.identities.clone()),
-            changed: changed
-                .map(|key| {
-                    let export = self.exports.exports.get(&key).cloned();
-                    (key, export)
-                })
-                .collect(),
-        })
+
+        let with_export = |key| {
+            let export = self.exports.exports.get(&key).cloned();
+            (key, export)
+        };
+        Some(changed.into_iter().map(with_export).collect())
     }
 
-    /// The files for a publication could not be stored. The next call of [`Reconciler::publication`] returns it again.
-    pub fn undo_publication(&mut self, publication: Publication) {
-        self.has_published = false;
-        self.identities_changed |= publication.store_identities.is_some();
-        self.unpublished.extend(publication.changed.into_keys());
+    /// The new contents of `exports.json`. An export with a new identity is published after [`Reconciler::identities_stored`].
+    #[must_use]
+    pub fn identities_to_store(&self) -> Option<&ExportIdentities> {
+        self.identities_changed.then_some(&self.identities)
+    }
+
+    /// The result of [`Reconciler::identities_to_store`] is on disk.
+    pub fn identities_stored(&mut self) {
+        self.identities_changed = false;
+        self.unstored.clear();
     }
 
     /// `vips.json` of the last step is on disk.

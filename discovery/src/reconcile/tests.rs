@@ -72,7 +72,7 @@ fn nothing_is_published_before_the_manifests_are_read() {
     assert!(reconciler.step(1).is_none() && reconciler.publication().is_none());
     set_manifests(&mut reconciler, "");
     assert!(
-        reconciler.publication().unwrap().changed.is_empty(),
+        reconciler.publication().unwrap().is_empty(),
         "there are no exports"
     );
     assert!(reconciler.step(1).is_some());
@@ -83,16 +83,28 @@ fn nothing_is_published_before_the_manifests_are_read() {
 }
 
 #[test]
+fn a_withdrawal_does_not_wait_for_the_disk() {
+    let mut reconciler = reconciler_with(cached_state(), 1);
+    set_manifests(&mut reconciler, EXPORTED);
+    reconciler.identities_stored();
+    reconciler.publication().unwrap();
+
+    set_manifests(&mut reconciler, "");
+    assert!(reconciler.identities_to_store().is_some());
+    assert_eq!(
+        Vec::from_iter(reconciler.publication().unwrap().into_values()),
+        [None]
+    );
+}
+
+#[test]
 fn failed_writes_are_retried_before_the_data_is_used() {
     let mut reconciler = reconciler_with(cached_state(), 1);
     set_manifests(&mut reconciler, EXPORTED);
-    let publication = reconciler.publication().unwrap();
-    let stored = publication.store_identities.clone();
-    assert!(stored.is_some());
-    let changed = publication.changed.clone();
-    reconciler.undo_publication(publication);
-    let again = reconciler.publication().unwrap();
-    assert_eq!((again.store_identities, again.changed), (stored, changed));
+    assert!(reconciler.identities_to_store().is_some());
+    assert!(reconciler.publication().unwrap().is_empty());
+    reconciler.identities_stored();
+    assert_eq!(reconciler.publication().unwrap().len(), 1);
     let step = reconciler.step(1).unwrap();
     assert!(step.store_vips.is_some());
     assert_eq!(reconciler.revoke_unstored_vips("disk full", 1), 1);
@@ -267,8 +279,9 @@ fn cluster_has_no_publisher_if_the_newest_one_published_nothing_and_the_lease_is
 }
 
 fn published(reconciler: &mut Reconciler) -> Arc<Export> {
+    reconciler.identities_stored();
     let publication = reconciler.publication().expect("a publication");
-    let [export] = &publication.changed.into_values().collect::<Vec<_>>()[..] else {
+    let [export] = &publication.into_values().collect::<Vec<_>>()[..] else {
         panic!("one export");
     };
     export.clone().expect("not withdrawn")

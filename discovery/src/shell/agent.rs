@@ -1,6 +1,7 @@
 //! The loop that owns the agent's state. It receives events, stores files, and sends out the snapshot and the platform's view.
 
 mod drill;
+mod files;
 mod serve;
 
 use std::net::SocketAddr;
@@ -20,8 +21,9 @@ use tombolo_traffic::token::fetched::KeySets;
 use tombolo_wire::local::{ClusterSite, LinkTable, RunningDrill, Sidecars};
 use tombolo_wire::v1;
 
+pub(super) use self::files::Files;
 use super::background::report_lagging_leaves;
-use super::identity::{ClusterIdentity, Membership, save_membership};
+use super::identity::{ClusterIdentity, Membership};
 use super::local_server::Question;
 use super::metrics::{Metrics, gauge};
 use super::run::broker_addresses;
@@ -70,6 +72,7 @@ pub struct Agent {
     pub(super) site: ClusterSite,
     pub(super) identity: Arc<ClusterIdentity>,
     pub(super) membership: Membership,
+    pub(super) files: Files,
     pub(super) publisher: Arc<Mutex<Publisher>>,
     pub(super) snapshots: watch::Sender<Option<Arc<Snapshot>>>,
     pub(super) drill: watch::Sender<Option<RunningDrill>>,
@@ -121,8 +124,8 @@ struct LoopState {
     verdicts_at: Option<Instant>,
     cache_at: Option<Instant>,
     cached_at: Option<Instant>,
-    /// Members or trust changed. The cache must be stored before the snapshot is served; otherwise an evicted cluster could
-    /// return after a crash.
+    /// Members or trust changed. The snapshot waits a moment for the cache; otherwise an evicted cluster could return after a
+    /// crash.
     cache_first: bool,
 }
 
@@ -183,10 +186,10 @@ impl Agent {
                     self.send_view(&mut state);
                 }
                 Some(message) = from_broker.recv() => {
-                    self.handle_broker_message(message, &mut state).await;
+                    self.handle_broker_message(message, &mut state);
                     for _ in 1..BURST {
                         let Ok(message) = from_broker.try_recv() else { break };
-                        self.handle_broker_message(message, &mut state).await;
+                        self.handle_broker_message(message, &mut state);
                     }
                 }
                 Some(question) = questions.recv() => {
@@ -194,7 +197,7 @@ impl Agent {
                     let _ = question.send(self.inspect(&state));
                 }
                 Ok(()) = self.key_sets.changed() => self.reconciler.set_key_sets(self.key_sets.borrow().clone()),
-                () = at(state.cache_at) => self.store_cache(&mut state).await,
+                () = at(state.cache_at) => self.store_cache(&mut state),
                 () = at(state.retry_store_at) => {
                     state.retry_store_at = None;
                     self.reconciler.retry_store();
@@ -216,13 +219,13 @@ impl Agent {
                 else => return if shutdown.is_draining() { Ok(()) } else { Err("the tasks that feed the agent have died".into()) },
             }
             if std::mem::take(&mut state.cache_first) {
-                self.store_cache(&mut state).await;
+                self.store_cache_and_wait(&mut state).await;
             }
             self.apply_trust(&mut state);
             self.step(&mut state).await;
         }
         if self.reconciler.watch().is_complete() {
-            self.store_cache(&mut state).await;
+            self.store_cache_and_wait(&mut state).await;
         }
         Ok(())
     }
@@ -323,7 +326,7 @@ impl Agent {
         self.metrics.manifest_errors.set(gauge(manifests.errors.len()));
     }
 
-    async fn handle_broker_message(&mut self, message: FromBroker, state: &mut LoopState) {
+    fn handle_broker_message(&mut self, message: FromBroker, state: &mut LoopState) {
         match message {
             FromBroker::Opening { broker, resume } => {
                 state.broker = Some(broker);
@@ -353,7 +356,7 @@ impl Agent {
                         changes,
                         unix_ms,
                         fresh,
-                    }) => self.handle_batch(&changes, unix_ms, fresh, state).await,
+                    }) => self.handle_batch(&changes, unix_ms, fresh, state),
                     Err(error) => {
                         tracing::warn!(%error, "cannot follow the broker's watch stream; changing brokers");
                         state.broker = None;
@@ -365,7 +368,7 @@ impl Agent {
         }
     }
 
-    async fn handle_batch(&mut self, changes: &Changes, unix_ms: u64, is_fresh: bool, state: &mut LoopState) {
+    fn handle_batch(&mut self, changes: &Changes, unix_ms: u64, is_fresh: bool, state: &mut LoopState) {
         let is_first = std::mem::take(&mut state.watch_begins);
         self.resend_description(&mut state.description_timer);
         if changes.all || changes.members || !changes.services.is_empty() {
@@ -389,7 +392,7 @@ impl Agent {
             self.update_drill(unix_ms, start);
         }
         if changes.brokers {
-            self.update_brokers().await;
+            self.update_brokers();
         }
     }
 
@@ -407,7 +410,7 @@ impl Agent {
         }
     }
 
-    async fn update_brokers(&mut self) {
+    fn update_brokers(&mut self) {
         let watched = self.reconciler.watch().current();
         let texts = watched.brokers.clone();
         let removed = Arc::new(watched.removed_brokers.clone());
@@ -418,11 +421,10 @@ impl Agent {
         }
         self.brokers.send_modify(|group| group.addresses = addresses);
         self.membership.brokers = texts;
-        match save_membership(&self.site.data_dir, &self.membership, &self.seams).await {
-            Ok(()) => self.identity.record_change(),
+        match serde_json::to_vec_pretty(&self.membership) {
+            Ok(bytes) => self.files.membership.set(bytes),
             Err(error) => {
-                self.metrics.store_failures.inc();
-                tracing::error!(%error, "cannot store the list of brokers; the old list is used after a restart");
+                tracing::error!(%error, "cannot encode the list of brokers; the old list is used after a restart")
             }
         }
     }

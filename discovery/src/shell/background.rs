@@ -253,9 +253,9 @@ async fn wait_until(remaining: impl Fn() -> Duration) {
     }
 }
 
-/// Keeps `all` equal to the problems of both sources. Runs until it is dropped.
+/// Keeps `all` equal to the problems of all sources. Runs until it is dropped.
 pub(super) async fn collect_problems(
-    mut sources: [watch::Receiver<Vec<ClusterProblem>>; 3],
+    mut sources: Vec<watch::Receiver<Vec<ClusterProblem>>>,
     all: watch::Sender<Vec<ClusterProblem>>,
 ) {
     loop {
@@ -265,12 +265,11 @@ pub(super) async fn collect_problems(
                 .flat_map(|source| source.borrow().clone())
                 .collect(),
         );
-        let [first, second, third] = &mut sources;
-        tokio::select! {
-            Ok(()) = first.changed() => {}
-            Ok(()) = second.changed() => {}
-            Ok(()) = third.changed() => {}
-            else => std::future::pending().await,
+
+        let changes = sources.iter_mut().map(|source| Box::pin(source.changed()));
+        if futures_util::future::select_ok(changes).await.is_err() {
+            // All sources have ended.
+            std::future::pending::<()>().await;
         }
     }
 }

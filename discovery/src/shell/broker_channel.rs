@@ -11,7 +11,7 @@ use rustls_config::ClientConfig;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls as rustls_config;
 use tombolo_daemon::seam::Seams;
-use tombolo_daemon::seam::net::Stream;
+use tombolo_daemon::seam::net::{SilenceLimit, Stream, UNSENT_MAX};
 use tombolo_trust::CertificateDer;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -22,10 +22,18 @@ pub const ALPN: &[&[u8]] = &[b"h2"];
 /// agent tries the next one.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval of HTTP/2 pings on an idle connection, and the timeout of their replies. A follower detects a broker that died
-/// without closing the connection within the sum of both. A publishing agent detects it by its lease renewals (see `renewal`).
+/// Interval of HTTP/2 pings on an idle connection, and how long a ping may wait behind data.
 const PING_EVERY: Duration = Duration::from_secs(2);
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A connection without progress for this long is lost. A publishing agent notices that earlier, by its lease renewals.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+
+/// The window of a stream is what 100 Mbit/s deliver in a round trip, within these limits. A larger one would hold outdated
+/// versions of a service on a thin link.
+const WINDOW_BYTES_PER_MS: u32 = 12_500;
+const WINDOW_MIN: u32 = 128 * 1024;
+const WINDOW_MAX: u32 = 2 * 1024 * 1024;
 
 /// Largest message from a broker, bytes. An export record with 128 slices of 1,000 endpoints, about 60 bytes each, takes 8 MB.
 pub const MAX_MESSAGE: usize = 16 << 20;
@@ -66,7 +74,7 @@ pub async fn connect(
 ) -> Result<BrokerChannel, ConnectError> {
     let connected = async {
         let stream = seams.network.dial(address).await.map_err(ConnectError::Dial)?;
-        handshake(stream, config, address).await
+        handshake(seams, stream, config, address).await
     };
     with_timeout(connected).await
 }
@@ -76,11 +84,12 @@ pub async fn connect(
 /// # Errors
 /// [`ConnectError`].
 pub async fn connect_over(
+    seams: &Seams,
     stream: Stream,
     config: Arc<ClientConfig>,
     address: SocketAddr,
 ) -> Result<BrokerChannel, ConnectError> {
-    with_timeout(handshake(stream, config, address)).await
+    with_timeout(handshake(seams, stream, config, address)).await
 }
 
 /// Limits `connected` to [`CONNECT_TIMEOUT`].
@@ -92,17 +101,28 @@ pub(super) async fn with_timeout<T>(
 }
 
 async fn handshake(
+    seams: &Seams,
     stream: Stream,
     config: Arc<ClientConfig>,
     address: SocketAddr,
 ) -> Result<BrokerChannel, ConnectError> {
+    stream.limit_unsent(UNSENT_MAX).map_err(ConnectError::Dial)?;
+    let began = seams.clock.now();
     let tls = TlsConnector::from(config)
-        .connect(address.ip().into(), stream)
+        .connect(
+            address.ip().into(),
+            SilenceLimit::new(stream, SILENCE_MAX, Arc::clone(&seams.clock)),
+        )
         .await
         .map_err(|error| match tombolo_trust::refusal(&error) {
             Some(refusal) => ConnectError::Untrusted(refusal.clone()),
             None => ConnectError::Tls(error),
         })?;
+    let round_trip_ms = u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX);
+    let window = round_trip_ms
+        .saturating_mul(WINDOW_BYTES_PER_MS)
+        .clamp(WINDOW_MIN, WINDOW_MAX);
+
     let certs = tls
         .get_ref()
         .1
@@ -121,6 +141,7 @@ async fn handshake(
         }
     });
     let channel = Endpoint::from_static("http://broker.tombolo")
+        .initial_stream_window_size(window)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)

@@ -23,7 +23,7 @@ use tombolo_wire::local::{
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
-use super::agent::{Agent, Blockers};
+use super::agent::{Agent, Blockers, Files};
 use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
 };
@@ -270,7 +270,15 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     }
     let trust_domain = identity.trust_domain().to_string();
     let stored = load_unless_a_broker_answers(state_store, site.cluster.clone(), trust_domain);
-    let collecting = collect_problems([platform_problems, key_problems, store_problems], all_problems);
+    let (files, mut sources) = Files::start(
+        &site.data_dir,
+        Arc::clone(&identity),
+        &mut tasks,
+        &metrics,
+        &seams,
+    );
+    sources.splice(..0, [platform_problems, key_problems, store_problems]);
+    let collecting = collect_problems(sources, all_problems);
     tasks.essential("problems", until_drain(shutdown.clone(), collecting));
 
     let agent = Agent {
@@ -278,6 +286,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         site,
         identity,
         membership,
+        files,
         publisher,
         snapshots: snapshot_sender,
         drill: drill_sender,

@@ -47,10 +47,6 @@ const GOOD_SESSION: Duration = Duration::from_secs(5);
 /// wait for an election.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The agent leaves a broker that has had no quorum for this many lease terms. An election can take one term. After that, another
-/// broker may have the quorum.
-const STALE_TERMS: u32 = 2;
-
 /// Messages from the session to the agent's loop.
 #[derive(Debug)]
 pub enum FromBroker {
@@ -205,7 +201,7 @@ impl Session {
             self.brokers.borrow().permit(),
             ALPN,
         );
-        let channel = match connect_over(stream, config, broker).await {
+        let channel = match connect_over(&self.seams, stream, config, broker).await {
             Ok(connected) => connected.channel,
             Err(error) => return error.into(),
         };
@@ -213,7 +209,8 @@ impl Session {
         self.channel.send_replace(Some(channel.clone()));
         let client = SyncClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
         let publisher = Arc::clone(&self.publisher);
-        let stale_after = move || publisher.lock().lease_term().unwrap_or(OPEN_TIMEOUT) * STALE_TERMS;
+        // An election takes less than a lease term. After that, another broker may have the quorum.
+        let stale_after = move || publisher.lock().lease_term().unwrap_or(2 * OPEN_TIMEOUT);
         let clock = Arc::clone(&self.seams.clock);
         let watching = watch_stream(client.clone(), broker, self.to_agent.clone(), clock, stale_after);
         let abandon_broker = Arc::clone(&self.abandon_broker);

@@ -3,16 +3,17 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
-use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tombolo_daemon::seam::Seams;
 
 use super::metrics::{ForwardOutcome, Metrics};
@@ -22,18 +23,15 @@ use crate::fast::{HEADER_OCTETS, flag};
 use crate::hop;
 use crate::respond::{answer_without_records, question};
 
-/// Maximum number of queries that wait for upstreams at the same time. Each holds a socket. A usual limit is 1,024 open files per
+/// Maximum number of attempts that wait for upstreams at the same time. Each holds a socket. A usual limit is 1,024 open files per
 /// process, and half of them are left to clients.
 pub(crate) const IN_FLIGHT_MAX: usize = 512;
 
-/// Time limit for one attempt at one upstream.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The next attempt begins after this time. Earlier ones keep listening.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(1_500);
 
-/// Time limit for an upstream that recently did not answer, while the refusal of another upstream is already available.
-const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// How long an upstream counts as unresponsive after a timeout or error.
-const UNRESPONSIVE_FOR: Duration = Duration::from_secs(5);
+/// The same after an attempt at an unresponsive upstream, if another one answers.
+const UNRESPONSIVE_DELAY: Duration = Duration::from_millis(200);
 
 /// Time limit for all attempts together: stub resolvers give up after 5 s.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(4_500);
@@ -51,9 +49,7 @@ const MISMATCHES_MAX: usize = 16;
 /// Forwards queries to upstreams.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
-    upstreams: Vec<Upstream>,
-    /// Index of the upstream to ask first. It moves on when this upstream does not answer.
-    first: AtomicUsize,
+    upstreams: Vec<Arc<Upstream>>,
     seams: Seams,
     permits: Arc<Semaphore>,
     metrics: Metrics,
@@ -62,32 +58,64 @@ pub(crate) struct Forwarder {
 #[derive(Debug)]
 struct Upstream {
     address: SocketAddr,
-    last_contact: Mutex<LastContact>,
+    health: Mutex<Health>,
 }
 
-/// When an upstream last answered, and when it last failed to answer.
 #[derive(Debug, Default)]
-struct LastContact {
+struct Health {
     answered_at: Option<Instant>,
-    failed_at: Option<Instant>,
+    /// It has left a query unanswered, and has answered no other one since. It is then asked last.
+    is_unresponsive: bool,
+    /// When a query may try it in its own place again. So one query at a time finds out whether it is back.
+    probe_at: Option<Instant>,
 }
 
-impl LastContact {
-    fn is_unresponsive(&self, now: Instant) -> bool {
-        let recent = |at: &Instant| now < *at + UNRESPONSIVE_FOR;
-        self.failed_at.filter(recent) > self.answered_at
+/// One attempt of a query.
+#[derive(Debug, Clone, Copy)]
+struct Turn<'a> {
+    upstream: &'a Arc<Upstream>,
+    /// The attempt outlives its query, so that a late answer still shows that the upstream is back.
+    is_probe: bool,
+}
+
+impl Upstream {
+    async fn ask(&self, query: &[u8], transport: Transport, seams: &Seams) -> io::Result<Vec<u8>> {
+        let answer = exchange(self.address, query, transport, seams).await?;
+
+        *self.health.lock() = Health {
+            answered_at: Some(seams.clock.now()),
+            ..Health::default()
+        };
+        Ok(answer)
+    }
+
+    fn record_failure(&self, asked_at: Instant) {
+        let mut health = self.health.lock();
+        health.is_unresponsive |= health.answered_at.is_none_or(|at| at < asked_at);
+    }
+
+    fn is_unresponsive(&self) -> bool {
+        self.health.lock().is_unresponsive
+    }
+
+    fn claim_probe(&self, now: Instant) -> bool {
+        let mut health = self.health.lock();
+        let is_due = health.probe_at.is_none_or(|at| at <= now);
+        if is_due {
+            health.probe_at = Some(now + TOTAL_TIMEOUT);
+        }
+        is_due
     }
 }
 
 impl Forwarder {
     pub(crate) fn new(upstreams: Vec<SocketAddr>, seams: Seams, metrics: Metrics) -> Forwarder {
-        let upstream = |address| Upstream {
-            address,
-            last_contact: Mutex::default(),
+        let upstream = |address| {
+            let health = Mutex::default();
+            Arc::new(Upstream { address, health })
         };
         Forwarder {
             upstreams: upstreams.into_iter().map(upstream).collect(),
-            first: AtomicUsize::new(0),
             seams,
             permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             metrics,
@@ -123,62 +151,118 @@ impl Forwarder {
         transport: Transport,
         refusal: &mut Option<Vec<u8>>,
     ) -> Option<Vec<u8>> {
-        let count = self.upstreams.len();
-        let first = self.first.load(Ordering::Relaxed);
-        for tried in 0..ATTEMPTS_MIN.max(count) {
+        let turns = self.turns();
+        let mut attempts = FuturesUnordered::new();
+        let mut permits = Vec::new();
+
+        for (tried, turn) in turns
+            .iter()
+            .cycle()
+            .take(ATTEMPTS_MIN.max(turns.len()))
+            .enumerate()
+        {
             // Every upstream was asked, and at least one refused. It would refuse again.
-            if tried >= count && refusal.is_some() {
+            if tried >= turns.len() && refusal.is_some() {
                 return None;
             }
-            let at = (first + tried) % count;
-            let upstream = &self.upstreams[at];
-            let result = self.ask(upstream, query, transport, refusal.is_some()).await;
-            let upstream = upstream.address;
-            match result {
-                Ok(Ok(answer)) if is_refusal(&answer) => {
-                    tracing::debug!(%upstream, "upstream refused or failed");
-                    refusal.get_or_insert(answer);
-                    // The refusal may concern only this name, so the next query still goes to this upstream first.
-                    continue;
+            // Without a permit for another socket, the earlier attempts end.
+            if attempts.len() > permits.len() {
+                match self.permits.try_acquire() {
+                    Ok(permit) => permits.push(permit),
+                    Err(_) => attempts.clear(),
                 }
-                Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%upstream, %error, "upstream gave no answer"),
-                Err(_) => tracing::debug!(%upstream, "upstream gave no answer in time"),
             }
-            // The next queries skip this upstream. If another query has already changed `first`, this has no effect.
-            let _ = self
-                .first
-                .compare_exchange(at, (at + 1) % count, Ordering::Relaxed, Ordering::Relaxed);
+
+            let began = self.seams.clock.now();
+            let is_hurried = turn.is_probe || refusal.is_some() && turn.upstream.is_unresponsive();
+            let next_at = began
+                + if is_hurried {
+                    UNRESPONSIVE_DELAY
+                } else {
+                    ATTEMPT_DELAY
+                };
+            attempts.push(
+                self.attempt(*turn, query, transport)
+                    .map(move |result| (tried, result)),
+            );
+
+            loop {
+                let Ok(Some((number, result))) = timeout_at(next_at, attempts.next()).await else {
+                    turn.upstream.record_failure(began);
+                    break;
+                };
+                match result {
+                    Some(answer) if !is_refusal(&answer) => return Some(answer),
+                    Some(answer) => _ = refusal.get_or_insert(answer),
+                    None => {}
+                }
+                if number == tried {
+                    break;
+                }
+            }
+        }
+
+        while refusal.is_none() {
+            match attempts.next().await?.1 {
+                Some(answer) if !is_refusal(&answer) => return Some(answer),
+                result => *refusal = result,
+            }
         }
         None
     }
 
-    /// Sends `query` to one upstream.
-    async fn ask(
+    /// The upstreams in their order, with the unresponsive ones at the end.
+    fn turns(&self) -> Vec<Turn<'_>> {
+        let now = self.seams.clock.now();
+        let last_responsive = self
+            .upstreams
+            .iter()
+            .rposition(|upstream| !upstream.is_unresponsive());
+        let mut first = Vec::new();
+        let mut last = Vec::new();
+
+        for (at, upstream) in self.upstreams.iter().enumerate() {
+            let is_passed_over = Some(at) < last_responsive && upstream.is_unresponsive();
+            let is_probe = is_passed_over && upstream.claim_probe(now);
+            let turns = if is_passed_over && !is_probe {
+                &mut last
+            } else {
+                &mut first
+            };
+            turns.push(Turn { upstream, is_probe });
+        }
+
+        first.extend(last);
+        first
+    }
+
+    /// Sends `query` to one upstream. The result is None after an error.
+    fn attempt(
         &self,
-        upstream: &Upstream,
+        turn: Turn<'_>,
         query: &[u8],
         transport: Transport,
-        was_refused: bool,
-    ) -> Result<io::Result<Vec<u8>>, Elapsed> {
-        let now = self.seams.clock.now();
-        let limit = match was_refused && upstream.last_contact.lock().is_unresponsive(now) {
-            true => UNRESPONSIVE_TIMEOUT,
-            false => ATTEMPT_TIMEOUT,
-        };
-        let result = timeout(limit, exchange(upstream.address, query, transport, &self.seams)).await;
-        let mut last_contact = upstream.last_contact.lock();
-        match result {
-            Ok(Ok(_)) => last_contact.answered_at = Some(self.seams.clock.now()),
-            // After a shortened time limit a distant server may still be healthy. A server that answered another query in the
-            // meantime is healthy.
-            _ if limit == ATTEMPT_TIMEOUT && last_contact.answered_at.is_none_or(|at| at < now) => {
-                last_contact.failed_at = Some(self.seams.clock.now());
+    ) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let upstream = Arc::clone(turn.upstream);
+        let query = query.to_vec();
+        let seams = self.seams.clone();
+
+        let asking = async move {
+            let began = seams.clock.now();
+            let result = upstream.ask(&query, transport, &seams).await;
+            if let Err(error) = &result {
+                tracing::debug!(upstream = %upstream.address, %error, "upstream gave no answer");
+                upstream.record_failure(began);
             }
-            _ => {}
+            result.ok()
+        };
+
+        match turn.is_probe {
+            true => tokio::spawn(timeout(TOTAL_TIMEOUT, asking))
+                .map(|result| result.ok()?.ok()?)
+                .boxed(),
+            false => asking.boxed(),
         }
-        drop(last_contact);
-        result
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, ResponseCode};
 use hickory_proto::rr::rdata::opt::EdnsOption;
@@ -93,21 +95,75 @@ async fn names_outside_the_zone_are_forwarded_or_refused() {
 }
 
 #[tokio::test]
-async fn unresponsive_upstream_delays_only_the_first_query() {
+async fn unresponsive_upstream_gets_one_query_at_a_time() {
     let silent = std::net::UdpSocket::bind((own_address(), 5353)).unwrap();
     silent.set_nonblocking(true).unwrap();
     let upstreams = vec![silent.local_addr().unwrap(), upstream().await];
     let server = Server::ready(|section| section.upstreams = upstreams).await;
-    for _ in 0..3 {
+    for _ in 0..5 {
         let reply = server.lookup("example.com.", RecordType::A).await;
         assert_eq!(reply.answers, ["192.0.2.1"]);
     }
     let received = || silent.recv(&mut [0; 512]).map_err(|error| error.kind());
     assert!(received().is_ok(), "the first query goes to the first upstream");
+    assert!(received().is_ok(), "the second one finds out whether it is back");
     assert_eq!(
         received(),
         Err(io::ErrorKind::WouldBlock),
         "later queries skip it"
+    );
+    server.stop().await;
+}
+
+/// An upstream that answers each query with 192.0.2.0 after the time that `delay` returns for its number.
+async fn delaying(delay: fn(u32) -> Duration) -> SocketAddr {
+    let socket = Arc::new(UdpSocket::bind((own_address(), 5353)).await.unwrap());
+    let address = socket.local_addr().unwrap();
+
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        for number in 0..100 {
+            let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
+            let mut message = Message::from_vec(&buffer[..length]).unwrap().into_response();
+            let data = RData::A(rdata::A([192, 0, 2, 0].into()));
+            message
+                .answers
+                .push(Record::from_rdata(message.queries[0].name().clone(), 60, data));
+
+            let socket = Arc::clone(&socket);
+            tokio::spawn(async move {
+                tokio::time::sleep(delay(number)).await;
+                socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn one_lost_query_does_not_change_the_order() {
+    let first = delaying(|number| Duration::from_secs(if number == 0 { 3_600 } else { 0 })).await;
+    let upstreams = vec![first, on_udp(ResponseCode::NXDomain, 0, false).await];
+    let server = Server::ready(|section| section.upstreams = upstreams).await;
+
+    for expected in [
+        ResponseCode::NXDomain,
+        ResponseCode::NoError,
+        ResponseCode::NoError,
+    ] {
+        assert_eq!(server.lookup("example.com.", RecordType::A).await.rcode, expected);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn an_answer_counts_after_the_next_attempt_has_begun() {
+    let upstreams = vec![delaying(|_| Duration::from_secs(2)).await];
+    let server = Server::ready(|section| section.upstreams = upstreams).await;
+
+    assert_eq!(
+        server.lookup("example.com.", RecordType::A).await.answers,
+        ["192.0.2.0"]
     );
     server.stop().await;
 }

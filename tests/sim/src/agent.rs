@@ -253,14 +253,15 @@ impl Agent {
     fn reconcile(&mut self, env: &mut Environment) {
         let now_ms = env.wall_ms(self.skew_ms);
         let Some(process) = &mut self.process else { return };
+        if let Some(identities) = process.reconciler.identities_to_store() {
+            self.disk.identities = serde_json::to_string(identities).ok();
+            process.reconciler.identities_stored();
+        }
         if let Some(publication) = process.reconciler.publication() {
-            if let Some(identities) = &publication.store_identities {
-                self.disk.identities = serde_json::to_string(identities).ok();
-            }
             // After a restart, all exports are published again.
             let is_first = !std::mem::replace(&mut process.has_published, true);
             for key in crate::fixture::keys() {
-                if is_first || publication.changed.contains_key(&key) {
+                if is_first || publication.contains_key(&key) {
                     process.acknowledged.remove(&key);
                     env.facts.push(Fact::ExportChanged {
                         cluster: self.number,
@@ -268,7 +269,7 @@ impl Agent {
                     });
                 }
             }
-            for (key, export) in publication.changed {
+            for (key, export) in publication {
                 match &export {
                     Some(export) => _ = process.exports.insert(key.clone(), Arc::clone(export)),
                     None => _ = process.exports.remove(&key),

@@ -348,6 +348,7 @@ impl Broker {
                                 epoch,
                                 lease_term_ms,
                                 incarnation,
+                                has_renew_lease: false,
                             })
                         });
                         let cluster = session.cluster.clone();

@@ -42,7 +42,6 @@ pub struct OperatorService {
 }
 
 type Chunks = ReceiverStream<Result<v1::BackupChunk, Status>>;
-type Events = ReceiverStream<Result<v1::WatchEvent, Status>>;
 
 impl OperatorService {
     /// Uses the data of `broker`.
@@ -59,7 +58,7 @@ impl OperatorService {
 #[tonic::async_trait]
 impl Operator for OperatorService {
     type BackupStream = Chunks;
-    type ViewStream = Events;
+    type ViewStream = super::watch::Events;
 
     async fn create_token(
         &self,
@@ -195,6 +194,9 @@ impl Operator for OperatorService {
             known.map_or(0, |log_id| log_id.index)
         };
         let outdated_members = self.broker.problems.lock().outdated();
+        let health = Some(self.broker.health());
+        let quorum_age = self.broker.group.quorum_age();
+
         let reply = self.broker.read(|state| v1::GroupStatusReply {
             answered_by: self.broker.group.id(),
             term: metrics.current_term,
@@ -219,11 +221,12 @@ impl Operator for OperatorService {
                 })
                 .collect(),
             leader,
-            millis_since_quorum_ack: metrics.millis_since_quorum_ack.unwrap_or_default(),
+            millis_since_quorum_ack: quorum_age.map_or(0, crate::state::millis),
             unix_ms: self.broker.unix_ms(),
             removed: state.brokers.retired.iter().copied().collect(),
             problems: self.broker.problems.lock().all(),
             outdated_members,
+            health,
         });
         Ok(Response::new(reply))
     }
@@ -524,7 +527,7 @@ impl Operator for OperatorService {
             .map(Response::new)
     }
 
-    async fn view(&self, request: Request<v1::ViewRequest>) -> Result<Response<Events>, Status> {
+    async fn view(&self, request: Request<v1::ViewRequest>) -> Result<Response<Self::ViewStream>, Status> {
         operator(&self.broker, &request)?;
         if !request.get_ref().stale {
             self.catch_up().await?;

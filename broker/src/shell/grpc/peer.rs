@@ -1,11 +1,12 @@
 //! The Peer service, for the other brokers. The listener only admits brokers. Each call also checks that the broker
 //! was not removed.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use openraft::error::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError};
+use serde::Serialize;
 use tombolo_trust::Subject;
 use tombolo_wire::v1;
 use tombolo_wire::v1::peer_server::Peer;
@@ -15,7 +16,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Broker, caller, cluster_id, denied, unauthenticated};
 use crate::limits::{CLUSTERS_MAX, SNAPSHOT_MAX_BYTES};
 use crate::shell::raft::group::status_of;
-use crate::shell::raft::network::{BodyError, SnapshotHead, pack, unpack};
+use crate::shell::raft::message::{
+    BodyError, SnapshotHead, pack_append_reply, pack_reply, unpack, unpack_vote,
+};
 use crate::shell::raft::types::{BrokerRaft, Snapshot};
 use crate::shell::renewals::renew_here;
 use crate::stored::{Outcome, decode_batch};
@@ -53,12 +56,12 @@ impl PeerService {
 
     /// Like [`Self::check`], and records the newest format that the caller reads. So it is known before this broker
     /// sends any request.
-    fn check_raft(&self, request: &Request<v1::RaftMessage>) -> Result<(), Status> {
+    fn check_raft(&self, request: &Request<v1::RaftMessage>) -> Result<u64, Status> {
         let id = self.check(request)?;
         self.broker
             .group
             .record_format(id, request.get_ref().reads_format);
-        Ok(())
+        Ok(id)
     }
 }
 
@@ -68,26 +71,45 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::RaftMessage>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
-        self.check_raft(&request)?;
-        let rpc: AppendEntriesRequest<BrokerRaft> = unpack(request.get_ref()).map_err(body)?;
-        let answer: Result<AppendEntriesResponse<u64>, RaftError<u64>> =
-            self.broker.group.raft().append_entries(rpc).await;
-        if matches!(
-            answer,
-            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_))
-        ) {
-            self.broker
-                .group
-                .record_leader_message(self.broker.seams.clock.now());
+        let leader = self.check_raft(&request)?;
+        let group = &self.broker.group;
+        let append: AppendEntriesRequest<BrokerRaft> = unpack(request.get_ref()).map_err(body)?;
+        let last = append.last_log_id();
+        let committed = append.leader_commit.map_or(0, |log_id| log_id.index);
+
+        let result = group.raft().append_entries(append).await.map_err(stopped)?;
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
+            group.record_leader_message(committed, self.broker.seams.clock.now());
         }
-        pack(&answer).map(Response::new).map_err(body)
+
+        Ok(Response::new(v1::RaftMessage {
+            cannot_dial_leader: group.cannot_dial(leader),
+            ..pack_append_reply(result, last).map_err(body)?
+        }))
     }
 
     async fn vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
         self.check_raft(&request)?;
-        let rpc: VoteRequest<u64> = unpack(request.get_ref()).map_err(body)?;
-        let answer = self.broker.group.raft().vote(rpc).await;
-        pack(&answer).map(Response::new).map_err(body)
+        let vote = unpack_vote(request.get_ref()).map_err(body)?;
+
+        reply(self.broker.group.raft().vote(vote).await)
+    }
+
+    async fn pre_vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
+        self.check_raft(&request)?;
+        let vote = unpack_vote(request.get_ref()).map_err(body)?;
+
+        reply(self.broker.group.raft().pre_vote(vote).await)
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::RaftMessage>,
+    ) -> Result<Response<v1::RaftMessage>, Status> {
+        self.check_raft(&request)?;
+        let transfer = unpack(request.get_ref()).map_err(body)?;
+
+        reply(self.broker.group.raft().handle_transfer_leader(transfer).await)
     }
 
     async fn install_snapshot(
@@ -115,15 +137,15 @@ impl Peer for PeerService {
         }
         let snapshot = Snapshot {
             meta,
-            snapshot: Box::new(received.freeze()),
+            snapshot: received.freeze(),
         };
-        let answer = self
-            .broker
-            .group
-            .raft()
-            .install_full_snapshot(vote, snapshot)
-            .await;
-        pack(&answer).map(Response::new).map_err(body)
+        reply(
+            self.broker
+                .group
+                .raft()
+                .install_full_snapshot(vote, snapshot)
+                .await,
+        )
     }
 
     async fn forward(
@@ -191,6 +213,16 @@ impl Peer for PeerService {
             .map_err(|error| status_of(&error))?;
         Ok(Response::new(v1::ReadIndexReply { log_index }))
     }
+}
+
+fn reply(result: Result<impl Serialize, impl Display>) -> Result<Response<v1::RaftMessage>, Status> {
+    pack_reply(&result.map_err(stopped)?)
+        .map(Response::new)
+        .map_err(body)
+}
+
+fn stopped(error: impl Display) -> Status {
+    Status::unavailable(format!("this broker's Raft has stopped: {error}"))
 }
 
 fn body(error: BodyError) -> Status {

@@ -58,6 +58,29 @@ pub(super) fn publish(
     Ok(ReceiverStream::new(receiver))
 }
 
+/// Renews the lease of a cluster beside its publish stream, which has `epoch`.
+pub(super) async fn renew_lease(
+    broker: &Broker,
+    cluster: &ClusterId,
+    epoch: u64,
+) -> Result<v1::PublishLeaseRenewed, Status> {
+    let current = broker.read(|state| state.members.get(cluster).map(|member| member.publish_epoch));
+    if current != Some(epoch) {
+        return Err(Status::failed_precondition(
+            "this epoch does not publish for the cluster; open a publish stream",
+        ));
+    }
+
+    if !broker.renewals.renew(cluster).await {
+        return Err(Status::unavailable(
+            "this broker does not reach a leader; try again, or publish to another broker",
+        ));
+    }
+    Ok(v1::PublishLeaseRenewed {
+        broker_unix_ms: broker.unix_ms(),
+    })
+}
+
 async fn serve(
     broker: Arc<Broker>,
     cluster: ClusterId,
@@ -163,6 +186,7 @@ async fn open_stream(
             epoch,
             lease_term_ms,
             incarnation,
+            has_renew_lease: true,
         }),
     )
     .await?;

@@ -10,7 +10,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::sync_server::Sync;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::publish::publish;
+use super::publish::{publish, renew_lease};
 use super::watch::{Authorization, watch};
 use super::{Broker, agent, caller, chain_of, check_version, denied, member, refused, unauthenticated};
 use crate::command::Command;
@@ -34,7 +34,7 @@ impl SyncService {
 #[tonic::async_trait]
 impl Sync for SyncService {
     type PublishStream = ReceiverStream<Result<v1::PublishReply, Status>>;
-    type WatchStream = ReceiverStream<Result<v1::WatchEvent, Status>>;
+    type WatchStream = super::watch::Events;
 
     async fn publish(
         &self,
@@ -42,6 +42,16 @@ impl Sync for SyncService {
     ) -> Result<Response<Self::PublishStream>, Status> {
         let member = member(&self.broker, &request)?;
         publish(Arc::clone(&self.broker), member, request.into_inner()).map(Response::new)
+    }
+
+    async fn renew_lease(
+        &self,
+        request: Request<v1::RenewLeaseRequest>,
+    ) -> Result<Response<v1::PublishLeaseRenewed>, Status> {
+        let (cluster, _) = member(&self.broker, &request)?;
+        renew_lease(&self.broker, &cluster, request.get_ref().epoch)
+            .await
+            .map(Response::new)
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -2,8 +2,11 @@
 //! applies.
 
 use std::collections::BTreeSet;
+use std::iter::{once, once_with};
 use std::sync::Arc;
 
+use futures_util::stream::{self, BoxStream, StreamExt};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,9 +24,9 @@ use crate::state::{EntryKey, State};
 use crate::watch_events::{EntryValue, all_keys, missed_changes};
 use crate::watch_log::CatchUp;
 
-/// Events that are buffered for a slow watcher. Beyond that the stream waits, and later changes of an entry are
-/// combined.
-const EVENTS_AHEAD: usize = 256;
+/// Events go to the connection in groups of about this many bytes. One group waits for a slow watcher, and later changes of
+/// an entry are combined.
+const GROUP_BYTES: usize = 32 * 1024;
 
 /// Key for counting watch streams: the cluster, or None for all operators.
 pub(super) type Watcher = Option<ClusterId>;
@@ -43,7 +46,9 @@ pub(super) enum Authorization {
     Operator(Arc<[CertificateDer<'static>]>),
 }
 
-type Events = ReceiverStream<Result<v1::WatchEvent, Status>>;
+pub(super) type Events = BoxStream<'static, Result<v1::WatchEvent, Status>>;
+
+type EventGroup = Vec<Result<v1::WatchEvent, Status>>;
 
 /// Starts the watch that `request` asks for.
 pub(super) fn watch(
@@ -61,7 +66,7 @@ pub(super) fn watch(
         ))
     })?;
     authorization.check(broker)?;
-    let (events, receiver) = mpsc::channel(EVENTS_AHEAD);
+    let (events, receiver) = event_channel();
     let broker = Arc::clone(broker);
     tokio::spawn(async move {
         let _place = place;
@@ -78,16 +83,16 @@ pub(super) fn watch(
             ended = sender.run(authorization, request.incarnation, request.revision) => ended,
         };
         if let Err(status) = ended {
-            // The watcher may have disconnected. If its buffer is full, it only sees the end of the stream.
-            let _ = events.try_send(Err(status));
+            // The watcher may have disconnected.
+            let _ = events.try_send(vec![Err(status)]);
         }
     });
-    Ok(ReceiverStream::new(receiver))
+    Ok(receiver)
 }
 
 /// Sends the full state once, for `Operator.View`.
 pub(super) fn full_state(broker: &Arc<Broker>) -> Events {
-    let (events, receiver) = mpsc::channel(EVENTS_AHEAD);
+    let (events, receiver) = event_channel();
     let sender = EventSender {
         broker: Arc::clone(broker),
         events,
@@ -97,7 +102,16 @@ pub(super) fn full_state(broker: &Arc<Broker>) -> Events {
         // The caller may have disconnected.
         let _ = sender.send_full_state().await;
     });
-    ReceiverStream::new(receiver)
+    receiver
+}
+
+/// It has room for one group, and for the error that ends the stream.
+fn event_channel() -> (mpsc::Sender<EventGroup>, Events) {
+    let (sender, receiver) = mpsc::channel(2);
+    (
+        sender,
+        ReceiverStream::new(receiver).flat_map(stream::iter).boxed(),
+    )
 }
 
 impl Authorization {
@@ -122,7 +136,7 @@ pub(super) fn not_a_member(cluster: &ClusterId) -> Status {
 
 struct EventSender {
     broker: Arc<Broker>,
-    events: mpsc::Sender<Result<v1::WatchEvent, Status>>,
+    events: mpsc::Sender<EventGroup>,
     /// Agents of earlier releases would report them as invalid entries.
     sends_confinements: bool,
 }
@@ -139,6 +153,10 @@ impl EventSender {
         let mut is_first = true;
         let mut rate = SendRate::new(self.broker.seams.clock.now());
         loop {
+            // The state is read when it can be sent, so that it is the newest.
+            if self.until_room().await.is_err() {
+                return Ok(());
+            }
             // Mark the current index as seen before reading the state, so that no change is missed.
             applied.borrow_and_update();
             authorization.check(&self.broker)?;
@@ -173,11 +191,9 @@ impl EventSender {
         let Some((changed, applied)) = missed else {
             return self.send_full_state().await;
         };
-        for present in changed {
-            self.send(present.event(applied)).await?;
-        }
-        self.send(Event::Progress(self.progress(incarnation, applied)))
-            .await?;
+        let events = changed.into_iter().map(|value| value.event(applied));
+        let progress = once_with(|| Event::Progress(self.progress(incarnation, applied)));
+        self.send(events.chain(progress)).await?;
         Ok((incarnation, applied))
     }
 
@@ -189,12 +205,10 @@ impl EventSender {
                 self.values(state, &all_keys(state)),
             )
         });
-        self.send(Event::Init(v1::WatchInit { incarnation })).await?;
-        for present in all {
-            self.send(present.event(applied)).await?;
-        }
-        self.send(Event::InitDone(self.progress(incarnation, applied)))
-            .await?;
+        let init = once(Event::Init(v1::WatchInit { incarnation }));
+        let events = all.into_iter().map(|value| value.event(applied));
+        let done = once_with(|| Event::InitDone(self.progress(incarnation, applied)));
+        self.send(init.chain(events).chain(done)).await?;
         Ok((incarnation, applied))
     }
 
@@ -216,10 +230,35 @@ impl EventSender {
         }
     }
 
-    async fn send(&self, event: Event) -> Result<(), WatcherGone> {
-        let sent = self.events.send(Ok(v1::WatchEvent { event: Some(event) }));
-        match timeout(WATCHER_SEND_TIMEOUT, sent).await {
-            Ok(Ok(())) => Ok(()),
+    async fn send(&self, mut events: impl Iterator<Item = Event>) -> Result<(), WatcherGone> {
+        loop {
+            let mut group = Vec::new();
+            let mut bytes = 0;
+            while bytes < GROUP_BYTES
+                && let Some(event) = events.next()
+            {
+                let event = v1::WatchEvent { event: Some(event) };
+                bytes += event.encoded_len();
+                group.push(Ok(event));
+            }
+            if group.is_empty() {
+                return Ok(());
+            }
+
+            self.until_room().await?;
+            self.events.try_send(group).map_err(|_| WatcherGone)?;
+        }
+    }
+
+    /// Waits until the connection has taken the last group.
+    async fn until_room(&self) -> Result<(), WatcherGone> {
+        match timeout(
+            WATCHER_SEND_TIMEOUT,
+            self.events.reserve_many(self.events.max_capacity()),
+        )
+        .await
+        {
+            Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(WatcherGone),
         }
     }

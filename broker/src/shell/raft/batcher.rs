@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tombolo_daemon::seam::clock::{Clock, unix_ms};
 
-use super::state_machine::Replica;
-use super::types::{EncodedBatch, Raft};
+use super::state_machine::{Raft, Replica};
+use super::types::EncodedBatch;
 use crate::command::{Batch, Command};
 use crate::limits::{BATCH_MAX_BYTES, BATCH_MAX_COMMANDS, PROPOSALS_MAX};
 use crate::shell::connect::Peers;
@@ -91,9 +92,9 @@ impl Batcher {
 }
 
 /// The newest stored format that every broker of the group reads.
-fn group_format(raft: &Raft, peers: &Peers, replica: &Replica) -> u32 {
+pub(super) fn group_format(raft: &Raft, peers: &Peers, replica: &Replica) -> u32 {
     let metrics = raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let brokers = metrics.membership_config.membership().nodes();
     let others = brokers.map(|(id, _)| *id).filter(|id| *id != metrics.id);
     peers.common_format(others, || replica.format())
@@ -163,7 +164,8 @@ async fn write_batches(
             }
             Err(error) => {
                 let error = match error {
-                    RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
+                    RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => AttemptError::NotLeader,
+                    RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
                         AttemptError::Lost("the leadership changed during the write".to_owned())
                     }
                     other => AttemptError::Lost(other.to_string()),

@@ -1,6 +1,6 @@
 //! Starts an election early if the leader's process has ended.
 //!
-//! In openraft 0.9, a follower waits for one election timeout after the leader's last message, and for a second one
+//! In openraft, a follower waits for one election timeout after the leader's last message, and for a second one
 //! before it starts an election. If the leader's host refuses connections to its port, the process is gone, for
 //! example because of an upgrade or a crash. One timeout is enough then: after it, no voter follows the old leader
 //! any more. Starting an election is safe at any time.
@@ -14,15 +14,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tombolo_daemon::{Seams, Shutdown};
 
 use super::group::Group;
-use crate::shell::config::Profile;
+use crate::shell::config::Timing;
 
 /// Watches the leader's process.
 #[derive(Debug)]
 pub struct EarlyElection {
     /// The broker group.
     pub group: Arc<Group>,
-    /// Timing profile of all brokers in the group.
-    pub profile: Profile,
     /// Clock and network.
     pub seams: Seams,
 }
@@ -45,8 +43,11 @@ impl EarlyElection {
                 continue;
             };
             let leader = self.group.metrics().current_leader;
-            sleep_until(last_message + election_delay(self.profile, &self.voters(), leader, self.group.id()))
-                .await;
+            sleep_until(
+                last_message
+                    + election_delay(self.group.timing(), &self.group.voters(), leader, self.group.id()),
+            )
+            .await;
             self.start_election(last_message).await;
             // The next heartbeat shows which leader this broker follows.
             ticker.reset();
@@ -57,18 +58,13 @@ impl EarlyElection {
     async fn leader_exited(&self) -> Option<Instant> {
         let heartbeat = self.group.timing().heartbeat;
         let (leader, last_message) = self.group.followed_leader()?;
-        self.voters().contains(&self.group.id()).then_some(())?;
+        self.group.voters().contains(&self.group.id()).then_some(())?;
         if self.seams.clock.now().duration_since(last_message) < 2 * heartbeat {
             return None;
         }
         let dialled = timeout(heartbeat, self.seams.network.dial(leader)).await.ok()?;
         let refused = dialled.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
         refused.then_some(last_message)
-    }
-
-    fn voters(&self) -> BTreeSet<u64> {
-        let metrics = self.group.metrics();
-        metrics.membership_config.membership().voter_ids().collect()
     }
 
     /// Starts an election, unless a leader has sent a message since `last_message`.
@@ -81,7 +77,7 @@ impl EarlyElection {
             return;
         }
         tracing::info!("the leader's process has ended; starting an election");
-        if let Err(error) = self.group.raft().trigger().elect().await {
+        if let Err(error) = self.group.raft().trigger().elect(true).await {
             tracing::warn!(%error, "cannot start an election");
         }
     }
@@ -90,17 +86,17 @@ impl EarlyElection {
 /// How long the voter `own` waits after the last message of `leader` before it starts an election. By then all voters
 /// accept a new candidate, with some margin for network latency. Voters wait for different times, because two
 /// candidates at once may both fail.
-fn election_delay(profile: Profile, voters: &BTreeSet<u64>, leader: Option<u64>, own: u64) -> Duration {
-    let heartbeat = profile.timing(own).heartbeat;
-    let refusing = voters.iter().map(|id| profile.timing(*id).election_max).max();
+fn election_delay(timing: Timing, voters: &BTreeSet<u64>, leader: Option<u64>, own: u64) -> Duration {
     let before = voters.range(..own).filter(|id| Some(**id) != leader).count();
-    let turn = heartbeat / 2 * u32::try_from(before).unwrap_or(u32::MAX);
-    refusing.unwrap_or_default() + heartbeat / 4 + turn
+    let turn = timing.heartbeat / 2 * u32::try_from(before).unwrap_or(u32::MAX);
+
+    timing.election_max + timing.heartbeat / 4 + turn
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::config::Profile;
 
     #[test]
     fn followers_start_elections_one_after_another_and_before_raft_would() {
@@ -109,15 +105,15 @@ mod tests {
             for leader in [1, 2, 3] {
                 let followers = voters.iter().filter(|id| **id != leader);
                 let waits: Vec<Duration> = followers
-                    .map(|id| election_delay(profile, &voters, Some(leader), *id))
+                    .map(|id| election_delay(profile.timing(), &voters, Some(leader), *id))
                     .collect();
-                let refusing = profile.timing(3).election_max;
+                let refusing = profile.timing().election_max;
                 assert!(
                     waits[0] > refusing,
                     "{profile:?}: every voter accepts a candidate"
                 );
-                assert_eq!(waits[1] - waits[0], profile.timing(1).heartbeat / 2);
-                assert!(waits[1] < 2 * profile.timing(1).election_min, "{profile:?}");
+                assert_eq!(waits[1] - waits[0], profile.timing().heartbeat / 2);
+                assert!(waits[1] < 2 * profile.timing().election_min, "{profile:?}");
             }
         }
     }

@@ -5,21 +5,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tombolo_wire::v1;
+use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::Code;
+use tonic::transport::Channel;
 
-use super::batcher::{AttemptError, Batcher, CommitResult};
+use super::batcher::{AttemptError, Batcher, CommitResult, group_format};
 use super::reads::Reads;
-use super::state_machine::Replica;
-use super::types::{Metrics, Raft};
+use super::state_machine::{Raft, Replica};
+use super::types::{Metrics, MetricsReceiver};
 use crate::command::Command;
+use crate::follower::{LeaderCalls, LogProgress};
 use crate::limits::{BATCH_MAX_BYTES, PROPOSE_TIMEOUT};
-use crate::shell::config::Timing;
-use crate::shell::connect::Peers;
-use crate::stored::{Outcome, encode_commands, limit, refuse};
+use crate::shell::config::{Profile, Timing};
+use crate::shell::connect::{Lane, Peers};
+use crate::state::millis;
+use crate::stored::{CLOCK_CORRECTIONS, Outcome, encode_commands, limit, refuse};
+use crate::succession::Voter;
 
 /// Pause before the next attempt, unless the leadership changes earlier.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -51,9 +57,11 @@ pub struct Group {
     peers: Arc<Peers>,
     batcher: Batcher,
     reads: Reads,
-    timing: Timing,
+    profile: Profile,
     /// When this follower last received a message from the leader.
     last_leader_message: Mutex<Option<Instant>>,
+    leader_calls: Mutex<LeaderCalls>,
+    log_progress: Mutex<LogProgress>,
 }
 
 impl std::fmt::Debug for Group {
@@ -74,7 +82,7 @@ impl Group {
         peers: Arc<Peers>,
         batcher: Batcher,
         reads: Reads,
-        timing: Timing,
+        profile: Profile,
     ) -> Self {
         Self {
             id,
@@ -83,8 +91,10 @@ impl Group {
             peers,
             batcher,
             reads,
-            timing,
+            profile,
             last_leader_message: Mutex::new(None),
+            leader_calls: Mutex::default(),
+            log_progress: Mutex::default(),
         }
     }
 
@@ -109,13 +119,13 @@ impl Group {
     /// Timing values of the profile.
     #[must_use]
     pub fn timing(&self) -> Timing {
-        self.timing
+        self.profile.timing()
     }
 
     /// Raft's current metrics.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
     }
 
     /// The current voters, as far as this broker knows.
@@ -138,28 +148,118 @@ impl Group {
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         leader_of(&metrics)
             .filter(|(id, _)| *id == self.id)
             .map(|_| metrics.current_term)
     }
 
-    /// A client for the leader; None if this broker is the leader or there is none.
+    /// Id of the leader, and a client for small calls. None if this broker is the leader or there is none.
     #[must_use]
-    pub fn leader_client(&self) -> Option<v1::peer_client::PeerClient<tonic::transport::Channel>> {
-        let (id, address) = leader_of(&self.raft.metrics().borrow())?;
-        (id != self.id).then(|| self.peers.client(id, address))
+    pub fn leader_client(&self) -> Option<(u64, PeerClient<Channel>)> {
+        let (id, address) = leader_of(&self.raft.metrics().borrow_watched())?;
+        (id != self.id).then(|| (id, self.peers.client(id, address, Lane::Control)))
     }
 
-    /// Records that the leader sent a message at `now`.
-    pub fn record_leader_message(&self, now: Instant) {
+    /// Records that the leader sent a message at `now`, with its commit index.
+    pub fn record_leader_message(&self, committed: u64, now: Instant) {
         *self.last_leader_message.lock() = Some(now);
+        self.log_progress
+            .lock()
+            .record(committed, self.applied(), now.into_std());
+    }
+
+    /// Records a call of this follower to `leader`.
+    pub fn record_leader_call(&self, leader: u64, began: Instant, now: Instant, is_answered: bool) {
+        self.leader_calls
+            .lock()
+            .record(leader, began.into_std(), now.into_std(), is_answered);
+    }
+
+    /// Whether this follower's calls to `leader` fail.
+    #[must_use]
+    pub fn cannot_dial(&self, leader: u64) -> bool {
+        self.leader_calls
+            .lock()
+            .cannot_dial(leader, self.timing().lease_term)
+    }
+
+    /// Whether this follower lacks entries that it should have by now.
+    #[must_use]
+    pub fn is_behind(&self, now: Instant) -> bool {
+        self.log_progress
+            .lock()
+            .is_behind(self.applied(), now.into_std(), self.timing().lease_term)
+    }
+
+    fn applied(&self) -> u64 {
+        self.replica.read(|state| state.applied)
+    }
+
+    /// What this broker knows about its place in the group. The times of disk and clock are 0.
+    #[must_use]
+    pub fn health(&self, now: Instant) -> v1::BrokerHealth {
+        let leader = self.metrics().current_leader.filter(|id| *id != self.id);
+        let round_trip = leader.and_then(|id| self.leader_calls.lock().round_trip(id));
+
+        v1::BrokerHealth {
+            profile: self.profile.as_str().to_owned(),
+            misses_leader: !self.is_leader() && !self.has_recent_quorum(now),
+            cannot_dial_leader: leader.is_some_and(|id| self.cannot_dial(id)),
+            is_behind: self.is_behind(now),
+            round_trip_ms: round_trip.map_or(0, millis),
+            ..Default::default()
+        }
+    }
+
+    /// The newest stored format that every broker of the group reads.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        group_format(&self.raft, &self.peers, &self.replica)
+    }
+
+    /// The other voters, as this leader sees them.
+    #[must_use]
+    pub fn other_voters(&self) -> Vec<Voter> {
+        let metrics = self.metrics();
+        let voter = |id: u64| {
+            let answer = self.peers.last_answer(id);
+            let answer = answer.filter(|answer| answer.at.elapsed() <= self.timing().election_max);
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&id)?);
+
+            Voter {
+                id,
+                is_answering: answer.is_some(),
+                // The release that added this format added the transfer too.
+                knows_transfer: answer.is_some_and(|answer| answer.reads_format >= CLOCK_CORRECTIONS),
+                cannot_dial_leader: answer.is_some_and(|answer| answer.cannot_dial_leader),
+                matched: matched.map_or(0, |log_id| log_id.index),
+            }
+        };
+
+        let voters = metrics.membership_config.membership().voter_ids();
+        voters.filter(|id| *id != self.id).map(voter).collect()
+    }
+
+    /// Waits until this broker is not the leader, or until Raft has stopped.
+    pub async fn until_not_leader(&self) {
+        let mut metrics = self.raft.metrics();
+        while metrics.borrow_and_update().current_leader == Some(self.id) {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until there is a leader other than `leader`, or until Raft has stopped.
+    pub async fn until_other_leader(&self, leader: u64) {
+        until_other_leader(self.raft.metrics(), leader).await;
     }
 
     /// Address of the leader that this broker follows, and the time of its last message.
     #[must_use]
     pub fn followed_leader(&self) -> Option<(SocketAddr, Instant)> {
-        let (id, address) = leader_of(&self.raft.metrics().borrow())?;
+        let (id, address) = leader_of(&self.raft.metrics().borrow_watched())?;
         let last_leader_message = *self.last_leader_message.lock();
         last_leader_message
             .filter(|_| id != self.id)
@@ -170,7 +270,7 @@ impl Group {
     #[must_use]
     pub fn is_member(&self, id: u64) -> bool {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&id).is_some()
     }
 
@@ -178,10 +278,12 @@ impl Group {
     #[must_use]
     pub fn other_brokers(&self) -> Vec<(u64, Option<Instant>)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
         let others = nodes.map(|(id, _)| *id).filter(|id| *id != self.id);
-        others.map(|id| (id, self.peers.last_answer(id))).collect()
+        others
+            .map(|id| (id, self.peers.last_answer(id).map(|answer| answer.at)))
+            .collect()
     }
 
     /// Records that broker `id` reads stored formats up to `format`.
@@ -193,33 +295,31 @@ impl Group {
     #[must_use]
     pub fn is_fresh(&self, now: Instant) -> bool {
         // Without an applied entry of this term, entries committed earlier may be missing here (Raft §8).
-        self.replica.term() == Some(self.metrics().current_term) && self.has_recent_quorum(now)
+        let term = self.raft.metrics().borrow_watched().current_term;
+        self.replica.term() == Some(term) && self.has_recent_quorum(now) && !self.is_behind(now)
     }
 
-    /// Whether a quorum was in contact recently, with this leader or with the leader that this broker follows.
+    /// Whether a quorum was in contact recently, with this leader or with the leader that this broker follows. No other
+    /// leader can have been elected since.
     #[must_use]
     pub fn has_recent_quorum(&self, now: Instant) -> bool {
-        let metrics = self.metrics();
-        if leader_of(&metrics).is_none_or(|(id, _)| id != self.id) {
-            return self
-                .last_leader_message
-                .lock()
-                .is_some_and(|last_leader_message| {
-                    now.duration_since(last_leader_message) <= self.timing.fresh_within()
-                });
-        }
-        let alone = metrics.membership_config.membership().voter_ids().count() == 1;
-        let within = |age: Duration| age <= self.timing.fresh_within();
-        // If the disk hangs, Raft's core blocks: it contacts no broker and its metrics stay unchanged. So check the
-        // answers, too.
-        let answers = || {
-            self.other_brokers()
-                .into_iter()
-                .filter_map(|(_, answered)| answered)
+        let age = match self.is_leader() {
+            true => self.quorum_age(),
+            false => self.last_leader_message.lock().map(|at| now.duration_since(at)),
         };
-        let any_recent_answer = || answers().any(|answered| within(now.duration_since(answered)));
-        let acknowledged = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-        alone || acknowledged.is_some_and(within) && any_recent_answer()
+        age.is_some_and(|age| age <= self.timing().election_max)
+    }
+
+    /// The time since a quorum has acknowledged this leader.
+    #[must_use]
+    pub fn quorum_age(&self) -> Option<Duration> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+
+        match metrics.membership_config.membership().voter_ids().eq([self.id]) {
+            true => Some(Duration::ZERO),
+            false => Some(metrics.last_quorum_acked.as_ref()?.elapsed()),
+        }
     }
 
     /// Proposes `commands` together, in order, to the current leader. Waits until they are committed and applied there.
@@ -293,7 +393,7 @@ impl Group {
                     Some((id, _)) if id == self.id => self.reads.index().await,
                     Some((id, address)) => {
                         let asked = async {
-                            let mut leader = self.peers.client(id, address);
+                            let mut leader = self.peers.client(id, address, Lane::Control);
                             let asked = leader.read_index(v1::ReadIndexRequest {}).await;
                             asked
                                 .map(|reply| reply.into_inner().log_index)
@@ -340,7 +440,7 @@ impl Group {
             return Err(AttemptError::TooLarge(command.len()));
         }
         let request = v1::ForwardRequest { command };
-        let reply = self.peers.client(id, address).forward(request).await;
+        let reply = self.peers.client(id, address, Lane::Bulk).forward(request).await;
         let reply = reply.map_err(|status| error_of(&status))?.into_inner();
         let outcomes =
             Outcome::decode_all(reply.outcome).map_err(|error| AttemptError::Lost(error.to_string()))?;
@@ -397,19 +497,26 @@ fn leader_of(metrics: &Metrics) -> Option<(u64, SocketAddr)> {
 /// Waits for the answer of `leader`, but only until there is another leader. A vanished leader would not answer for a
 /// long time.
 async fn until_leader_changes<T>(
-    mut metrics: watch::Receiver<Metrics>,
+    metrics: MetricsReceiver,
     leader: u64,
     answer: impl Future<Output = Result<T, AttemptError>>,
 ) -> Result<T, AttemptError> {
-    let another = metrics.wait_for(|metrics| leader_of(metrics).is_some_and(|(id, _)| id != leader));
     tokio::select! {
         biased;
         answer = answer => answer,
-        _ = another => Err(AttemptError::Lost(format!("broker {leader} is not the leader any more and did not answer"))),
+        () = until_other_leader(metrics, leader) => Err(AttemptError::Lost(format!("broker {leader} is not the leader any more and did not answer"))),
     }
 }
 
-async fn next_attempt(metrics: &mut watch::Receiver<Metrics>) {
+async fn until_other_leader(mut metrics: MetricsReceiver, leader: u64) {
+    while leader_of(&metrics.borrow_and_update()).is_none_or(|(id, _)| id == leader) {
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn next_attempt(metrics: &mut MetricsReceiver) {
     // Try again after either event.
     let _ = timeout(RETRY_AFTER, metrics.changed()).await;
 }
@@ -418,10 +525,11 @@ async fn next_attempt(metrics: &mut watch::Receiver<Metrics>) {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use openraft::Membership;
+    use openraft::type_config::TypeConfigExt;
+    use openraft::{Membership, WatchSender};
 
     use super::*;
-    use crate::shell::raft::types::{Addresses, StoredMembership};
+    use crate::shell::raft::types::{Addresses, BrokerRaft, StoredMembership};
 
     #[tokio::test]
     async fn a_forwarded_request_ends_when_another_leader_is_elected() {
@@ -432,16 +540,27 @@ mod tests {
         let nodes: BTreeMap<u64, Addresses> = (1..=3).map(|id| (id, addresses(id))).collect();
         let voters = vec![BTreeSet::from([1, 2, 3])];
         let mut metrics = Metrics::new_initial(3);
-        metrics.membership_config = Arc::new(StoredMembership::new(None, Membership::new(voters, nodes)));
+        metrics.membership_config = Arc::new(StoredMembership::new(
+            None,
+            Membership::new(voters, nodes).unwrap(),
+        ));
         metrics.current_leader = Some(1);
-        let (sender, receiver) = watch::channel(metrics);
+        let (sender, receiver) = BrokerRaft::watch_channel(metrics.clone());
+        let elect = |current_leader| {
+            sender
+                .send(Metrics {
+                    current_leader,
+                    ..metrics.clone()
+                })
+                .unwrap()
+        };
         let vanished = std::future::pending::<Result<(), AttemptError>>();
         let mut asked = std::pin::pin!(until_leader_changes(receiver.clone(), 1, vanished));
         for leader in [Some(1), None, Some(1)] {
-            sender.send_modify(|metrics| metrics.current_leader = leader);
+            elect(leader);
             assert!(futures_util::poll!(&mut asked).is_pending(), "{leader:?}");
         }
-        sender.send_modify(|metrics| metrics.current_leader = Some(2));
+        elect(Some(2));
         assert!(matches!(asked.await, Err(AttemptError::Lost(_))));
         let answered = async { Ok(7) };
         assert!(

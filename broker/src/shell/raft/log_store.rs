@@ -6,39 +6,38 @@
 //! ```
 //!
 //! One task performs all writes in order. Each write appends to a file, syncs it, and is acknowledged afterwards.
-//! Reads access the files directly; the data is almost always in the kernel's page cache.
+//! Entries are readable from memory until then, so that a leader replicates them while it writes. Other reads access
+//! the files directly; the data is almost always in the kernel's page cache.
 
 pub mod contents;
 mod files;
 pub mod frame;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, RaftLogId, RaftLogReader, StorageIOError, Vote};
-use parking_lot::RwLock;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, RaftLogReader};
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
-use tombolo_daemon::seam::disk::{Disk, RandomAccess};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use tombolo_daemon::seam::disk::Disk;
 
-use self::contents::EntryLocation;
 use self::files::{Shared, Writer};
 use self::frame::Kind;
-use super::types::{BrokerRaft, Entry, LogId, RAFT_FORMAT, StorageError};
+use super::types::{BrokerRaft, Entry, LogId, RAFT_FORMAT, Vote};
 use crate::limits::APPEND_MAX_BYTES;
+use crate::samples::Samples;
 
-/// Writes that wait for the current one. Raft has at most one of each kind in progress.
+/// Writes that wait for the current one. Raft stops when there are more, so a leader whose disk hangs is replaced.
 const WRITES_MAX: usize = 16;
-
-/// Time limit for installing a snapshot: half a gigabyte on a slow disk.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -68,9 +67,34 @@ pub enum OpenError {
 #[derive(Debug, Clone)]
 pub struct LogStore {
     shared: Arc<RwLock<Shared>>,
-    writes: mpsc::Sender<(Write, oneshot::Sender<io::Result<()>>)>,
-    /// Index of the last applied entry. An installed snapshot is durable up to this index.
-    applied: Option<watch::Receiver<u64>>,
+    queue: Arc<Mutex<Queue>>,
+    writes: mpsc::Sender<(Write, Waiter)>,
+}
+
+/// The writes that are not done yet.
+#[derive(Debug, Default)]
+struct Queue {
+    /// Entries by index. They follow those in the files.
+    entries: BTreeMap<u64, Entry>,
+    /// When the current write began.
+    began: Option<Instant>,
+    durations: Samples,
+}
+
+/// Who waits for a write.
+enum Waiter {
+    Caller(oneshot::Sender<io::Result<()>>),
+    /// Raft waits for the entries up to this index.
+    Raft(IOFlushed<BrokerRaft>, Option<u64>),
+}
+
+/// How fast the disk of the log is.
+#[derive(Debug, Clone, Copy)]
+pub struct WriteTimes {
+    /// The shortest of the last writes.
+    pub shortest: Option<Duration>,
+    /// How long the current write has taken so far.
+    pub current: Option<Duration>,
 }
 
 /// Completes when the log is closed.
@@ -100,17 +124,22 @@ impl LogStore {
         let shared = writer.shared();
         let (writes, incoming) = mpsc::channel(WRITES_MAX);
         let (closing, closed) = oneshot::channel();
+        let queue = Arc::default();
+        let writing = write_loop(writer, Arc::clone(&queue), incoming);
         tokio::spawn(async move {
-            write_loop(writer, incoming).await;
+            writing.await;
             // There may be no receiver any more.
             let _ = closing.send(());
         });
-        let log = Self {
-            shared,
-            writes,
-            applied: None,
-        };
-        Ok((log, closed))
+
+        Ok((
+            Self {
+                shared,
+                queue,
+                writes,
+            },
+            closed,
+        ))
     }
 
     /// Creates the log of a broker that starts from a restored snapshot: no entries after `last`, and a vote of the
@@ -122,23 +151,13 @@ impl LogStore {
         directory: &Path,
         disk: Arc<dyn Disk>,
         last: &LogId,
-        vote: &Vote<u64>,
+        vote: &Vote,
     ) -> Result<(), OpenError> {
         let mut writer = Writer::open(directory, disk).await?;
         let purge = Write::Purge(last.index, postcard::to_stdvec(last).map_err(io::Error::other)?);
         let vote = Write::Vote(postcard::to_stdvec(vote).map_err(io::Error::other)?);
         execute(&mut writer, purge).await?;
         Ok(execute(&mut writer, vote).await?)
-    }
-
-    /// From now on, purges entries only after they are `applied`. openraft 0.9 purges the log while the snapshot that
-    /// replaces it is still being installed. If the broker were killed in between, it would have neither.
-    #[must_use]
-    pub fn purge_only_applied(self, applied: watch::Receiver<u64>) -> Self {
-        Self {
-            applied: Some(applied),
-            ..self
-        }
     }
 
     /// Whether the log was never written to.
@@ -158,42 +177,62 @@ impl LogStore {
             .collect()
     }
 
-    async fn write(&self, write: Write) -> Result<(), StorageError> {
-        let (done, answer) = oneshot::channel();
-        let gone = || StorageIOError::write(AnyError::error("the log's task is gone"));
-        self.writes.send((write, done)).await.map_err(|_| gone())?;
-        answer
-            .await
-            .map_err(|_| gone())?
-            .map_err(|error| StorageIOError::write(AnyError::new(&error)).into())
+    /// How long writes take.
+    #[must_use]
+    pub fn write_times(&self) -> WriteTimes {
+        let queue = self.queue.lock();
+        WriteTimes {
+            shortest: queue.durations.shortest(),
+            current: queue.began.map(|began| began.elapsed()),
+        }
     }
 
-    fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
+    async fn enqueue(&self, write: Write, waiter: Waiter) -> io::Result<()> {
+        self.writes.send((write, waiter)).await.map_err(|_| task_gone())
+    }
+
+    async fn write(&self, write: Write) -> io::Result<()> {
+        let (done, answer) = oneshot::channel();
+        self.enqueue(write, Waiter::Caller(done)).await?;
+        answer.await.map_err(|_| task_gone())?
+    }
+
+    /// The entries in `range`, up to `max_bytes`. There is at least one, so that replication makes progress.
+    fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        // An entry leaves the queue after it is in a file, so the queue is read first.
+        let unwritten: Vec<Entry> = {
+            let queue = self.queue.lock();
+            let wanted = queue.entries.iter().filter(|(index, _)| range.contains(index));
+            wanted.map(|(_, entry)| entry.clone()).collect()
+        };
+        let end = unwritten
+            .first()
+            .map_or(range.end_bound(), |first| Bound::Excluded(&first.log_id.index));
+
         let mut bytes = 0;
+        let mut fits = |len: usize| {
+            let is_first = bytes == 0;
+            bytes += len;
+            is_first || bytes <= max_bytes
+        };
         let locations: Vec<_> = {
             let shared = self.shared.read();
-            let locations = shared.contents.locations(range).take_while(|location| {
-                // Return at least one entry, so that replication makes progress.
-                let is_first = bytes == 0;
-                bytes += location.len;
-                is_first || bytes <= max_bytes
-            });
+            let locations = shared.contents.locations((range.start_bound(), end));
+            let locations = locations.take_while(|location| fits(location.len));
             locations
                 .map(|location| (location, shared.file(location)))
                 .collect()
         };
-        let read = |(location, file): (EntryLocation, Option<Arc<dyn RandomAccess>>)| {
-            let mut bytes = vec![0; location.len];
-            let file = file.ok_or(io::ErrorKind::NotFound)?;
-            file.read_at(location.offset, &mut bytes)?;
-            Ok(bytes)
-        };
-        let entries = locations.into_iter().map(|location| {
-            let bytes = read(location)
-                .map_err(|error: io::Error| StorageIOError::read_logs(AnyError::new(&error)))?;
-            decode(&bytes)
-        });
-        entries.collect()
+
+        let mut entries = Vec::with_capacity(locations.len());
+        for (location, file) in locations {
+            let mut encoded = vec![0; location.len];
+            file.ok_or(io::ErrorKind::NotFound)?
+                .read_at(location.offset, &mut encoded)?;
+            entries.push(decode(&encoded)?);
+        }
+        entries.extend(unwritten.into_iter().take_while(|entry| fits(payload_len(entry))));
+        Ok(entries)
     }
 }
 
@@ -201,32 +240,38 @@ impl RaftLogReader<BrokerRaft> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         self.entries(range, usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.entries(start..end, APPEND_MAX_BYTES)
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let vote = self.shared.read().contents.vote.clone();
+        vote.map(|vote| decode(&vote)).transpose()
     }
 }
 
 impl RaftLogStorage<BrokerRaft> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<BrokerRaft>, StorageError> {
-        let (last, purged) = {
+    async fn get_log_state(&mut self) -> io::Result<LogState<BrokerRaft>> {
+        let unwritten = self.queue.lock().entries.keys().next_back().copied();
+        let (written, purged) = {
             let contents = &self.shared.read().contents;
             (contents.last_index(), contents.purged.clone())
         };
+
         let last_purged_log_id = purged.map(|(_, id)| decode(&id)).transpose()?;
-        let last = match last {
+        let last = match unwritten.or(written) {
             Some(index) => self.entries(index..=index, usize::MAX)?.pop(),
             None => None,
         };
-        let last_log_id = last.map(|entry| *entry.get_log_id()).or(last_purged_log_id);
         Ok(LogState {
             last_purged_log_id,
-            last_log_id,
+            last_log_id: last.map(|entry| entry.log_id).or(last_purged_log_id),
         })
     }
 
@@ -234,74 +279,72 @@ impl RaftLogStorage<BrokerRaft> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.write(Write::Vote(encode(vote)?)).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
-        let vote = self.shared.read().contents.vote.clone();
-        vote.map(|vote| decode(&vote)).transpose()
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // Only an optimization for restarts, so it is not synced. The next write includes it.
         self.shared.write().contents.committed = Some(encode(&committed)?);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let committed = self.shared.read().contents.committed.clone();
-        committed.map_or(Ok(None), |committed| decode(&committed))
+        let committed: Option<LogId> = committed.map_or(Ok(None), |committed| decode(&committed))?;
+
+        // The other brokers can commit entries that this one has not written before its crash.
+        Ok(committed.min(self.get_log_state().await?.last_log_id))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<BrokerRaft>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<BrokerRaft>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let encoded: Result<Vec<_>, StorageError> = entries
-            .into_iter()
-            .map(|entry| Ok((entry.get_log_id().index, encode(&entry)?)))
-            .collect();
-        let result = self.write(Write::Append(encoded?)).await;
-        callback.log_io_completed(
-            result
-                .as_ref()
-                .map(|_| ())
-                .map_err(|error| io::Error::other(error.clone())),
-        );
-        result
-    }
-
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.write(Write::Truncate(log_id.index)).await
-    }
-
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        if let Some(applied) = &mut self.applied {
-            let installed = timeout(
-                INSTALL_TIMEOUT,
-                applied.wait_for(|applied| *applied >= log_id.index),
-            )
-            .await;
-            if !installed.is_ok_and(|applied| applied.is_ok()) {
-                let missing = AnyError::error(
-                    "the leader's snapshot was not installed in time; check the disk of data_dir and start the broker again",
-                );
-                return Err(StorageIOError::write(missing).into());
-            }
+        let mut records = Vec::new();
+        for entry in entries {
+            records.push((entry.log_id.index, encode(&entry)?));
+            self.queue.lock().entries.insert(entry.log_id.index, entry);
         }
+
+        let last = records.last().map(|(index, _)| *index);
+        self.enqueue(Write::Append(records), Waiter::Raft(callback, last))
+            .await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.write(Write::Truncate(last.map_or(0, |last| last.index + 1)))
+            .await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.write(Write::Purge(log_id.index, encode(&log_id)?)).await
     }
 }
 
 async fn write_loop(
     mut writer: Writer,
-    mut incoming: mpsc::Receiver<(Write, oneshot::Sender<io::Result<()>>)>,
+    queue: Arc<Mutex<Queue>>,
+    mut incoming: mpsc::Receiver<(Write, Waiter)>,
 ) {
-    while let Some((write, done)) = incoming.recv().await {
-        // The caller may have stopped waiting; the write is done anyway.
-        let _ = done.send(execute(&mut writer, write).await);
+    while let Some((write, waiter)) = incoming.recv().await {
+        let began = Instant::now();
+        queue.lock().began = Some(began);
+        let result = execute(&mut writer, write).await;
+
+        let mut queue = queue.lock();
+        queue.began = None;
+        queue.durations.push(began.elapsed());
+        match waiter {
+            // The caller may have stopped waiting; the write is done anyway.
+            Waiter::Caller(done) => _ = done.send(result),
+            Waiter::Raft(callback, last) => {
+                queue.entries.retain(|index, _| Some(*index) > last);
+                drop(queue);
+                callback.io_completed(result);
+            }
+        }
     }
     // Store the newest committed index, which no write has included yet.
     if let Err(error) = writer.append(Vec::new()).await {
@@ -332,10 +375,21 @@ async fn execute(writer: &mut Writer, write: Write) -> io::Result<()> {
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, StorageError> {
-    postcard::to_stdvec(value).map_err(|error| StorageIOError::write(AnyError::new(&error)).into())
+fn payload_len(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(batch) => batch.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StorageError> {
-    postcard::from_bytes(bytes).map_err(|error| StorageIOError::read(AnyError::new(&error)).into())
+fn task_gone() -> io::Error {
+    io::Error::other("the log's task is gone")
+}
+
+fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
+    postcard::to_stdvec(value).map_err(io::Error::other)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(io::Error::other)
 }

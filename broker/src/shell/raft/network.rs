@@ -1,75 +1,37 @@
-//! Raft messages over the Peer gRPC service. The bodies are openraft's types in postcard, with a format number.
+//! Raft's calls to other brokers, over the Peer gRPC service.
+//!
+//! No call has a time limit for its work, because a large append on a slow link would miss it again and again. A call fails
+//! when its connection is silent ([`Peers`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use futures_util::{Stream, stream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Vote};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use openraft::{OptionalSend, RaftNetworkV2};
+use tokio::time::timeout;
 use tombolo_wire::v1;
+use tombolo_wire::v1::peer_client::PeerClient;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
 
-use super::types::{Addresses, BrokerRaft, RAFT_FORMAT, Snapshot, SnapshotMeta};
+use super::message::{BodyError, SnapshotHead, pack, unpack_append_reply, unpack_reply};
+use super::types::{Addresses, BrokerRaft, Snapshot, Vote};
 use crate::limits::CHUNK_BYTES;
-use crate::shell::connect::Peers;
-use crate::stored::FORMAT;
+use crate::shell::connect::{Lane, Peers};
 
 /// Pause after a broker was unreachable: shorter than an election timeout, but long enough to avoid a busy loop.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Snapshot chunks that are buffered for the connection.
-const CHUNKS_AHEAD: usize = 4;
-
-/// Why a message body cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-pub enum BodyError {
-    /// The sender's build is more than two releases older or newer.
-    #[error("the Raft message has format {0}, this build uses {RAFT_FORMAT}; upgrade the older broker")]
-    Format(u32),
-    /// The bytes are not a valid message.
-    #[error("the Raft message does not decode: {0}")]
-    Malformed(#[from] postcard::Error),
-}
-
-/// Encodes a message with `body`.
-///
-/// # Errors
-/// If the encoder fails.
-pub fn pack<T: Serialize>(body: &T) -> Result<v1::RaftMessage, BodyError> {
-    Ok(v1::RaftMessage {
-        format: RAFT_FORMAT,
-        body: postcard::to_stdvec(body)?.into(),
-        reads_format: FORMAT,
-    })
-}
-
-/// Decodes the body of a message.
-///
-/// # Errors
-/// [`BodyError`]
-pub fn unpack<T: DeserializeOwned>(message: &v1::RaftMessage) -> Result<T, BodyError> {
-    if message.format != RAFT_FORMAT {
-        return Err(BodyError::Format(message.format));
-    }
-    Ok(postcard::from_bytes(&message.body)?)
-}
-
-/// First part of a streamed snapshot.
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
-pub struct SnapshotHead {
-    /// Vote of the sending leader.
-    pub vote: Vote<u64>,
-    /// Metadata of the snapshot.
-    pub meta: SnapshotMeta,
-}
+/// Time limit of a call in an election. A broker whose disk hangs answers pings but no vote, and each round adds a call.
+const ELECTION_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates Raft's connections to other brokers.
 #[derive(Debug, Clone)]
@@ -106,102 +68,164 @@ pub struct Connection {
     address: Option<SocketAddr>,
 }
 
-type RpcError<E = RaftError<u64>> = RPCError<u64, Addresses, E>;
+/// Why a call has no result. Raft tries again after a pause.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error("broker {0} has no address in the membership")]
+    NoAddress(u64),
+    #[error("the broker did not answer within {} s", ELECTION_CALL_TIMEOUT.as_secs())]
+    TimedOut(#[from] tokio::time::error::Elapsed),
+    #[error(transparent)]
+    Status(#[from] Status),
+    #[error(transparent)]
+    Body(#[from] BodyError),
+}
 
-impl Connection {
-    fn client(
-        &self,
-    ) -> Result<tombolo_wire::v1::peer_client::PeerClient<tonic::transport::Channel>, Unreachable> {
-        let missing =
-            || std::io::Error::other(format!("broker {} has no address in the membership", self.target));
-        let address = self.address.ok_or_else(|| Unreachable::new(&missing()))?;
-        Ok(self.peers.client(self.target, address))
-    }
-
-    fn answer<T: DeserializeOwned>(
-        &self,
-        answer: Result<tonic::Response<v1::RaftMessage>, tonic::Status>,
-    ) -> Result<T, RpcError> {
-        let answer = answer.map_err(|status| Unreachable::new(&status))?.into_inner();
-        self.peers.record_answer(self.target);
-        self.peers.record_format(self.target, answer.reads_format);
-        let result: Result<T, RaftError<u64>> = unpack(&answer).map_err(|error| NetworkError::new(&error))?;
-        result.map_err(|error| RemoteError::new(self.target, error).into())
+impl From<CallError> for RPCError<BrokerRaft> {
+    fn from(error: CallError) -> Self {
+        Unreachable::new(&error).into()
     }
 }
 
-impl RaftNetwork<BrokerRaft> for Connection {
+impl Connection {
+    fn client(&self, lane: Lane) -> Result<PeerClient<Channel>, CallError> {
+        let address = self.address.ok_or(CallError::NoAddress(self.target))?;
+        Ok(self.peers.client(self.target, address, lane))
+    }
+
+    fn record(&self, reply: Response<v1::RaftMessage>) -> v1::RaftMessage {
+        self.peers.record_answer(self.target, reply.get_ref());
+        reply.into_inner()
+    }
+
+    async fn send_append(
+        &self,
+        request: AppendEntriesRequest<BrokerRaft>,
+    ) -> Result<AppendResult<BrokerRaft>, CallError> {
+        let lane = match request.entries.is_empty() {
+            true => Lane::Control,
+            false => Lane::Bulk,
+        };
+        let reply = self.client(lane)?.append_entries(pack(&request)?).await?;
+
+        let reply = self.record(reply);
+        Ok(unpack_append_reply(
+            &reply,
+            request.prev_log_id,
+            request.last_log_id(),
+        )?)
+    }
+
+    async fn send_vote(
+        &self,
+        request: VoteRequest<BrokerRaft>,
+    ) -> Result<VoteResponse<BrokerRaft>, CallError> {
+        let mut client = self.client(Lane::Control)?;
+        let reply = timeout(ELECTION_CALL_TIMEOUT, client.vote(pack(&request)?)).await??;
+
+        Ok(unpack_reply(&self.record(reply))?)
+    }
+
+    async fn send_pre_vote(
+        &self,
+        request: VoteRequest<BrokerRaft>,
+    ) -> Result<VoteResponse<BrokerRaft>, CallError> {
+        let mut client = self.client(Lane::Control)?;
+
+        match timeout(ELECTION_CALL_TIMEOUT, client.pre_vote(pack(&request)?)).await? {
+            // A broker before 0.4 decides only in the real election.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(VoteResponse::new(request.vote, None, true))
+            }
+            reply => Ok(unpack_reply(&self.record(reply?))?),
+        }
+    }
+
+    async fn send_transfer(
+        &self,
+        request: TransferLeaderRequest<BrokerRaft>,
+    ) -> Result<TransferLeaderResponse<BrokerRaft>, CallError> {
+        let mut client = self.client(Lane::Control)?;
+        let reply = timeout(ELECTION_CALL_TIMEOUT, client.transfer_leader(pack(&request)?)).await??;
+
+        Ok(unpack_reply(&self.record(reply))?)
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<BrokerRaft>, CallError> {
+        let meta = snapshot.meta;
+        let chunks = chunks(pack(&SnapshotHead { vote, meta })?, snapshot.snapshot);
+        let reply = self.client(Lane::Bulk)?.install_snapshot(chunks).await?;
+
+        Ok(unpack_reply(&self.record(reply))?)
+    }
+}
+
+impl RaftNetworkV2<BrokerRaft> for Connection {
+    type SnapshotData = Bytes;
+
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<BrokerRaft>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let message = pack(&rpc).map_err(|error| NetworkError::new(&error))?;
-        self.answer(self.client()?.append_entries(message).await)
+        request: AppendEntriesRequest<BrokerRaft>,
+        _: RPCOption,
+    ) -> Result<AppendResult<BrokerRaft>, RPCError<BrokerRaft>> {
+        Ok(self.send_append(request).await?)
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError> {
-        let message = pack(&rpc).map_err(|error| NetworkError::new(&error))?;
-        self.answer(self.client()?.vote(message).await)
+        request: VoteRequest<BrokerRaft>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<BrokerRaft>, RPCError<BrokerRaft>> {
+        Ok(self.send_vote(request).await?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<BrokerRaft>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<BrokerRaft>, RPCError<BrokerRaft>> {
+        Ok(self.send_pre_vote(request).await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<BrokerRaft>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<BrokerRaft>, RPCError<BrokerRaft>> {
+        Ok(self.send_transfer(request).await?)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
+        vote: Vote,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<BrokerRaft, Fatal<u64>>> {
-        let head = pack(&SnapshotHead {
-            vote,
-            meta: snapshot.meta,
-        })
-        .map_err(|error| NetworkError::new(&error))?;
-        let mut client = self.client()?;
-        let sending = client.install_snapshot(chunks(head, *snapshot.snapshot));
-        let answer = tokio::select! {
-            closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = tokio::time::timeout(option.hard_ttl(), sending) => answer,
-        };
-        let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "the snapshot took too long");
-        let answer = answer
-            .map_err(|_| NetworkError::new(&late()))?
-            .map_err(|status| Unreachable::new(&status))?;
-        let result: Result<SnapshotResponse<u64>, Fatal<u64>> =
-            unpack(&answer.into_inner()).map_err(|error| NetworkError::new(&error))?;
-        result.map_err(|error| RemoteError::new(self.target, error).into())
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<BrokerRaft>, StreamingError<BrokerRaft>> {
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            reply = self.send_snapshot(vote, snapshot) => reply.map_err(|error| Unreachable::new(&error).into()),
+        }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_AFTER))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_AFTER)))
     }
 }
 
 /// The head, then the body in chunks.
-fn chunks(
-    head: v1::RaftMessage,
-    body: Bytes,
-) -> impl futures_util::Stream<Item = v1::RaftSnapshotChunk> + Send {
+fn chunks(head: v1::RaftMessage, body: Bytes) -> impl Stream<Item = v1::RaftSnapshotChunk> + Send {
     use v1::raft_snapshot_chunk::Chunk;
-    let (sender, receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
-    tokio::spawn(async move {
-        let pieces = (0..body.len())
-            .step_by(CHUNK_BYTES)
-            .map(|at| body.slice(at..body.len().min(at + CHUNK_BYTES)));
-        for chunk in std::iter::once(Chunk::Head(head)).chain(pieces.map(Chunk::Data)) {
-            // The call has ended, so stop sending.
-            if sender
-                .send(v1::RaftSnapshotChunk { chunk: Some(chunk) })
-                .await
-                .is_err()
-            {
-                return;
-            }
-        }
-    });
-    tokio_stream::wrappers::ReceiverStream::new(receiver)
+
+    let starts = (0..body.len()).step_by(CHUNK_BYTES);
+    let data = starts.map(|at| Chunk::Data(body.slice(at..body.len().min(at + CHUNK_BYTES))));
+    let chunks = std::iter::once(Chunk::Head(head)).chain(data);
+
+    stream::iter(Vec::from_iter(
+        chunks.map(|chunk| v1::RaftSnapshotChunk { chunk: Some(chunk) }),
+    ))
 }

@@ -1,10 +1,11 @@
 //! Linearizable reads. One quorum round serves all reads that were requested before it began.
 
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::ReadPolicy;
+use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
 use super::batcher::AttemptError;
-use super::types::{LogId, Raft};
+use super::state_machine::Raft;
 
 /// Reads that wait for a quorum round: every stream of a broker may need one.
 const READS_MAX: usize = 1_024;
@@ -18,12 +19,10 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Returns the handle and the task that contacts the quorum. `last` is the end of the log when this process
-    /// started. A leader that was restarted within its term may not know that these entries were committed and
-    /// acknowledged.
-    pub fn new(raft: Raft, last: Option<LogId>) -> (Self, impl Future<Output = ()> + Send) {
+    /// Returns the handle and the task that contacts the quorum.
+    pub fn new(raft: Raft) -> (Self, impl Future<Output = ()> + Send) {
         let (requests, incoming) = mpsc::channel(READS_MAX);
-        (Self { requests }, confirm(raft, last, incoming))
+        (Self { requests }, confirm(raft, incoming))
     }
 
     /// The commit index, confirmed by a quorum after this call began.
@@ -39,16 +38,18 @@ impl Reads {
     }
 }
 
-async fn confirm(raft: Raft, last: Option<LogId>, mut incoming: mpsc::Receiver<Answer>) {
+async fn confirm(raft: Raft, mut incoming: mpsc::Receiver<Answer>) {
     while let Some(first) = incoming.recv().await {
         let mut waiting = vec![first];
         // Only reads that were requested before the round begins may share it.
         while let Ok(next) = incoming.try_recv() {
             waiting.push(next);
         }
-        let index = match raft.ensure_linearizable().await {
-            Ok(log_id) => Ok(log_id.max(last).map_or(0, |id| id.index)),
-            Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_))) => Err(AttemptError::NotLeader),
+        let index = match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            Ok(log_id) => Ok(log_id.index()),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
+                Err(AttemptError::NotLeader)
+            }
             Err(error) => Err(AttemptError::Lost(error.to_string())),
         };
         for answer in waiting {

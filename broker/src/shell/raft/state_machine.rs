@@ -1,23 +1,28 @@
 //! Raft's state machine. The applied state is in memory; snapshots and the log make it durable.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, RaftSnapshotBuilder, StorageIOError};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tombolo_daemon::seam::disk::Disk;
 
-use super::types::{
-    BrokerRaft, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StorageError, StoredMembership,
-};
+use super::types::{BrokerRaft, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership};
 use crate::limits::WATCH_LOG_MAX;
 use crate::shell::sealed::{self, Kind};
 use crate::state::{self, EntryKey, State};
 use crate::stored::{Outcome, decode_batch, decode_state, encode_state, format_of_state};
 use crate::watch_log::WatchLog;
+
+/// The group's Raft.
+pub type Raft = openraft::Raft<BrokerRaft, StateMachine>;
 
 /// The applied state, which all parts of a broker read. Only Raft writes it.
 #[derive(Debug)]
@@ -33,6 +38,8 @@ struct Inner {
     changes: WatchLog,
     last: Option<LogId>,
     membership: StoredMembership,
+    /// When the last batch was applied, or the state was loaded.
+    changed_at: Instant,
 }
 
 impl Replica {
@@ -44,6 +51,7 @@ impl Replica {
             changes,
             last,
             membership,
+            changed_at: Instant::now(),
         });
         Self {
             inner,
@@ -75,6 +83,12 @@ impl Replica {
         self.inner.read().last.map(|id| id.leader_id.term)
     }
 
+    /// The time since the last batch.
+    #[must_use]
+    pub fn idle_for(&self) -> Duration {
+        self.inner.read().changed_at.elapsed()
+    }
+
     /// A receiver for the index of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
@@ -89,13 +103,13 @@ impl Replica {
         self.publish_rights.subscribe()
     }
 
-    fn apply(&self, entry: Entry) -> Result<Outcomes, StorageError> {
+    fn apply(&self, entry: Entry) -> io::Result<Outcomes> {
         let log_id = entry.log_id;
         let batch = match &entry.payload {
             EntryPayload::Normal(encoded) => {
                 // An unreadable batch must not be skipped, so this error stops the broker.
                 let batch = decode_batch(encoded.0.clone());
-                Some(batch.map_err(|error| StorageIOError::apply(log_id, AnyError::new(&error)))?)
+                Some(batch.map_err(io::Error::other)?)
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
@@ -108,6 +122,7 @@ impl Replica {
             inner.state.applied = log_id.index;
             return Ok(Outcomes::default());
         };
+        inner.changed_at = Instant::now();
         let applied = state::apply(&mut inner.state, log_id.index, batch);
         let may_change_rights =
             |key: &EntryKey| matches!(key, EntryKey::Member(_) | EntryKey::Reservation(_));
@@ -147,19 +162,15 @@ impl StateMachine {
     ///
     /// # Errors
     /// If the directory or the snapshot cannot be read.
-    pub async fn open(directory: &Path, disk: Arc<dyn Disk>) -> Result<(Self, Arc<Replica>), StorageError> {
+    pub async fn open(directory: &Path, disk: Arc<dyn Disk>) -> io::Result<(Self, Arc<Replica>)> {
         let snapshots = Snapshots {
             directory: directory.to_owned(),
             disk,
         };
-        snapshots
-            .disk
-            .create_dir_all(directory)
-            .await
-            .map_err(|error| read_failed(&error))?;
+        snapshots.disk.create_dir_all(directory).await?;
         let replica = match snapshots.newest().await? {
             Some((meta, body)) => {
-                let state = decode_state(body).map_err(|error| read_failed(&error))?;
+                let state = decode_state(body).map_err(io::Error::other)?;
                 Replica::new(state, meta.last_log_id, meta.last_membership)
             }
             None => Replica::new(State::default(), None, StoredMembership::default()),
@@ -176,25 +187,28 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<BrokerRaft> for StateMachine {
+    type SnapshotData = Bytes;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let inner = self.replica.inner.read();
         Ok((inner.last, inner.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcomes>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<BrokerRaft>>> + Unpin + Send,
     {
-        let outcomes = entries
-            .into_iter()
-            .map(|entry| self.replica.apply(entry))
-            .collect();
-        let applied = self.replica.read(|state| state.applied);
-        self.replica.applied.send_replace(applied);
-        outcomes
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let index = entry.log_id.index;
+            let outcomes = self.replica.apply(entry)?;
+
+            self.replica.applied.send_replace(index);
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -204,27 +218,16 @@ impl RaftStateMachine<BrokerRaft> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Bytes>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Bytes>,
-    ) -> Result<(), StorageError> {
-        let state = decode_state(Bytes::clone(&snapshot)).map_err(|error| read_failed(&error))?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
+        let state = decode_state(snapshot.clone()).map_err(io::Error::other)?;
         self.snapshots.write(meta, &snapshot).await?;
         self.replica.replace(state, meta);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let newest = self.snapshots.newest().await?;
-        Ok(newest.map(|(meta, body)| Snapshot {
-            meta,
-            snapshot: Box::new(body),
-        }))
+        Ok(newest.map(|(meta, body)| Snapshot { meta, snapshot: body }))
     }
 }
 
@@ -236,7 +239,9 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<BrokerRaft> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (state, meta) = {
             let inner = self.replica.inner.read();
             (
@@ -248,22 +253,17 @@ impl RaftSnapshotBuilder<BrokerRaft> for Builder {
             .snapshots
             .disk
             .blocking(move || Bytes::from(encode_state(&state)));
-        let body = encoding.await.map_err(|error| write_failed(&error))?;
+        let body = encoding.await?;
         self.snapshots.write(&meta, &body).await?;
-        Ok(Snapshot {
-            meta,
-            snapshot: Box::new(body),
-        })
+        Ok(Snapshot { meta, snapshot: body })
     }
 }
 
 /// The metadata of a snapshot at `last`.
 pub(crate) fn snapshot_meta(last: Option<LogId>, membership: StoredMembership) -> SnapshotMeta {
-    let snapshot_id = last.map_or_else(|| "0".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
     SnapshotMeta {
         last_log_id: last,
         last_membership: membership,
-        snapshot_id,
     }
 }
 
@@ -275,26 +275,24 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(crate) async fn write(&self, meta: &SnapshotMeta, body: &Bytes) -> Result<(), StorageError> {
-        let head = postcard::to_stdvec(meta).map_err(|error| write_failed(&error))?;
+    pub(crate) async fn write(&self, meta: &SnapshotMeta, body: &Bytes) -> io::Result<()> {
+        let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
         let body = body.clone();
         let sealing = self
             .disk
             .blocking(move || sealed::seal(Kind::Snapshot, &head, &body));
-        let sealed = sealing.await.map_err(|error| write_failed(&error))?;
+        let sealed = sealing.await?;
         let name = format!("{:020}.snap", meta.last_log_id.map_or(0, |id| id.index));
-        let written = self.disk.write_atomic(&self.directory.join(&name), sealed).await;
-        written.map_err(|error| write_failed(&error))?;
+        self.disk
+            .write_atomic(&self.directory.join(&name), sealed)
+            .await?;
         for older in self.names().await?.into_iter().filter(|found| *found < name) {
-            self.disk
-                .remove(&self.directory.join(older))
-                .await
-                .map_err(|error| write_failed(&error))?;
+            self.disk.remove(&self.directory.join(older)).await?;
         }
         Ok(())
     }
 
-    async fn newest(&self) -> Result<Option<(SnapshotMeta, Bytes)>, StorageError> {
+    async fn newest(&self) -> io::Result<Option<(SnapshotMeta, Bytes)>> {
         let mut missed = None;
         let (path, bytes) = loop {
             let Some(name) = self.names().await?.pop() else {
@@ -304,42 +302,28 @@ impl Snapshots {
             match self.disk.read(&path).await {
                 Ok(bytes) => break (path, bytes),
                 // It was replaced by a newer snapshot in the meantime.
-                Err(error)
-                    if error.kind() == std::io::ErrorKind::NotFound && missed.as_ref() != Some(&name) =>
-                {
+                Err(error) if error.kind() == io::ErrorKind::NotFound && missed.as_ref() != Some(&name) => {
                     missed = Some(name);
                 }
-                Err(error) => return Err(read_failed(&error)),
+                Err(error) => return Err(error),
             }
         };
         let opened = sealed::open(Kind::Snapshot, bytes.into());
         let (head, body) = opened.map_err(|broken| {
-            read_failed(&std::io::Error::other(format!(
+            io::Error::other(format!(
                 "{}: {broken}. Remove this broker from the group and add it under a new id",
                 path.display()
-            )))
+            ))
         })?;
-        let meta = postcard::from_bytes(&head).map_err(|error| read_failed(&error))?;
+        let meta = postcard::from_bytes(&head).map_err(io::Error::other)?;
         Ok(Some((meta, body)))
     }
 
     /// File names, oldest first.
-    pub(crate) async fn names(&self) -> Result<Vec<String>, StorageError> {
-        let mut names = self
-            .disk
-            .list(&self.directory)
-            .await
-            .map_err(|error| read_failed(&error))?;
+    pub(crate) async fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = self.disk.list(&self.directory).await?;
         names.retain(|name| name.ends_with(".snap"));
         names.sort_unstable();
         Ok(names)
     }
-}
-
-fn read_failed<E: std::error::Error + 'static>(error: &E) -> StorageError {
-    StorageIOError::read_snapshot(None, AnyError::new(error)).into()
-}
-
-fn write_failed<E: std::error::Error + 'static>(error: &E) -> StorageError {
-    StorageIOError::write_snapshot(None, AnyError::new(error)).into()
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use openraft::type_config::alias;
 use serde::de::{Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
@@ -16,27 +17,26 @@ openraft::declare_raft_types!(
         R = Outcomes,
         NodeId = u64,
         Node = Addresses,
-        Entry = openraft::Entry<BrokerRaft>,
-        SnapshotData = Bytes,
-        AsyncRuntime = openraft::TokioRuntime,
 );
 
-/// The group's Raft.
-pub type Raft = openraft::Raft<BrokerRaft>;
+/// A term and its leader.
+pub type LeaderId = alias::LeaderIdOf<BrokerRaft>;
+/// The broker that another one has voted for.
+pub type Vote = alias::VoteOf<BrokerRaft>;
 /// Term and index of a log entry.
-pub type LogId = openraft::LogId<u64>;
+pub type LogId = alias::LogIdOf<BrokerRaft>;
 /// A log entry.
-pub type Entry = openraft::Entry<BrokerRaft>;
+pub type Entry = alias::EntryOf<BrokerRaft>;
 /// A membership with the log entry that set it.
-pub type StoredMembership = openraft::StoredMembership<u64, Addresses>;
+pub type StoredMembership = alias::StoredMembershipOf<BrokerRaft>;
 /// Metadata of a snapshot.
-pub type SnapshotMeta = openraft::SnapshotMeta<u64, Addresses>;
+pub type SnapshotMeta = alias::SnapshotMetaOf<BrokerRaft>;
 /// A snapshot with its bytes.
-pub type Snapshot = openraft::Snapshot<BrokerRaft>;
+pub type Snapshot = alias::SnapshotOf<BrokerRaft, Bytes>;
 /// Raft's metrics.
-pub type Metrics = openraft::RaftMetrics<u64, Addresses>;
-/// A storage failure, which stops this broker.
-pub type StorageError = openraft::StorageError<u64>;
+pub type Metrics = openraft::RaftMetrics<BrokerRaft>;
+/// Follows Raft's metrics.
+pub type MetricsReceiver = alias::WatchReceiverOf<BrokerRaft, Metrics>;
 
 /// Version of the encoding of openraft's types, on the wire and in the log.
 pub const RAFT_FORMAT: u32 = 1;
@@ -66,6 +66,12 @@ pub struct EncodedBatch(pub Bytes);
 impl fmt::Debug for EncodedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "EncodedBatch({} bytes)", self.0.len())
+    }
+}
+
+impl fmt::Display for EncodedBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
     }
 }
 

@@ -106,6 +106,11 @@ pub(super) fn of(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(broker_findings(view, group, brokers));
+    findings.extend(
+        group
+            .into_iter()
+            .flat_map(|group| super::brokers::findings(group, replies)),
+    );
     findings.extend(member_findings(view));
     findings.extend(link_findings(view));
     findings.extend(agent_findings(view));
@@ -171,7 +176,16 @@ fn broker_findings(view: &View, group: Option<&Group>, brokers: &[Broker]) -> Ve
         ));
         return findings;
     }
-    if !view.source.fresh {
+    if !view.source.fresh && group.is_some_and(|group| group.quorum) {
+        findings.push(Finding::warning(
+            "this view",
+            format!(
+                "may be outdated, because {} lags behind the other brokers",
+                view.source.by
+            ),
+            "name another broker with --broker",
+        ));
+    } else if !view.source.fresh {
         let advice = "start the missing brokers; changes are blocked until there is a quorum";
         findings.push(Finding::problem(
             "the brokers",

@@ -34,6 +34,9 @@ pub struct BrokerValues {
     pub storage: Option<String>,
     /// StorageClass of the disks.
     pub storage_class: Option<String>,
+    /// `lan` or `wan`. It is stored only if it was given, because earlier releases refuse unknown keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
     /// Annotations of the load balancer Services.
     pub annotations: BTreeMap<String, String>,
     /// `loadBalancerClass` of the Services.
@@ -65,6 +68,7 @@ impl BrokerValues {
             pull_secrets: list(self.pull_secrets, given.pull_secrets),
             storage: given.storage.or(self.storage),
             storage_class: given.storage_class.or(self.storage_class),
+            profile: given.profile.or(self.profile),
             annotations: self.annotations.into_iter().chain(given.annotations).collect(),
             load_balancer_class: given.load_balancer_class.or(self.load_balancer_class),
             source_ranges: list(self.source_ranges, given.source_ranges),
@@ -141,6 +145,7 @@ impl BrokerOptions {
             pull_secrets,
             storage: _,
             storage_class,
+            profile,
             annotations,
             load_balancer_class,
             source_ranges,
@@ -160,6 +165,12 @@ impl BrokerOptions {
             let requested = "use 1, 3 or 5, which tolerate 0, 1 or 2 failures";
             return Err(invalid_choice("--brokers", count.to_string(), requested));
         }
+        if let Some(other) = profile
+            .as_deref()
+            .filter(|profile| !["lan", "wan"].contains(profile))
+        {
+            return Err(invalid_choice("--profile", other.to_owned(), "use lan or wan"));
+        }
         Ok(Self {
             namespace,
             clusterset: clusterset.ok_or(OptionError::NoClusterset)?,
@@ -174,6 +185,7 @@ impl BrokerOptions {
             resources: resources.unwrap_or_else(default_requests),
             storage,
             storage_class,
+            profile,
             annotations,
             load_balancer_class,
             source_ranges,

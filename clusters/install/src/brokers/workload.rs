@@ -26,6 +26,12 @@ const STARTUP_PROBES: i32 = 150;
 pub(super) fn stateful_set(options: &BrokerOptions, id: u64) -> Object {
     let mut pod_labels = broker_meta(options, "").labels.unwrap_or_default();
     pod_labels.extend(labels(id));
+    // A broker reads its configuration only at its start. This annotation restarts the pod after a change.
+    let profile = options
+        .profile
+        .clone()
+        .map(|profile| [("tombolo.io/profile".to_owned(), profile)].into());
+
     Object::new(&StatefulSet {
         metadata: broker_meta(options, &name(id)),
         spec: Some(StatefulSetSpec {
@@ -35,6 +41,7 @@ pub(super) fn stateful_set(options: &BrokerOptions, id: u64) -> Object {
             template: PodTemplateSpec {
                 metadata: Some(ObjectMeta {
                     labels: Some(pod_labels),
+                    annotations: profile,
                     ..ObjectMeta::default()
                 }),
                 spec: Some(pod(options, id)),

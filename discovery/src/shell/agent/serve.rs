@@ -1,6 +1,5 @@
 //! The outputs of the agent's loop: exports to publish, snapshots, platform views, stored files, and `inspect` replies.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +7,10 @@ use tombolo_clusterset::Snapshot;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_wire::v1;
 
-use super::{Agent, CACHE_FILE, EXPORT_IDENTITIES_FILE, LoopState, VIPS_FILE};
+use super::{Agent, LoopState};
 use crate::manifest::ManifestError;
 use crate::shell::metrics::gauge;
+use crate::shell::stored_file::{StoreError, StoredFile};
 
 /// Shortest interval between snapshots. A single change is served at once. Every reader checks all services of a snapshot, so
 /// hundreds of changes per second must not cause hundreds of snapshots.
@@ -26,28 +26,35 @@ const RETRY_STORE_AFTER: Duration = Duration::from_secs(1);
 impl Agent {
     pub(super) async fn step(&mut self, state: &mut LoopState) {
         if state.retry_store_at.is_none() {
-            self.publish(state).await;
+            self.store_identities(state).await;
         }
+        self.publish();
         if self.reconciler.has_clusterset_state() || state.has_waited {
             self.serve(state).await;
         }
     }
 
-    async fn publish(&mut self, state: &mut LoopState) {
+    async fn store_identities(&mut self, state: &mut LoopState) {
+        let Some(identities) = self.reconciler.identities_to_store() else {
+            return;
+        };
+
+        match store_json(&mut self.files.export_identities, identities).await {
+            Ok(()) => self.reconciler.identities_stored(),
+            Err(error) => {
+                self.schedule_retry(state);
+                tracing::warn!(%error, "cannot store exports.json, so new exports are not published; retrying");
+            }
+        }
+    }
+
+    fn publish(&mut self) {
         let Some(publication) = self.reconciler.publication() else {
             return;
         };
-        if let Some(identities) = &publication.store_identities
-            && let Err(error) = self.store_json(EXPORT_IDENTITIES_FILE, identities).await
-        {
-            self.reconciler.undo_publication(publication);
-            self.schedule_retry(state);
-            tracing::error!(%error, "cannot store exports.json, so changed exports are not published; retrying");
-            return;
-        }
         self.metrics.exports.set(gauge(self.reconciler.exports()));
         let mut publisher = self.publisher.lock();
-        for (key, export) in publication.changed {
+        for (key, export) in publication {
             publisher.set_wanted(key, export);
         }
         drop(publisher);
@@ -71,7 +78,7 @@ impl Agent {
             return;
         };
         if let Some(vips) = &step.store_vips {
-            match self.store_json(VIPS_FILE, vips).await {
+            match store_json(&mut self.files.vips, vips).await {
                 Ok(()) => self.reconciler.vips_stored(),
                 Err(error) => {
                     let revoked = self
@@ -110,18 +117,9 @@ impl Agent {
     }
 
     fn schedule_retry(&self, state: &mut LoopState) {
-        self.metrics.store_failures.inc();
         state
             .retry_store_at
             .get_or_insert(self.seams.clock.now() + RETRY_STORE_AFTER);
-    }
-
-    async fn store_json(&self, file: &str, value: &impl serde::Serialize) -> std::io::Result<()> {
-        let path = self.site.data_dir.join(file);
-        self.seams
-            .disk
-            .write_atomic(&path, serde_json::to_vec_pretty(value)?)
-            .await
     }
 
     fn update_metrics(&self, snapshot: &Snapshot, state: &mut LoopState) {
@@ -156,21 +154,17 @@ impl Agent {
         state.cache_at.get_or_insert(earliest);
     }
 
-    pub(super) async fn store_cache(&self, state: &mut LoopState) {
-        let now = self.seams.clock.now();
-        state.cached_at = Some(now);
+    pub(super) fn store_cache(&self, state: &mut LoopState) {
+        state.cached_at = Some(self.seams.clock.now());
         state.cache_at = None;
         self.share_state();
-        let path = self.site.data_dir.join(CACHE_FILE);
-        if let Err(error) = self
-            .seams
-            .disk
-            .write_atomic(Path::new(&path), self.reconciler.cache())
-            .await
-        {
-            self.metrics.store_failures.inc();
-            tracing::error!(%error, "cannot store the cache of the clusterset's state; retrying");
-            state.cache_at = Some(now + CACHE_EVERY);
+        self.files.cache.set(self.reconciler.cache());
+    }
+
+    pub(super) async fn store_cache_and_wait(&mut self, state: &mut LoopState) {
+        self.store_cache(state);
+        if let Err(error) = self.files.cache.stored().await {
+            tracing::warn!(%error, "the cache of the clusterset's state is outdated; continuing without it");
         }
     }
 
@@ -213,4 +207,11 @@ impl Agent {
             problems: Vec::new(),
         }
     }
+}
+
+async fn store_json(file: &mut StoredFile, value: &impl serde::Serialize) -> Result<(), StoreError> {
+    let bytes = serde_json::to_vec_pretty(value).map_err(|error| StoreError::Failed(error.to_string()))?;
+
+    file.set(bytes);
+    file.stored().await
 }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{interval_at, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,12 +21,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{FromBroker, OPEN_TIMEOUT, Session, SessionEnd, TrustAck};
-use crate::publish::{Grant, request};
+use crate::publish::{Grant, MAX_IN_FLIGHT, request};
 use crate::renewal::{RenewalAction, Renewals};
 use crate::shell::metrics::gauge;
 
-/// Capacity of the queue of messages to the broker.
-const OUTBOX: usize = 64;
+/// Capacity of the queue of messages to the broker. All changes in flight fit, and leave room for other messages.
+const OUTBOX: usize = 2 * MAX_IN_FLIGHT;
 
 /// How often a session checks whether a drill still prevents it from opening the stream.
 const SILENCE_CHECK: Duration = Duration::from_millis(100);
@@ -164,16 +166,18 @@ impl Session {
             Ok(Err(status)) => return failed(status),
             Err(_) => return SessionEnd::OpenTimedOut("publish"),
         };
-        let term = match timeout(OPEN_TIMEOUT, replies.message()).await {
+        let grant = match timeout(OPEN_TIMEOUT, replies.message()).await {
             Ok(Ok(Some(v1::PublishReply {
                 reply: Some(Reply::Granted(granted)),
-            }))) => self.granted(&granted),
+            }))) => granted,
             Ok(Ok(Some(_))) => return failed(Status::internal("the broker's first reply is not a grant")),
             Ok(Ok(None)) => return SessionEnd::Closed("publish"),
             Ok(Err(status)) => return failed(status),
             Err(_) => return SessionEnd::OpenTimedOut("publish"),
         };
+        let term = self.granted(&grant);
         let granted = self.seams.clock.now();
+        let mut renewal_calls = FuturesUnordered::new();
         let mut renewals = Renewals::granted(term, Duration::ZERO);
         self.trust_ack.mark_changed();
         let mut retry_refused = interval_at(granted + RETRY_REFUSED, RETRY_REFUSED);
@@ -195,6 +199,10 @@ impl Session {
                     Ok(None) => return SessionEnd::Closed("publish"),
                     Err(status) => return failed(status),
                 },
+                Some(result) = renewal_calls.next() => match result {
+                    Ok(Ok(_)) => renewals.confirmed(),
+                    failure => tracing::debug!(?failure, "a call did not renew the lease"),
+                },
                 // The next iteration sends the changes.
                 Ok(()) = self.export_changes.changed() => { self.export_changes.mark_unchanged(); }
                 Ok(()) = self.description.changed() => {
@@ -212,8 +220,13 @@ impl Session {
                             let unix_ms = unix_ms(self.seams.clock.wall());
                             let problems = self.problems.borrow().iter().map(Into::into).collect();
                             let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true });
-                            // If the queue is full, the broker is slow. The messages in the queue renew the lease as well.
-                            let _ = outbox.try_send(request(renew));
+                            let is_queued = outbox.try_send(request(renew)).is_ok();
+
+                            // In the stream, the renewal waits behind the changes.
+                            let is_busy = !is_queued || self.publisher.lock().in_flight() > 0 || renewals.is_overdue();
+                            if is_busy && grant.has_renew_lease {
+                                renewal_calls.push(timeout(term, renew_by_call(client.clone(), grant.epoch)));
+                            }
                         }
                     }
                 }
@@ -328,6 +341,13 @@ impl Session {
             .as_ref()
             .is_some_and(|running| running.drill.silences(&self.site.cluster, running.age(now)))
     }
+}
+
+async fn renew_by_call(mut client: SyncClient<Channel>, epoch: u64) -> Result<(), Status> {
+    client
+        .renew_lease(v1::RenewLeaseRequest { epoch })
+        .await
+        .map(drop)
 }
 
 /// Sends `request`. Times out, because a broker that does not read must not delay the next lease check.

@@ -60,7 +60,8 @@ pub(super) async fn watch_stream(
                 match is_fresh(&event) {
                     Some(true) => stale_since = None,
                     Some(false) => _ = stale_since.get_or_insert_with(|| clock.now()),
-                    None => {}
+                    // A long transfer is no sign that the broker is cut off.
+                    None => stale_since = stale_since.map(|_| clock.now()),
                 }
                 if to_agent.send(FromBroker::Event(Box::new(event))).await.is_err() {
                     return SessionEnd::WatchAbandoned;

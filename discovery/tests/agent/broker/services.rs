@@ -159,6 +159,7 @@ impl Sync for Services {
                             epoch: granted_epoch,
                             lease_term_ms: 1_000,
                             incarnation: INCARNATION,
+                            has_renew_lease: false,
                         }))
                     }
                     Publish::Init(_) => {
@@ -269,6 +270,13 @@ impl Sync for Services {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(events))))
+    }
+
+    async fn renew_lease(
+        &self,
+        _: Request<v1::RenewLeaseRequest>,
+    ) -> Result<Response<v1::PublishLeaseRenewed>, Status> {
+        panic!("this broker does not offer the call");
     }
 
     async fn report_drill(

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use tombolo_broker::command::{Batch, BrokerAddresses, Command, RootRecord};
-use tombolo_broker::shell::raft::network::pack;
+use tombolo_broker::shell::raft::message::pack;
 use tombolo_broker::shell::raft::types::{EncodedBatch, Outcomes};
 use tombolo_broker::state::{Class, State, apply};
 use tombolo_broker::stored::{Outcome, encode_batch, encode_state};

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::Message;
 use tombolo_broker::command::Batch;
-use tombolo_broker::shell::raft::network::{SnapshotHead, pack, unpack};
+use tombolo_broker::shell::raft::message::{SnapshotHead, pack, unpack};
 use tombolo_broker::shell::raft::types::{EncodedBatch, Outcomes};
 use tombolo_broker::state::{State, apply};
 use tombolo_broker::stored::{Outcome, decode_batch, decode_state, encode_batch, encode_state};

@@ -229,6 +229,7 @@ impl Agent {
                     epoch,
                     lease_term_ms,
                     incarnation,
+                    ..
                 } = granted;
                 process.publisher.granted(Grant {
                     epoch,

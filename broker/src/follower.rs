@@ -1,0 +1,117 @@
+//! What a follower knows about its leader: whether it can dial it, how far away it is, and whether it keeps up with its log.
+
+use std::time::{Duration, Instant};
+
+use crate::samples::Samples;
+
+/// The results of a follower's calls to one leader.
+#[derive(Debug, Default)]
+pub struct LeaderCalls {
+    leader: u64,
+    /// The start of the first call that failed after the last answer.
+    failing_since: Option<Instant>,
+    /// From then until the end of the last call.
+    failed_for: Duration,
+    round_trips: Samples,
+}
+
+impl LeaderCalls {
+    /// Records a call to `leader`. A refusal is an answer too.
+    pub fn record(&mut self, leader: u64, began: Instant, now: Instant, is_answered: bool) {
+        if leader != self.leader {
+            *self = Self {
+                leader,
+                ..Self::default()
+            };
+        }
+
+        if is_answered {
+            self.failing_since = None;
+            self.failed_for = Duration::ZERO;
+            self.round_trips.push(now - began);
+        } else {
+            self.failed_for = now - *self.failing_since.get_or_insert(began);
+        }
+    }
+
+    /// Whether all calls to `leader` have failed for a third of `lease_term`. The leader then has time to act before a lease ends.
+    #[must_use]
+    pub fn cannot_dial(&self, leader: u64, lease_term: Duration) -> bool {
+        leader == self.leader && self.failed_for >= lease_term / 3
+    }
+
+    /// The round trip to `leader` without queues. None until there are enough calls.
+    #[must_use]
+    pub fn round_trip(&self, leader: u64) -> Option<Duration> {
+        self.round_trips.shortest().filter(|_| leader == self.leader)
+    }
+}
+
+/// Whether a follower applies what its leader has committed.
+#[derive(Debug, Default)]
+pub struct LogProgress {
+    /// A commit index of the leader, and since when it is known. It stays until it is applied.
+    target: Option<(u64, Instant)>,
+    has_caught_up: bool,
+}
+
+impl LogProgress {
+    /// Records a message of the leader with the index `committed`.
+    pub fn record(&mut self, committed: u64, applied: u64, now: Instant) {
+        if self.target.is_none_or(|(index, _)| index <= applied) {
+            self.has_caught_up |= self.target.is_some();
+            self.target = Some((committed, now));
+        }
+    }
+
+    /// Whether the follower lacks entries that were committed before its start, or longer than `patience` ago.
+    #[must_use]
+    pub fn is_behind(&self, applied: u64, now: Instant, patience: Duration) -> bool {
+        self.target
+            .is_some_and(|(index, since)| applied < index && (!self.has_caught_up || now > since + patience))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const TERM: Duration = Duration::from_secs(3);
+
+    #[test]
+    fn only_lasting_failures_of_the_same_leader_count() {
+        let start = Instant::now();
+        let mut calls = LeaderCalls::default();
+        let mut call = |leader, half_seconds: u32, is_answered| {
+            let began = start + SECOND * half_seconds / 2;
+            calls.record(leader, began, began + SECOND / 2, is_answered);
+            calls.cannot_dial(1, TERM)
+        };
+
+        assert!(!call(1, 0, false));
+        assert!(!call(1, 1, true));
+        assert!(!call(1, 2, false));
+        assert!(call(1, 3, false));
+        assert!(!call(2, 4, false));
+        assert!(!call(1, 5, false));
+    }
+
+    #[test]
+    fn a_follower_is_behind_until_it_has_what_it_missed() {
+        let start = Instant::now();
+        let mut progress = LogProgress::default();
+
+        progress.record(50, 10, start);
+        progress.record(60, 40, start + SECOND);
+        assert!(progress.is_behind(49, start + SECOND, TERM));
+        assert!(!progress.is_behind(50, start + SECOND, TERM));
+
+        progress.record(70, 55, start + 2 * SECOND);
+        assert!(
+            !progress.is_behind(55, start + 5 * SECOND, TERM),
+            "new entries take a moment"
+        );
+        assert!(progress.is_behind(69, start + 6 * SECOND, TERM));
+    }
+}
