@@ -28,6 +28,8 @@ IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
 NETWORK_TEST := $(TARGET)/debug/tombolo-chaos network
 NETWORK_SEEDS ?= 0 1 2
+DISCOVERY_TEST := $(TARGET)/debug/tombolo-chaos discovery
+DISCOVERY_SEEDS ?= 0 1 2
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 ORACLE_ENV := $(CACHE)/istio-oracle
 ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
@@ -70,7 +72,7 @@ local+control-planes api-servers+programs:
 
 .PHONY: local
 local: ## The tests that need no Kubernetes
-	$(call timed,unit sim e2e istio-replay chaos network,exit 1)
+	$(call timed,unit sim e2e istio-replay chaos network discovery,exit 1)
 
 .PHONY: tools
 tools: ## Install what the tests need, from Debian
@@ -170,6 +172,10 @@ chaos: build ## Stories of failure in network namespaces, under traffic: those o
 network: build ## Tombolo beside plain TCP on imperfect links, for NETWORK_SEEDS; see docs/chaos.md; needs root
 	$(NETWORK_TEST) $(NETWORK_SEEDS)
 
+.PHONY: discovery
+discovery: build ## Brokers and agents on slow links and with failures, for DISCOVERY_SEEDS; see docs/chaos.md; needs root
+	$(DISCOVERY_TEST) $(DISCOVERY_SEEDS) restart
+
 .PHONY: release
 release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
@@ -184,7 +190,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; } | sha256sum | cut -c1-16)
@@ -209,6 +215,12 @@ stories: build release ## All stories of failure but the soak
 network-seeds: network-seeds-0 network-seeds-50 ## 100 seeds of the same test as `network`
 network-seeds-0 network-seeds-50: network-seeds-%: build release
 	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 49)))
+
+.PHONY: discovery-seeds discovery-seeds-0 discovery-seeds-50
+discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## 100 seeds of the same test as `discovery`, and a new broker for a full clusterset
+discovery-seeds-0 discovery-seeds-50: discovery-seeds-%: build release
+	seq $* $$(($* + 49)) | $(RELEASED) xargs -P 2 -n 25 $(DISCOVERY_TEST)
+	$(if $(filter 0,$*),$(RELEASED) $(DISCOVERY_TEST) new-broker)
 
 .PHONY: crowd
 crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others
@@ -367,6 +379,12 @@ earlier: build release $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) ## Clusters
 	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored earlier::earlier_sidecars_and_new_ones
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test chaos -- --ignored --test-threads=1 earlier::
+
+.PHONY: earlier-brokers
+earlier-brokers: build release $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) ## Groups of each release are upgraded broker by broker, under writes; needs root
+	for earlier in $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=aks-westeurope $(RELEASED) $(DISCOVERY_TEST) upgrade; \
+	done
 
 # The program of an earlier commit. It is not optimised, because the tests need its protocols and not its speed. All commits share the
 # builds of their dependencies, and `--touch` makes cargo build the rest again.

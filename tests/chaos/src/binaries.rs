@@ -47,6 +47,12 @@ impl Binaries {
         &self.current
     }
 
+    /// The program of the earlier release.
+    #[must_use]
+    pub fn earlier(&self) -> Option<&Path> {
+        self.earlier.as_ref().map(|(_, path)| path.as_path())
+    }
+
     /// The program of `node`.
     #[must_use]
     pub fn of(&self, node: Node) -> &Path {

@@ -64,6 +64,8 @@ pub type Id = (Node, Role);
 /// How a process is started.
 #[derive(Debug, Clone)]
 pub struct Spec {
+    /// The program, if it is not the usual one of the node.
+    pub program: Option<PathBuf>,
     /// The configuration file.
     pub config: PathBuf,
     /// The log file, which is appended to.
@@ -275,7 +277,7 @@ impl Process {
         let child = Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", node.name))
             .arg("--")
-            .arg(binary)
+            .arg(self.spec.program.as_deref().unwrap_or(binary))
             .args([role.as_str(), "--config"])
             .arg(&self.spec.config)
             .envs(self.spec.environment.iter().cloned())

@@ -8,7 +8,7 @@
 //! - Modules with I/O: [`sandbox`], [`wide_area`], [`fleet`], [`testbed`], [`load`], [`propagation`],
 //!   [`cluster_observer`], [`resources`].
 //! - [`stories`] has the steps of each story. [`harness`] runs them.
-//! - [`network`] compares Tombolo with plain TCP on generated links.
+//! - [`network`] compares Tombolo with plain TCP on generated links. [`discovery`] runs brokers and agents on such links.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -18,6 +18,7 @@ pub mod budget;
 pub mod clock;
 pub mod cluster_observer;
 mod command;
+pub mod discovery;
 pub mod figures;
 pub mod fleet;
 pub mod harness;

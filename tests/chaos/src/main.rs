@@ -1,6 +1,6 @@
 //! Runs the stories one after the other, and writes the report.
 
-mod network_command;
+mod cases;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,6 +16,8 @@ use tombolo_chaos::report::StoryRun;
 use tombolo_chaos::story::{Share, Story};
 use tombolo_chaos::{harness, outcome, report, sandbox, source, stories};
 use tombolo_test_support::repository;
+
+use crate::cases::Subject;
 
 /// Timeout of a story, without the soak. The longest one takes three minutes.
 const STORY_DEADLINE: Duration = Duration::from_secs(400);
@@ -47,8 +49,16 @@ enum Command {
         #[command(flatten)]
         scale: Scale,
     },
-    /// Compare the way between two clusters with plain TCP
-    Network(network_command::Args),
+    /// Compare the way between two clusters with plain TCP; the case `crowd` has many idle connections and stopped readers
+    Network {
+        /// Leave out what earlier releases do not survive
+        #[arg(long)]
+        calm: bool,
+        #[command(flatten)]
+        cases: cases::Args,
+    },
+    /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
+    Discovery(cases::Args),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -97,7 +107,8 @@ fn main() -> Result<ExitCode> {
             out,
             scale,
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
-        Command::Network(args) => network_command::run(args),
+        Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
+        Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }

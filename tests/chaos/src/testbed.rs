@@ -137,6 +137,7 @@ impl Testbed {
             ];
         }
         Spec {
+            program: None,
             config: self.layout.config(node),
             log: self
                 .layout

@@ -303,6 +303,7 @@ impl Lab {
     fn start_role(&self, id: Id, config: &Path) -> Result<()> {
         let (node, role) = id;
         let spec = Spec {
+            program: None,
             config: config.to_owned(),
             log: self
                 .layout

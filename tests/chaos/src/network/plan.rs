@@ -149,6 +149,6 @@ fn disturbance(rng: &mut StdRng, gateways: Gateways) -> (Disturbance, Duration) 
     (what, Duration::from_millis(ms))
 }
 
-fn one_of<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+pub(crate) fn one_of<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
     choices[rng.random_range(0..choices.len())]
 }

@@ -101,6 +101,14 @@ impl WideArea {
         self.relay.dropped()
     }
 
+    /// Adds a node beside the usual ones.
+    ///
+    /// # Errors
+    /// The error of `ip`.
+    pub fn add_node(&self, node: Node) -> Result<()> {
+        add_node(node)
+    }
+
     /// Adds the `host`-th address to `node`.
     ///
     /// # Errors

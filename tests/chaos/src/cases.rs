@@ -1,0 +1,141 @@
+//! The commands for the tests of [`tombolo_chaos::network`] and [`tombolo_chaos::discovery`]. Each case has its own sandbox.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use tombolo_chaos::binaries::Binaries;
+use tombolo_chaos::discovery::{self, generated, operations};
+use tombolo_chaos::network::{self, crowd, differential};
+use tombolo_chaos::{report, sandbox};
+use tombolo_test_support::repository;
+
+/// Time limit of one case. Its parts have shorter limits, with better messages.
+const CASE_LIMIT: Duration = Duration::from_secs(400);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Seeds, or names of cases
+    #[arg(required = true)]
+    cases: Vec<String>,
+    /// Folder for the logs of cases that failed; default: target/ and the name of the command
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// This process is in the namespaces of its only case
+    #[arg(long, hide = true)]
+    in_sandbox: bool,
+}
+
+/// What the cases test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Network { is_calm: bool },
+    Discovery,
+}
+
+impl Subject {
+    fn command(self) -> &'static str {
+        match self {
+            Self::Network { .. } => "network",
+            Self::Discovery => "discovery",
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run(subject: Subject, args: Args) -> Result<ExitCode> {
+    let out = repository().join(
+        args.out
+            .unwrap_or_else(|| Path::new("target").join(subject.command())),
+    );
+    let mut failed = 0;
+
+    for case in &args.cases {
+        let passed = match args.in_sandbox {
+            true => run_case(subject, case, &out).await?,
+            false => {
+                let out = out.to_string_lossy();
+                let mut words = vec![subject.command(), "--in-sandbox", "--out", &out, case];
+                words.extend((subject == Subject::Network { is_calm: true }).then_some("--calm"));
+                let failure = sandbox::run(&words, CASE_LIMIT).await?;
+                failure.inspect(|why| println!("{why}")).is_none()
+            }
+        };
+        failed += usize::from(!passed);
+    }
+
+    if !args.in_sandbox {
+        println!("{} passed, {failed} failed", args.cases.len() - failed);
+    }
+    Ok(if failed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
+}
+
+async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
+    sandbox::prepare()?;
+    let folder = tempfile::Builder::new().prefix("tombolo-case-").tempdir()?;
+    let binaries = Binaries::from_environment()?;
+    let began = Instant::now();
+
+    let result = match subject {
+        Subject::Network { is_calm } => network_case(case, is_calm, folder.path(), &binaries).await,
+        Subject::Discovery => discovery_case(case, folder.path(), &binaries).await,
+    };
+
+    let command = subject.command();
+    match &result {
+        Ok(()) => println!("{command} {case}: passed in {} s", began.elapsed().as_secs()),
+        Err(error) => {
+            let logs = out.join(case);
+            println!("{command} {case}: FAILED: {error:#}\n  logs: {}", logs.display());
+            std::fs::create_dir_all(&logs)?;
+            report::keep_logs(&folder.path().join("logs"), &logs)?;
+        }
+    }
+    Ok(result.is_ok())
+}
+
+async fn network_case(case: &str, is_calm: bool, folder: &Path, binaries: &Binaries) -> Result<()> {
+    if case == "crowd" {
+        let lab = network::lab::Lab::new(folder, binaries, 0)?;
+        for transport in ["quic", "h2"] {
+            println!("{}", crowd::run(&lab, transport).await?);
+            lab.stop().await?;
+        }
+        return Ok(());
+    }
+
+    let seed = seed(case)?;
+    let plan = network::plan::Plan::of(seed);
+    let plan = if is_calm { plan.calm() } else { plan };
+    let lab = network::lab::Lab::new(folder, binaries, seed)?;
+
+    let result = differential::run(&lab, &plan).await;
+    result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))
+}
+
+async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
+    let lab = discovery::lab::Lab::new(folder, binaries, case.parse().unwrap_or_default())?;
+
+    let measured = match case {
+        "restart" => operations::rolling_restart(&lab).await?,
+        "new-broker" => operations::new_broker(&lab).await?,
+        "upgrade" => operations::upgrade(&lab).await?,
+        _ => {
+            let plan = discovery::plan::Plan::of(seed(case)?);
+            let result = generated::run(&lab, &plan).await;
+            return result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"));
+        }
+    };
+    println!("{case}: {measured}");
+    Ok(())
+}
+
+fn seed(case: &str) -> Result<u64> {
+    case.parse()
+        .with_context(|| format!("`{case}` is no seed and no case; see --help"))
+}

@@ -1,0 +1,246 @@
+//! Runs a [`Plan`]. Changes arrive in time, no lease ends, no import goes backwards, and `status` tells the truth.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+
+use super::exports::{POD_BYTES, Probe, export, has_pod};
+use super::lab::{Disk, EXPORTER, GROUP, IMPORTER, Lab, until};
+use super::plan::{Failure, Load, Plan, Round};
+use crate::fleet::Role;
+use crate::wide_area::{Fault, Faults, Node};
+
+/// A failure lasts at least so long, which is more than a lease of the profile `lan`.
+const FAILURE_MIN: Duration = Duration::from_secs(5);
+
+/// How long `status` may take to name a failure, or to find nothing after its end. TCP retries rarely after a long cut.
+const STATUS_LIMIT: Duration = Duration::from_secs(40);
+
+/// The pause between two changes of the small service, and between two steps of a rollout.
+const PACE: Duration = Duration::from_millis(200);
+
+const BURST_PODS: u32 = 100;
+
+/// Runs `plan` in `lab`, which is not started yet.
+///
+/// # Errors
+/// Names the first promise that was broken.
+pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
+    let brokers = &GROUP[..plan.brokers];
+    lab.start(brokers, plan.profile()).await?;
+    lab.set_links(brokers, brokers, plan.peers);
+    lab.set_links(brokers, &[EXPORTER, IMPORTER], plan.clusters);
+
+    let probe = Probe::new(&lab.layout);
+    probe.change(plan.limit(0)).await?;
+    until_healthy(lab).await?;
+
+    for (number, round) in plan.rounds.iter().enumerate() {
+        let leader = lab.leader().await?;
+        let mut order = brokers.to_vec();
+        order.sort_by_key(|node| *node != leader);
+        if !round.hits_leader && round.failure != Failure::Bridge {
+            order.swap(0, 1);
+        }
+
+        let played = play(lab, plan, &probe, (number, *round), &order).await;
+        played.with_context(|| {
+            format!(
+                "round {number}, at {}, with the leader {}",
+                order[0].name, leader.name
+            )
+        })?;
+    }
+
+    let fills_disk = plan
+        .rounds
+        .iter()
+        .any(|round| round.failure == Failure::BrokerDisk(Disk::Full));
+    let exits = lab.fleet.unexpected_exits();
+    if let Some(exit) = exits.iter().find(|exit| !fills_disk || exit.id.1 != Role::Broker) {
+        bail!("{}", exit.describe());
+    }
+    lab.check_leases(brokers)
+}
+
+/// The failure hits the first of `brokers`.
+async fn play(
+    lab: &Lab,
+    plan: &Plan,
+    probe: &Probe<'_>,
+    (number, round): (usize, Round),
+    brokers: &[Node],
+) -> Result<()> {
+    let began = Instant::now();
+    let is_named = Cell::new(false);
+    let is_loaded = Cell::new(false);
+    let goes_on = || !is_named.get() || began.elapsed() < FAILURE_MIN;
+    lab.failing.set(Some(brokers[0]));
+    begin(lab, round.failure, brokers).await?;
+
+    let changes = async {
+        while goes_on() || !is_loaded.get() {
+            probe.change(plan.limit(0)).await?;
+            sleep(PACE).await;
+        }
+        Ok(())
+    };
+    let others = async {
+        load(lab, plan, (number, round.load), goes_on).await?;
+        is_loaded.set(true);
+        Ok(())
+    };
+    let named = async {
+        until_named(lab, round.failure, brokers).await?;
+        is_named.set(true);
+        Ok::<_, anyhow::Error>(())
+    };
+    tokio::try_join!(changes, others, named)?;
+
+    end(lab, round.failure, brokers)?;
+    probe.change(plan.limit(0)).await.context("after the failure")?;
+    until_healthy(lab).await
+}
+
+async fn load(
+    lab: &Lab,
+    plan: &Plan,
+    (number, load): (usize, Load),
+    goes_on: impl Fn() -> bool,
+) -> Result<()> {
+    let file = format!("load{number}");
+
+    match load {
+        Load::Quiet => Ok(()),
+        Load::Rollout(pods) => {
+            let mut last = pods;
+            while goes_on() {
+                last += 1;
+                export(&lab.layout, &file, [file.clone()], last + 1 - pods..last + 1)?;
+                sleep(PACE).await;
+            }
+            until("the rollout arrives", plan.limit(pods * POD_BYTES), async || {
+                has_pod(&file, last).await
+            })
+            .await
+        }
+        Load::Burst(services) => {
+            let mut missing = Vec::from_iter((0..services).map(|service| format!("{file}-{service}")));
+            export(&lab.layout, &file, missing.clone(), 0..BURST_PODS)?;
+
+            let has_all = async || {
+                while let Some(name) = missing.last()
+                    && has_pod(name, 0).await?
+                {
+                    missing.pop();
+                }
+                Ok(missing.is_empty())
+            };
+            until(
+                "the burst arrives",
+                plan.limit(services * BURST_PODS * POD_BYTES),
+                has_all,
+            )
+            .await
+        }
+    }
+}
+
+async fn begin(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
+    let hit = brokers[0];
+    let other = brokers[1];
+    let impose = |faults: &[Fault]| lab.network.impose(&Faults::none().and(faults.iter().copied()));
+
+    match failure {
+        Failure::Stop => lab.stop_broker(hit).await,
+        Failure::Kill => lab.fleet.kill((hit, Role::Broker)).await,
+        Failure::Pause => signal(lab, hit, Signal::SIGSTOP),
+        Failure::Isolation => impose(&[Fault::Isolated(hit)]),
+        Failure::Cut(true) => impose(&Fault::cut(hit, other)),
+        Failure::Cut(false) => impose(&[Fault::OneWay { from: hit, to: other }]),
+        Failure::Balancer => impose(&[Fault::Port(hit.api()), Fault::Port(hit.peer())]),
+        Failure::Bridge => {
+            lab.stop_broker(other).await?;
+            impose([Fault::cut(hit, brokers[2]), Fault::cut(hit, brokers[3])].as_flattened())
+        }
+        Failure::ClusterCut(cluster) => impose(&Fault::cut(cluster, hit)),
+        Failure::BrokerDisk(disk) => lab.set_disk(hit, disk),
+        Failure::AgentDisk(cluster, disk) => lab.set_disk(cluster, disk),
+        Failure::Clock(offset) => lab.set_clock(hit, offset),
+    }
+}
+
+fn end(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
+    let hit = brokers[0];
+    lab.network.impose(&Faults::none())?;
+
+    match failure {
+        Failure::Stop | Failure::Kill => lab.fleet.start((hit, Role::Broker), None),
+        Failure::Bridge => lab.fleet.start((brokers[1], Role::Broker), None),
+        Failure::Pause => signal(lab, hit, Signal::SIGCONT),
+        Failure::BrokerDisk(_) => lab.set_disk(hit, Disk::Working),
+        Failure::AgentDisk(cluster, _) => lab.set_disk(cluster, Disk::Working),
+        Failure::Clock(_) => lab.set_clock(hit, "+0"),
+        Failure::Isolation | Failure::Cut(_) | Failure::Balancer | Failure::ClusterCut(_) => Ok(()),
+    }
+}
+
+fn signal(lab: &Lab, broker: Node, signal: Signal) -> Result<()> {
+    let pids = lab.fleet.pids();
+    let pid = pids
+        .get(&(broker, Role::Broker))
+        .context("the broker does not run")?;
+    Ok(kill(Pid::from_raw((*pid).try_into()?), signal)?)
+}
+
+/// Waits until `status` names a process that has the failure.
+async fn until_named(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
+    let broker = |node: &Node| format!("broker {}: ", node.broker_id());
+    let names = match failure {
+        // Nothing is lost by these.
+        Failure::ClusterCut(_) | Failure::Clock(_) => return Ok(()),
+        Failure::AgentDisk(cluster, _) => vec![format!("{}: its agent cannot store", cluster.name)],
+        Failure::Cut(_) | Failure::Bridge => brokers[..2].iter().map(broker).collect(),
+        _ => vec![broker(&brokers[0])],
+    };
+
+    let is_named = |found: &[String]| {
+        found
+            .iter()
+            .any(|line| names.iter().any(|name| line.starts_with(name)))
+    };
+    until_findings(lab, &format!("status names {names:?}"), is_named).await
+}
+
+async fn until_healthy(lab: &Lab) -> Result<()> {
+    until_findings(lab, "status finds nothing", <[String]>::is_empty).await
+}
+
+async fn until_findings(lab: &Lab, what: &str, holds: impl Fn(&[String]) -> bool) -> Result<()> {
+    let mut found = Vec::new();
+    let waited = until(what, STATUS_LIMIT, async || {
+        sleep(PACE).await;
+        let status = lab.status().await?;
+        let findings = status["findings"].as_array().into_iter().flatten();
+        let lines = findings.filter_map(|one| {
+            Some(format!(
+                "{}: {}",
+                one["about"].as_str()?,
+                one["message"].as_str()?
+            ))
+        });
+
+        // The lab's clusters share a network without encryption.
+        found = lines
+            .filter(|line| !line.contains("share this network"))
+            .collect();
+        Ok(holds(&found))
+    });
+
+    let result = waited.await;
+    result.with_context(|| format!("the last findings were {found:?}"))
+}
