@@ -48,6 +48,16 @@ def each_success_allows(ask: Ask, answer: Answer) -> Answer:
     return ask(answer.question, with_headers(answer.request, {"x-decision": None}))
 
 
+def has_token(ask: Ask, question: Question, request: Request) -> bool:
+    """Whether `Authorization` has a token that an issuer reads."""
+    if "bearer" not in str(request.get("headers", {}).get("authorization", "")).lower():
+        return False
+
+    issuers = [one for one in question.objects if one["kind"] != "AuthorizationPolicy"]
+    invalid: Request = {**request, "path": "/", "headers": {"authorization": "Bearer invalid"}}
+    return ask(replace(question, objects=issuers), invalid).refuses_token
+
+
 def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
     """A valid token of the client still gives its claims. Another one is gone before it can be refused or match."""
     if not has_asked_over_http(answer):
@@ -58,7 +68,7 @@ def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
     if has_logged_in(answer):
         return changed
 
-    if changed.refuses_token or not specs_of(answer.question.objects, "RequestAuthentication"):
+    if changed.refuses_token or not has_token(ask, answer.question, request):
         changed = ask(answer.question, with_headers(request, {"authorization": None}))
 
     def without_token(outcome: Outcome) -> Outcome:
