@@ -51,7 +51,7 @@ pub enum Failure {
     Isolation,
     /// The broker loses the packets to one other broker, and with `true` also those from it.
     Cut(bool),
-    /// Nobody can dial the broker. Its own connections work.
+    /// Connections to the broker fail. Its outgoing connections work.
     Balancer,
     /// Of five brokers, one is down and the leader reaches only one other.
     Bridge,
