@@ -277,10 +277,10 @@ pub enum Command {
     },
     /// Advances the replicated clock and removes expired items.
     Tick,
-    /// Sets the replicated clock back to the leader's, if it is ahead.
+    /// Sets the replicated clock to the leader's wall clock, and moves all deadlines with it.
     CorrectClock {
-        /// The time since the last batch, by the leader's monotonic clock.
-        idle_ms: u64,
+        /// The wall time, milliseconds since the Unix epoch.
+        to_ms: u64,
     },
 }
 

@@ -1,8 +1,12 @@
 //! What a follower knows about its leader: whether it can dial it, how far away it is, and whether it keeps up with its log.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::samples::Samples;
+
+/// Most commit indexes that a follower remembers. Further ones get the time of the last.
+const TARGETS_MAX: usize = 1_024;
 
 /// The results of a follower's calls to one leader.
 #[derive(Debug, Default)]
@@ -50,25 +54,32 @@ impl LeaderCalls {
 /// Whether a follower applies what its leader has committed.
 #[derive(Debug, Default)]
 pub struct LogProgress {
-    /// A commit index of the leader, and since when it is known. It stays until it is applied.
-    target: Option<(u64, Instant)>,
-    has_caught_up: bool,
+    /// Rising commit indexes of the leader, each with the time since when it is known. They stay until they are applied.
+    targets: VecDeque<(u64, Instant)>,
+    /// The first of them after the start.
+    first: Option<u64>,
 }
 
 impl LogProgress {
     /// Records a message of the leader with the index `committed`.
     pub fn record(&mut self, committed: u64, applied: u64, now: Instant) {
-        if self.target.is_none_or(|(index, _)| index <= applied) {
-            self.has_caught_up |= self.target.is_some();
-            self.target = Some((committed, now));
+        self.first.get_or_insert(committed);
+        let done = self.targets.partition_point(|(index, _)| *index <= applied);
+        self.targets.drain(..done);
+
+        let is_full = self.targets.len() >= TARGETS_MAX;
+        match self.targets.back_mut() {
+            Some((last, _)) if is_full || *last >= committed => *last = committed.max(*last),
+            Some(_) | None => self.targets.push_back((committed, now)),
         }
     }
 
     /// Whether the follower lacks entries that were committed before its start, or longer than `patience` ago.
     #[must_use]
     pub fn is_behind(&self, applied: u64, now: Instant, patience: Duration) -> bool {
-        self.target
-            .is_some_and(|(index, since)| applied < index && (!self.has_caught_up || now > since + patience))
+        let oldest = self.targets.iter().find(|(index, _)| applied < *index);
+        self.first.is_some_and(|first| applied < first)
+            || oldest.is_some_and(|(_, since)| now > *since + patience)
     }
 }
 
@@ -107,11 +118,24 @@ mod tests {
         assert!(progress.is_behind(49, start + SECOND, TERM));
         assert!(!progress.is_behind(50, start + SECOND, TERM));
 
-        progress.record(70, 55, start + 2 * SECOND);
+        progress.record(70, 60, start + 2 * SECOND);
         assert!(
-            !progress.is_behind(55, start + 5 * SECOND, TERM),
+            !progress.is_behind(60, start + 5 * SECOND, TERM),
             "new entries take a moment"
         );
         assert!(progress.is_behind(69, start + 6 * SECOND, TERM));
+    }
+
+    #[test]
+    fn a_follower_that_is_slower_than_the_writes_falls_behind() {
+        let start = Instant::now();
+        let mut progress = LogProgress::default();
+
+        let is_behind = (0..12).map(|second: u32| {
+            let now = start + SECOND * second;
+            progress.record(u64::from(2 * second), second.into(), now);
+            progress.is_behind(second.into(), now, TERM)
+        });
+        assert!(is_behind.eq((0..12).map(|second| second >= 9)));
     }
 }

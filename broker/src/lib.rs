@@ -5,7 +5,8 @@
 //!   [`watch_events`] (the events for watchers), [`send_rate`] (how often a watcher gets events), [`publishing`] (turns
 //!   publish requests into commands), [`failed_joins`] (rate limit of failed joins), [`problems`]
 //!   (what members report to operators), [`silent_brokers`] (which
-//!   followers do not answer the leader), [`follower`] (what a follower knows about its leader), [`succession`] (when a
+//!   followers do not answer the leader), [`follower`] (what a follower knows about its leader), [`group_clock`] (the time of
+//!   entries), [`succession`] (when a
 //!   leader hands over), [`samples`] (recent durations), [`limits`] (all limits).
 //! - `shell`: Raft and its storage, the gRPC services, the broker's own identity, and [`run`], which connects them.
 //!
@@ -16,6 +17,7 @@
 pub mod command;
 pub mod failed_joins;
 pub mod follower;
+pub mod group_clock;
 pub mod lease;
 pub mod limits;
 pub mod problems;

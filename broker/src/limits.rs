@@ -125,6 +125,9 @@ pub const APPEND_MAX_BYTES: usize = 1024 * 1024;
 pub const PROPOSALS_MAX: usize = 4_096;
 /// How long a write may take before the caller gets a timeout error. It covers several elections.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A larger difference between two clocks needs a correction, milliseconds. Synchronised clocks differ by much less.
+pub const CLOCK_DIFFERENCE_MAX_MS: u64 = 500;
 /// Changes of one publish stream that wait for their acknowledgement.
 pub const PUBLISH_WINDOW: usize = 256;
 /// Problems that one member may report to operators. An agent knows of a handful.

@@ -230,7 +230,7 @@ impl Entry<'_> {
             Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
             Command::Confine { namespace, label } => self.confine(namespace, label),
             Command::Tick => Ok(Reply::Done),
-            Command::CorrectClock { idle_ms } => self.correct_clock(idle_ms),
+            Command::CorrectClock { to_ms } => self.correct_clock(to_ms),
         }
     }
 

@@ -53,6 +53,8 @@ pub enum Profile {
 /// The timing of one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
+    /// The longest round trip between brokers that the other values allow.
+    pub round_trip: Duration,
     /// Interval of the leader's heartbeats.
     pub heartbeat: Duration,
     /// Shortest time without a leader before this broker starts an election.
@@ -77,14 +79,15 @@ impl Profile {
     /// Its timing.
     #[must_use]
     pub fn timing(self) -> Timing {
-        let (heartbeat, election_min, election_max, lease_term) = match self {
+        let (round_trip, heartbeat, election_min, election_max, lease_term) = match self {
             // A lost leader is replaced in less than 1.5 s.
-            Self::Lan => (100, 400, 600, 3),
+            Self::Lan => (20, 100, 400, 600, 3),
             // A heartbeat covers four round trips, an election timeout twenty.
-            Self::Wan => (500, 2_500, 3_500, 10),
+            Self::Wan => (120, 500, 2_500, 3_500, 10),
         };
 
         Timing {
+            round_trip: Duration::from_millis(round_trip),
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
             election_max: Duration::from_millis(election_max),

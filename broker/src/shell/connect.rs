@@ -18,8 +18,10 @@ use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
+use crate::group_clock::GroupClock;
 use crate::limits::{BROKERS_MAX, PEER_MESSAGE_MAX_BYTES};
 use crate::stored;
+use crate::succession::FailingTransfers;
 
 /// Time limit for connecting, including the TLS handshake: several round trips across regions.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,12 +56,15 @@ pub struct Answer {
 /// Client connections to the other brokers.
 #[derive(Debug)]
 pub struct Peers {
+    /// The time that heartbeats carry.
+    pub(super) group_clock: Mutex<GroupClock>,
     seams: Seams,
     trust: Arc<TrustStore>,
     certs: Arc<CertStore>,
     channels: Mutex<BTreeMap<(u64, SocketAddr, Lane), Channel>>,
     formats: Mutex<stored::ReadableFormats>,
     answers: Mutex<BTreeMap<u64, Answer>>,
+    transfers: Mutex<FailingTransfers>,
 }
 
 impl Peers {
@@ -73,6 +78,8 @@ impl Peers {
             channels: Mutex::default(),
             formats: Mutex::default(),
             answers: Mutex::default(),
+            transfers: Mutex::default(),
+            group_clock: Mutex::default(),
         }
     }
 
@@ -104,6 +111,48 @@ impl Peers {
 
         self.answers.lock().insert(id, answer);
         self.record_format(id, reply.reads_format);
+    }
+
+    /// Awaits a call of the leader to broker `id`, and records whether entries reach that broker.
+    ///
+    /// # Errors
+    /// Those of `call`.
+    pub async fn observe<T, E>(
+        &self,
+        id: u64,
+        lane: Lane,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let began = self.seams.clock.now().into_std();
+        let result = call.await;
+
+        match (lane, result.is_ok()) {
+            (Lane::Bulk, false) => self
+                .transfers
+                .lock()
+                .record(id, began, self.seams.clock.now().into_std()),
+            // A broker that misses heartbeats too is simply away.
+            (Lane::Bulk, true) | (Lane::Control, false) => self.transfers.lock().forget(id),
+            (Lane::Control, true) => {}
+        }
+        result
+    }
+
+    /// Whether heartbeats reach broker `id`, but entries do not.
+    #[must_use]
+    pub fn gets_no_entries(&self, id: u64, lease_term: Duration) -> bool {
+        self.transfers
+            .lock()
+            .is_failing(id, self.seams.clock.now().into_std(), lease_term)
+    }
+
+    /// The time of the group for a heartbeat. 0 if it is unknown.
+    #[must_use]
+    pub fn group_time_ms(&self) -> u64 {
+        self.group_clock
+            .lock()
+            .read(self.seams.clock.now().into_std())
+            .unwrap_or(0)
     }
 
     /// The last answer of broker `id`.

@@ -1,5 +1,5 @@
 //! Periodic tasks of the leader: it ends expired leases, keeps the replicated clock, adapts Raft's membership to the
-//! state, and hands over if the others cannot dial it.
+//! state, and hands over if the others cannot work with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use openraft::ChangeMembers;
 use tokio::time::{Instant, timeout};
 use tombolo_clusterset::{ClusterId, Lease};
 use tombolo_daemon::Shutdown;
-use tombolo_daemon::seam::clock::{Clock, unix_ms};
+use tombolo_daemon::seam::clock::Clock;
 
 use super::metrics::Metrics;
 use super::raft::group::Group;
@@ -19,12 +19,8 @@ use super::renewals::Leases;
 use crate::command::Command;
 use crate::lease::{LeaseTable, was_paused};
 use crate::silent_brokers::{BrokerChange, SilentBrokers};
-use crate::state::{State, millis};
-use crate::stored::CLOCK_CORRECTIONS;
-use crate::succession::is_unreachable;
-
-/// A learner has caught up if it is at most this many entries behind. One append transfers the rest.
-const CAUGHT_UP_WITHIN: u64 = 100;
+use crate::state::State;
+use crate::succession::{have_own_majority, is_unreachable};
 
 /// A step towards the intended Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,12 +57,25 @@ struct Removal {
     since: u64,
 }
 
+/// A recent index of the log. A learner that has it is close enough to vote, whatever the size of the entries.
+#[derive(Debug, Default)]
+struct Checkpoint(Option<(u64, Instant)>);
+
+impl Checkpoint {
+    /// An index that was `applied` at most `age_max` ago.
+    fn index(&mut self, applied: u64, now: Instant, age_max: Duration) -> u64 {
+        self.0.take_if(|(_, at)| now > *at + age_max);
+        self.0.get_or_insert((applied, now)).0
+    }
+}
+
 impl LeaderTasks {
     /// Runs until shutdown.
     pub async fn run(self, shutdown: Shutdown) {
         let mut ticker = tokio::time::interval(self.group.timing().heartbeat);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut removal = Removal::default();
+        let mut checkpoint = Checkpoint::default();
         let mut silent_brokers = None;
         loop {
             let idle_since = self.clock.now();
@@ -94,12 +103,20 @@ impl LeaderTasks {
             self.report_silent_brokers(&mut silent_brokers);
             self.update_lease_table(term);
 
-            // In both cases, a member may have no way to renew its lease.
-            if is_unreachable(&self.group.other_voters()) {
+            // A member may have no way to renew its lease in these cases.
+            let others = self.group.other_voters();
+            if is_unreachable(&others) {
                 self.extend_leases(term);
-                hand_over(&self.group, "the other brokers cannot dial this one").await;
-                self.extend_leases(term);
-                continue;
+
+                if have_own_majority(&others) {
+                    hand_over(
+                        &self.group,
+                        "the other brokers cannot dial this one, or get no entries from it",
+                    )
+                    .await;
+                    self.extend_leases(term);
+                    continue;
+                }
             }
             if !self.group.has_recent_quorum(self.clock.now()) {
                 self.extend_leases(term);
@@ -111,7 +128,7 @@ impl LeaderTasks {
             if !commands.is_empty() {
                 self.propose_as_leader(term, commands).await;
             }
-            self.align_membership(&mut removal).await;
+            self.align_membership(&mut removal, &mut checkpoint).await;
         }
     }
 
@@ -182,28 +199,17 @@ impl LeaderTasks {
         self.leases.with(term, |table| table.extend_all(now));
     }
 
-    /// The command that the replicated clock needs now.
+    /// An entry is due if something has expired, or if the replicated clock needs a correction. Any entry makes that.
     fn clock_command(&self) -> Option<Command> {
-        let wall_ms = unix_ms(self.clock.wall());
-        let replica = self.group.replica();
+        let time = self.group.entry_time(&*self.clock);
+        let expiry_ms = self.group.replica().read(State::next_expiry_ms);
 
-        if let Some(ahead_ms) = replica.read(|state| state.clock_ahead_ms(wall_ms))
-            && self.group.format() >= CLOCK_CORRECTIONS
-        {
-            tracing::warn!(
-                ahead_ms,
-                "the replicated clock is ahead of this broker's clock; setting it back"
-            );
-            let idle_ms = millis(replica.idle_for());
-            return Some(Command::CorrectClock { idle_ms });
-        }
-
-        let expiry_ms = replica.read(State::next_expiry_ms)?;
-        (expiry_ms <= wall_ms).then_some(Command::Tick)
+        (time.correction_ms.is_some() || expiry_ms.is_some_and(|expiry_ms| expiry_ms <= time.unix_ms))
+            .then_some(Command::Tick)
     }
 
     /// Takes one step towards the intended membership. The next heartbeat takes the next step.
-    async fn align_membership(&self, removal: &mut Removal) {
+    async fn align_membership(&self, removal: &mut Removal, checkpoint: &mut Checkpoint) {
         let metrics = self.group.metrics();
         let membership = metrics.membership_config.membership();
         let (wanted, applied): (BTreeMap<u64, Addresses>, u64) = self.group.replica().read(|state| {
@@ -221,7 +227,8 @@ impl LeaderTasks {
                 .and_then(|all| all.get(id).copied().flatten());
             replicated.map(|log_id| log_id.index)
         };
-        let caught_up = |id: &u64| matched(id).is_some_and(|index| index + CAUGHT_UP_WITHIN >= last);
+        let recent = checkpoint.index(applied, self.clock.now(), self.group.timing().election_max);
+        let caught_up = |id: &u64| matched(id).is_some_and(|index| index >= recent);
         let to_remove: BTreeSet<u64> = voters
             .iter()
             .filter(|id| !wanted.contains_key(id))
@@ -240,6 +247,13 @@ impl LeaderTasks {
         let Some(step) = next_step(is_joint, &wanted, &voters, &nodes, caught_up, is_alive) else {
             return;
         };
+        if step == Step::Demote(self.group.id()) {
+            hand_over(&self.group, "this broker is being removed").await;
+            if !self.group.is_leader() {
+                return;
+            }
+        }
+
         tracing::info!(?step, "changing the broker group");
         let raft = self.group.raft();
         let change = async {

@@ -2,6 +2,7 @@
 
 pub mod batcher;
 pub mod early_election;
+pub mod entry_time;
 pub mod group;
 pub mod handover;
 pub mod log_size;

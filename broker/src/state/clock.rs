@@ -1,28 +1,24 @@
-//! Sets the replicated clock back after a leader's clock was ahead.
+//! Sets the replicated clock after a step of the leader's wall clock.
 
 use super::{Entry, EntryKey, State, Verdict};
 use crate::command::Reply;
-
-/// How far the replicated clock may be ahead of the leader's, milliseconds. Synchronised clocks differ by much less.
-const AHEAD_MAX_MS: u64 = 500;
+use crate::limits::CLOCK_DIFFERENCE_MAX_MS;
 
 impl State {
     /// How far the replicated clock is ahead of `unix_ms`, if that needs a correction.
     #[must_use]
     pub fn clock_ahead_ms(&self, unix_ms: u64) -> Option<u64> {
         let ahead_ms = self.clock_ms.checked_sub(unix_ms)?;
-        (ahead_ms > AHEAD_MAX_MS).then_some(ahead_ms)
+        (ahead_ms > CLOCK_DIFFERENCE_MAX_MS).then_some(ahead_ms)
     }
 }
 
 impl Entry<'_> {
     /// Moves the clock and all times that depend on it by the same amount. So what has expired stays expired, and the rest keeps
-    /// its remaining time. `idle_ms` has passed since the entry before this one.
-    pub(super) fn correct_clock(&mut self, idle_ms: u64) -> Verdict {
-        let Some(ahead_ms) = self.state.clock_ahead_ms(self.unix_ms) else {
-            return Ok(Reply::Done);
-        };
-        let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_sub(ahead_ms.saturating_add(idle_ms));
+    /// its remaining time.
+    pub(super) fn correct_clock(&mut self, to_ms: u64) -> Verdict {
+        let from_ms = self.state.clock_ms;
+        let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add(to_ms).saturating_sub(from_ms);
 
         for token in self.state.tokens.values_mut() {
             shift(&mut token.expires_ms);
@@ -36,7 +32,7 @@ impl Entry<'_> {
             self.changed.insert(EntryKey::Drill(running.drill.id));
         }
 
-        self.state.clock_ms = self.unix_ms;
+        self.state.clock_ms = to_ms;
         self.expire();
         Ok(Reply::Done)
     }

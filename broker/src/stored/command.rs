@@ -228,7 +228,7 @@ fn store(command: &Command) -> stored::Command {
         Command::SetCluster { cluster, change } => Body::SetCluster(store_cluster_change(cluster, change)),
         Command::Confine { namespace, label } => Body::Confine(store_confinement(namespace, label.as_ref())),
         Command::Tick => Body::Tick(stored::Tick {}),
-        Command::CorrectClock { idle_ms } => Body::CorrectClock(*idle_ms),
+        Command::CorrectClock { to_ms } => Body::CorrectClock(*to_ms),
     };
     stored::Command { body: Some(body) }
 }
@@ -403,7 +403,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 label: Some(confinement.label).filter(|label| !label.is_empty()),
             },
             Body::Tick(stored::Tick {}) => Command::Tick,
-            Body::CorrectClock(idle_ms) => Command::CorrectClock { idle_ms },
+            Body::CorrectClock(to_ms) => Command::CorrectClock { to_ms },
         },
     )
 }

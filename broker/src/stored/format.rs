@@ -138,9 +138,6 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
-    if format < CLOCK_CORRECTIONS && matches!(command, Command::CorrectClock { .. }) {
-        *command = Command::Tick;
-    }
     if format < STREAMS {
         *command = without_stream(std::mem::replace(command, Command::Tick));
     }

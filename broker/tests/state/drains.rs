@@ -70,13 +70,15 @@ impl Log {
 #[test]
 fn a_step_keeps_its_remaining_time_when_the_clock_is_corrected() {
     let mut log = Log::busy();
-    log.now += 600_000;
     log.done(drain("west", &[50, 0], false));
 
-    log.now -= 600_000;
-    log.done(Command::CorrectClock { idle_ms: 100 });
-    log.done(Command::CorrectClock { idle_ms: 100 });
-    assert_eq!(log.state.next_expiry_ms(), Some(log.now + STEP_MS - 100));
+    for to_ms in [log.now + 600_000, log.now - 600_000] {
+        log.now += 100;
+        log.done(Command::CorrectClock { to_ms });
+        log.now = to_ms;
+        log.done(Command::CorrectClock { to_ms });
+    }
+    assert_eq!(log.state.next_expiry_ms(), Some(log.now + STEP_MS - 200));
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn an_expired_token_stays_expired_when_the_clock_is_corrected() {
     log.done(create(2, "east"));
 
     log.now = NOW;
-    log.done(Command::CorrectClock { idle_ms: 0 });
+    log.done(Command::CorrectClock { to_ms: NOW });
     assert_eq!(log.state.clock_ms, NOW);
     assert!(matches!(log.refused(join(1, "west")), Refusal::TokenExpired(..)));
     log.done(join(2, "east"));

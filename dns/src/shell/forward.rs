@@ -1,5 +1,6 @@
 //! Forwards queries for names outside the zone to upstreams.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,6 +27,9 @@ use crate::respond::{answer_without_records, question};
 /// Maximum number of attempts that wait for upstreams at the same time. Each holds a socket. A usual limit is 1,024 open files per
 /// process, and half of them are left to clients.
 pub(crate) const IN_FLIGHT_MAX: usize = 512;
+
+/// A query gets a second socket only while so many are free. New queries need the others.
+const SPARE_MIN: usize = IN_FLIGHT_MAX / 4 * 3;
 
 /// The next attempt begins after this time. Earlier ones keep listening.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(1_500);
@@ -64,6 +68,8 @@ struct Upstream {
 #[derive(Debug, Default)]
 struct Health {
     answered_at: Option<Instant>,
+    /// The query that it has answered then.
+    answered: Vec<u8>,
     /// It has left a query unanswered, and has answered no other one since. It is then asked last.
     is_unresponsive: bool,
     /// When a query may try it in its own place again. So one query at a time finds out whether it is back.
@@ -84,14 +90,28 @@ impl Upstream {
 
         *self.health.lock() = Health {
             answered_at: Some(seams.clock.now()),
+            answered: query.to_vec(),
             ..Health::default()
         };
         Ok(answer)
     }
 
-    fn record_failure(&self, asked_at: Instant) {
+    /// Only the name may be dead. So an upstream that becomes unresponsive gets its last answered query again.
+    fn record_failure(self: &Arc<Self>, asked_at: Instant, seams: &Seams) {
         let mut health = self.health.lock();
-        health.is_unresponsive |= health.answered_at.is_none_or(|at| at < asked_at);
+        if health.answered_at.is_some_and(|at| at >= asked_at) {
+            return;
+        }
+        health.is_unresponsive = true;
+
+        let query = std::mem::take(&mut health.answered);
+        if !query.is_empty() {
+            let upstream = Arc::clone(self);
+            let seams = seams.clone();
+            tokio::spawn(timeout(TOTAL_TIMEOUT, async move {
+                upstream.ask(&query, Transport::Udp, &seams).await
+            }));
+        }
     }
 
     fn is_unresponsive(&self) -> bool {
@@ -154,6 +174,8 @@ impl Forwarder {
         let turns = self.turns();
         let mut attempts = FuturesUnordered::new();
         let mut permits = Vec::new();
+        // The open attempts at responsive upstreams. Their answer is worth more than a refusal.
+        let mut awaited = BTreeSet::new();
 
         for (tried, turn) in turns
             .iter()
@@ -163,15 +185,19 @@ impl Forwarder {
         {
             // Every upstream was asked, and at least one refused. It would refuse again.
             if tried >= turns.len() && refusal.is_some() {
-                return None;
+                break;
             }
             // Without a permit for another socket, the earlier attempts end.
             if attempts.len() > permits.len() {
                 match self.permits.try_acquire() {
-                    Ok(permit) => permits.push(permit),
-                    Err(_) => attempts.clear(),
+                    Ok(permit) if self.permits.available_permits() >= SPARE_MIN => permits.push(permit),
+                    Ok(_) | Err(_) => {
+                        attempts.clear();
+                        awaited.clear();
+                    }
                 }
             }
+            awaited.extend((!turn.upstream.is_unresponsive()).then_some(tried));
 
             let began = self.seams.clock.now();
             let is_hurried = turn.is_probe || refusal.is_some() && turn.upstream.is_unresponsive();
@@ -188,9 +214,10 @@ impl Forwarder {
 
             loop {
                 let Ok(Some((number, result))) = timeout_at(next_at, attempts.next()).await else {
-                    turn.upstream.record_failure(began);
+                    turn.upstream.record_failure(began, &self.seams);
                     break;
                 };
+                awaited.remove(&number);
                 match result {
                     Some(answer) if !is_refusal(&answer) => return Some(answer),
                     Some(answer) => _ = refusal.get_or_insert(answer),
@@ -202,10 +229,14 @@ impl Forwarder {
             }
         }
 
-        while refusal.is_none() {
-            match attempts.next().await?.1 {
+        while refusal.is_none() || !awaited.is_empty() {
+            let (number, result) = attempts.next().await?;
+            awaited.remove(&number);
+
+            match result {
                 Some(answer) if !is_refusal(&answer) => return Some(answer),
-                result => *refusal = result,
+                Some(answer) => _ = refusal.get_or_insert(answer),
+                None => {}
             }
         }
         None
@@ -252,7 +283,7 @@ impl Forwarder {
             let result = upstream.ask(&query, transport, &seams).await;
             if let Err(error) = &result {
                 tracing::debug!(upstream = %upstream.address, %error, "upstream gave no answer");
-                upstream.record_failure(began);
+                upstream.record_failure(began, &seams);
             }
             result.ok()
         };

@@ -74,12 +74,14 @@ impl Peer for PeerService {
         let leader = self.check_raft(&request)?;
         let group = &self.broker.group;
         let append: AppendEntriesRequest<BrokerRaft> = unpack(request.get_ref()).map_err(body)?;
+        let arrived = self.broker.seams.clock.now();
         let last = append.last_log_id();
         let committed = append.leader_commit.map_or(0, |log_id| log_id.index);
 
         let result = group.raft().append_entries(append).await.map_err(stopped)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
             group.record_leader_message(committed, self.broker.seams.clock.now());
+            group.record_leader_time(request.get_ref().unix_ms, arrived);
         }
 
         Ok(Response::new(v1::RaftMessage {

@@ -3,12 +3,13 @@
 //! Changes of one export must be applied in the order in which they were sent. So a stream has only one proposal in
 //! progress. Requests that arrive meanwhile are combined in the next proposal.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use prost::Message as _;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::v1;
@@ -164,7 +165,10 @@ async fn open_stream(
         is_same.then(|| PublishStream::open(state, cluster.clone(), open.epoch, description))
     });
     let command = command.ok_or_else(|| not_a_member(&cluster))?;
-    let (reply, index) = broker.decide(command).await?;
+    let (reply, index) = tokio::select! {
+        decided = broker.decide(command) => decided?,
+        never = keep_lease(&broker, &cluster) => match never {},
+    };
     let Reply::Granted { epoch } = reply else {
         return Err(Status::internal(format!(
             "the leader answered {reply:?} to an open; upgrade the older broker"
@@ -199,6 +203,14 @@ async fn open_stream(
         opened: index,
         joined,
     })
+}
+
+/// Renews the lease of an agent that waits for its grant. The grant may wait behind a large change of another cluster.
+async fn keep_lease(broker: &Broker, cluster: &ClusterId) -> Infallible {
+    loop {
+        sleep(broker.group.timing().heartbeat).await;
+        broker.renewals.renew(cluster).await;
+    }
 }
 
 async fn send(replies: &mpsc::Sender<Result<v1::PublishReply, Status>>, body: Body) -> Result<(), Status> {
@@ -296,7 +308,13 @@ impl Stream {
                 outcomes: Vec::new(),
                 index: 0,
             },
-            false => self.broker.group.propose(commands).await.map_err(group_status)?,
+            false => {
+                let proposed = self
+                    .broker
+                    .group
+                    .propose_large(commands, &*self.broker.seams.clock);
+                proposed.await.map_err(group_status)?
+            }
         };
         if effects
             .iter()

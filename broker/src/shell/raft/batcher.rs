@@ -6,8 +6,9 @@ use std::sync::Arc;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tombolo_daemon::seam::clock::{Clock, unix_ms};
+use tombolo_daemon::seam::clock::Clock;
 
+use super::entry_time::EntryTime;
 use super::state_machine::{Raft, Replica};
 use super::types::EncodedBatch;
 use crate::command::{Batch, Command};
@@ -143,17 +144,28 @@ async fn write_batches(
         if commands.is_empty() {
             continue;
         }
-        let started = clock.now();
+
+        let time = EntryTime::now(&*clock, &peers, &replica, format);
+        commands.extend(time.correction_ms.map(|to_ms| Command::CorrectClock { to_ms }));
         let encoded = encode_batch(&Batch {
-            unix_ms: unix_ms(clock.wall()),
+            unix_ms: time.unix_ms,
             commands,
         });
         let written = raft.client_write(EncodedBatch(encoded)).await;
         metrics
             .proposal_seconds
-            .observe((clock.now() - started).as_secs_f64());
+            .observe((clock.now() - time.at).as_secs_f64());
         match written {
             Ok(response) => {
+                if let Some(to_ms) = time.correction_ms {
+                    tracing::warn!(
+                        from_ms = time.unix_ms,
+                        to_ms,
+                        "set the replicated clock to this broker's wall clock"
+                    );
+                    peers.group_clock.lock().set(to_ms, time.at.into_std());
+                }
+
                 let index = response.log_id.index;
                 let mut outcomes = response.data.0.into_iter();
                 for (commands, answer) in answers {

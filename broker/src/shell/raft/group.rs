@@ -8,13 +8,15 @@ use std::time::Duration;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tombolo_daemon::seam::clock::Clock;
 use tombolo_wire::v1;
 use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::batcher::{AttemptError, Batcher, CommitResult, group_format};
+use super::entry_time::EntryTime;
 use super::reads::Reads;
 use super::state_machine::{Raft, Replica};
 use super::types::{Metrics, MetricsReceiver};
@@ -169,6 +171,19 @@ impl Group {
             .record(committed, self.applied(), now.into_std());
     }
 
+    /// Records the time of the group in a heartbeat. 0 means that it has none.
+    pub fn record_leader_time(&self, unix_ms: u64, arrived: Instant) {
+        if unix_ms != 0 {
+            self.peers.group_clock.lock().set(unix_ms, arrived.into_std());
+        }
+    }
+
+    /// The time that an entry of this leader would get now.
+    #[must_use]
+    pub fn entry_time(&self, clock: &dyn Clock) -> EntryTime {
+        EntryTime::now(clock, &self.peers, &self.replica, self.format())
+    }
+
     /// Records a call of this follower to `leader`.
     pub fn record_leader_call(&self, leader: u64, began: Instant, now: Instant, is_answered: bool) {
         self.leader_calls
@@ -233,6 +248,7 @@ impl Group {
                 // The release that added this format added the transfer too.
                 knows_transfer: answer.is_some_and(|answer| answer.reads_format >= CLOCK_CORRECTIONS),
                 cannot_dial_leader: answer.is_some_and(|answer| answer.cannot_dial_leader),
+                gets_no_entries: self.peers.gets_no_entries(id, self.timing().lease_term),
                 matched: matched.map_or(0, |log_id| log_id.index),
             }
         };
@@ -327,11 +343,39 @@ impl Group {
     /// # Errors
     /// [`GroupError`]. A refused command is an outcome, not an error.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<CommitResult, GroupError> {
+        self.propose_until(commands, sleep(PROPOSE_TIMEOUT)).await
+    }
+
+    /// The same for changes that may be too large for a time limit. An attempt lasts while the leader has a quorum.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn propose_large(
+        &self,
+        commands: Vec<Command>,
+        clock: &dyn Clock,
+    ) -> Result<CommitResult, GroupError> {
+        let without_quorum = async {
+            sleep(PROPOSE_TIMEOUT).await;
+            while self.has_recent_quorum(clock.now()) {
+                sleep(self.timing().heartbeat).await;
+            }
+        };
+        self.propose_until(commands, without_quorum).await
+    }
+
+    /// No further attempt begins after [`PROPOSE_TIMEOUT`], and the last one ends with `end`.
+    async fn propose_until(
+        &self,
+        commands: Vec<Command>,
+        end: impl Future<Output = ()>,
+    ) -> Result<CommitResult, GroupError> {
+        let retries_end = sleep(PROPOSE_TIMEOUT).deadline();
         let may_be_repeated = commands.iter().all(Command::may_be_repeated);
         let mut is_in_progress = false;
         let attempts = async {
             let mut metrics = self.raft.metrics();
-            loop {
+            while retries_end.elapsed().is_zero() {
                 let leader = leader_of(&metrics.borrow_and_update());
                 is_in_progress = leader.is_some();
                 let attempt = match leader {
@@ -353,11 +397,14 @@ impl Group {
                 }
                 next_attempt(&mut metrics).await;
             }
+            Err(GroupError::Unanswered)
         };
-        match timeout(PROPOSE_TIMEOUT, attempts).await {
-            Ok(answer) => answer,
-            Err(_) => Err(timeout_error(is_in_progress, may_be_repeated)),
+
+        tokio::select! {
+            answer = attempts => return answer,
+            () = end => {}
         }
+        Err(timeout_error(is_in_progress, may_be_repeated))
     }
 
     /// Proposes on this broker only, for requests that another broker forwarded.

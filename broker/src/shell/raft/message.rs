@@ -54,7 +54,7 @@ pub fn pack<T: Serialize>(body: &T) -> Result<v1::RaftMessage, BodyError> {
         format: RAFT_FORMAT,
         body: postcard::to_stdvec(body)?.into(),
         reads_format: FORMAT,
-        cannot_dial_leader: false,
+        ..Default::default()
     })
 }
 

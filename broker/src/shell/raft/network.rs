@@ -102,11 +102,20 @@ impl Connection {
         &self,
         request: AppendEntriesRequest<BrokerRaft>,
     ) -> Result<AppendResult<BrokerRaft>, CallError> {
-        let lane = match request.entries.is_empty() {
-            true => Lane::Control,
-            false => Lane::Bulk,
+        let (lane, unix_ms) = match request.entries.is_empty() {
+            true => (Lane::Control, self.peers.group_time_ms()),
+            false => (Lane::Bulk, 0),
         };
-        let reply = self.client(lane)?.append_entries(pack(&request)?).await?;
+        let message = v1::RaftMessage {
+            unix_ms,
+            ..pack(&request)?
+        };
+
+        let mut client = self.client(lane)?;
+        let reply = self
+            .peers
+            .observe(self.target, lane, client.append_entries(message))
+            .await?;
 
         let reply = self.record(reply);
         Ok(unpack_append_reply(
@@ -158,7 +167,11 @@ impl Connection {
     ) -> Result<SnapshotResponse<BrokerRaft>, CallError> {
         let meta = snapshot.meta;
         let chunks = chunks(pack(&SnapshotHead { vote, meta })?, snapshot.snapshot);
-        let reply = self.client(Lane::Bulk)?.install_snapshot(chunks).await?;
+        let mut client = self.client(Lane::Bulk)?;
+        let reply = self
+            .peers
+            .observe(self.target, Lane::Bulk, client.install_snapshot(chunks))
+            .await?;
 
         Ok(unpack_reply(&self.record(reply))?)
     }

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
@@ -11,7 +10,6 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tombolo_daemon::seam::disk::Disk;
 
 use super::types::{BrokerRaft, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership};
@@ -38,8 +36,6 @@ struct Inner {
     changes: WatchLog,
     last: Option<LogId>,
     membership: StoredMembership,
-    /// When the last batch was applied, or the state was loaded.
-    changed_at: Instant,
 }
 
 impl Replica {
@@ -51,7 +47,6 @@ impl Replica {
             changes,
             last,
             membership,
-            changed_at: Instant::now(),
         });
         Self {
             inner,
@@ -81,12 +76,6 @@ impl Replica {
     #[must_use]
     pub fn term(&self) -> Option<u64> {
         self.inner.read().last.map(|id| id.leader_id.term)
-    }
-
-    /// The time since the last batch.
-    #[must_use]
-    pub fn idle_for(&self) -> Duration {
-        self.inner.read().changed_at.elapsed()
     }
 
     /// A receiver for the index of the last applied entry.
@@ -122,7 +111,6 @@ impl Replica {
             inner.state.applied = log_id.index;
             return Ok(Outcomes::default());
         };
-        inner.changed_at = Instant::now();
         let applied = state::apply(&mut inner.state, log_id.index, batch);
         let may_change_rights =
             |key: &EntryKey| matches!(key, EntryKey::Member(_) | EntryKey::Reservation(_));

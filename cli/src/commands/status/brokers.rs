@@ -35,6 +35,9 @@ pub(super) fn findings(group: &Group, replies: &[v1::GroupStatusReply]) -> Vec<F
     findings
 }
 
+/// What the work of both brokers may add to a measured round trip.
+const CALL_WORK: std::time::Duration = std::time::Duration::from_millis(5);
+
 /// A message and its advice.
 type Warning = (String, &'static str);
 
@@ -80,10 +83,11 @@ fn too_slow(health: &v1::BrokerHealth) -> Vec<Warning> {
         return Vec::new();
     };
 
-    let heartbeat = profile.timing().heartbeat;
+    let timing = profile.timing();
+    let round_trip = timing.round_trip + CALL_WORK;
     let times = [
-        ("a round trip to the leader", health.round_trip_ms, heartbeat / 2),
-        ("a write to its disk", health.write_ms, heartbeat),
+        ("a round trip to the leader", health.round_trip_ms, round_trip),
+        ("a write to its disk", health.write_ms, timing.heartbeat),
     ];
     let slow = times
         .into_iter()
@@ -148,7 +152,7 @@ mod tests {
 
     #[test]
     fn each_fault_names_its_broker() {
-        assert_eq!(after(2, |health| health.round_trip_ms = 50), [""; 0]);
+        assert_eq!(after(2, |health| health.round_trip_ms = 22), [""; 0]);
 
         let table = [
             (

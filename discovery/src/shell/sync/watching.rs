@@ -50,18 +50,22 @@ pub(super) async fn watch_stream(
         Err(_) => return SessionEnd::OpenTimedOut("watch"),
     };
     let mut stale_since = None;
+    let mut last_event = clock.now();
     loop {
         let next = tokio::select! {
             next = events.message() => next,
-            () = stale(stale_since, &stale_after) => return SessionEnd::Stale(stale_after()),
+            () = stale(stale_since.map(|_| last_event), &stale_after) => return SessionEnd::Stale(stale_after()),
         };
         match next {
             Ok(Some(event)) => {
+                last_event = clock.now();
                 match is_fresh(&event) {
                     Some(true) => stale_since = None,
-                    Some(false) => _ = stale_since.get_or_insert_with(|| clock.now()),
-                    // A long transfer is no sign that the broker is cut off.
-                    None => stale_since = stale_since.map(|_| clock.now()),
+                    Some(false) if last_event >= *stale_since.get_or_insert(last_event) + stale_after() => {
+                        return SessionEnd::Stale(stale_after());
+                    }
+                    // A long transfer is no sign that the broker is cut off. Its end tells.
+                    Some(false) | None => {}
                 }
                 if to_agent.send(FromBroker::Event(Box::new(event))).await.is_err() {
                     return SessionEnd::WatchAbandoned;
@@ -78,7 +82,7 @@ pub(super) async fn watch_stream(
     }
 }
 
-/// Returns when the broker has been stale for too long. Never returns while it is fresh.
+/// Returns when a stale broker has sent nothing for too long. Never returns while it is fresh.
 async fn stale(since: Option<Instant>, stale_after: impl Fn() -> Duration) {
     match since {
         Some(since) => sleep_until(since + stale_after()).await,
