@@ -76,6 +76,7 @@ impl LeaderTasks {
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut removal = Removal::default();
         let mut checkpoint = Checkpoint::default();
+        let mut abstains_until = None;
         let mut silent_brokers = None;
         loop {
             let idle_since = self.clock.now();
@@ -91,6 +92,12 @@ impl LeaderTasks {
                     "broker was paused; leases were extended. Check whether its host was suspended or lacks CPU time"
                 );
                 self.leases.end();
+            }
+            if abstains_until
+                .take_if(|until| self.clock.now() >= *until)
+                .is_some()
+            {
+                self.group.raft().runtime_config().elect(true);
             }
             self.publish_metrics();
             let Some(term) = self.group.leader_term() else {
@@ -109,6 +116,10 @@ impl LeaderTasks {
                 self.extend_leases(term);
 
                 if have_own_majority(&others) {
+                    // This broker has the longest log, so it would win the next election.
+                    abstains_until = Some(self.clock.now() + 2 * self.group.timing().lease_term);
+                    self.group.raft().runtime_config().elect(false);
+
                     hand_over(
                         &self.group,
                         "the other brokers cannot dial this one, or get no entries from it",
