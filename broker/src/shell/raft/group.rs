@@ -38,6 +38,9 @@ pub enum GroupError {
     /// There is no leader, or the leader has no quorum.
     #[error("no quorum of brokers answered within {} s; check that more than half of them run and reach each other", PROPOSE_TIMEOUT.as_secs())]
     Unanswered,
+    /// The leader's heartbeats arrive, but writes do not reach it. The proposal may be repeated.
+    #[error("this broker cannot forward writes to the leader ({0}); use another broker")]
+    NotForwarded(String),
     /// Too many proposals are waiting.
     #[error("the broker is overloaded: too many writes wait; try again later")]
     Overloaded,
@@ -370,12 +373,12 @@ impl Group {
         commands: Vec<Command>,
         end: impl Future<Output = ()>,
     ) -> Result<CommitResult, GroupError> {
-        let retries_end = sleep(PROPOSE_TIMEOUT).deadline();
+        let began = Instant::now();
         let may_be_repeated = commands.iter().all(Command::may_be_repeated);
         let mut is_in_progress = false;
         let attempts = async {
             let mut metrics = self.raft.metrics();
-            while retries_end.elapsed().is_zero() {
+            while began.elapsed() < PROPOSE_TIMEOUT {
                 let leader = leader_of(&metrics.borrow_and_update());
                 is_in_progress = leader.is_some();
                 let attempt = match leader {
@@ -392,6 +395,11 @@ impl Group {
                     Err(AttemptError::Overloaded) => return Err(GroupError::Overloaded),
                     Err(AttemptError::TooLarge(bytes)) => return Err(GroupError::TooLarge(bytes)),
                     Err(AttemptError::Lost(why)) if !may_be_repeated => return Err(GroupError::Unknown(why)),
+                    Err(AttemptError::Lost(why))
+                        if began.elapsed() >= self.timing().lease_term && self.still_follows(leader) =>
+                    {
+                        return Err(GroupError::NotForwarded(why));
+                    }
                     Err(AttemptError::Lost(why)) => tracing::debug!(why, "proposal lost; retrying"),
                     Err(AttemptError::NotLeader) => is_in_progress = false,
                 }
@@ -405,6 +413,14 @@ impl Group {
             () = end => {}
         }
         Err(timeout_error(is_in_progress, may_be_repeated))
+    }
+
+    /// Whether the messages of `leader` still arrive.
+    fn still_follows(&self, leader: Option<(u64, SocketAddr)>) -> bool {
+        self.followed_leader().is_some_and(|(address, last_message)| {
+            leader.is_some_and(|(_, asked)| asked == address)
+                && last_message.elapsed() < self.timing().election_min
+        })
     }
 
     /// Proposes on this broker only, for requests that another broker forwarded.
