@@ -338,13 +338,15 @@ impl FlowState {
         Poll::Pending
     }
 
-    /// Lets the reader and the writer fail. Returns false if the flow had ended before.
-    pub(crate) fn reset(&self, reason: ResetReason) -> bool {
+    /// Lets the reader and the writer fail. Unless the flow had ended, `count` runs before they can notice.
+    pub(crate) fn reset(&self, reason: ResetReason, count: impl FnOnce()) {
         let mut mutable = self.mutable.lock();
-        let is_first = mutable.reset.is_none() && !mutable.is_aborted;
+        if mutable.reset.is_none() && !mutable.is_aborted {
+            count();
+        }
+
         mutable.reset.get_or_insert(reason);
         mutable.wake_both();
-        is_first
     }
 
     pub(crate) fn report_silence(&self, is_silent: bool) {

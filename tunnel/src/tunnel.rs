@@ -554,9 +554,7 @@ impl Inner {
     }
 
     pub(crate) fn reset_flow(&self, flow: &FlowState, reason: ResetReason) {
-        if flow.reset(reason) {
-            self.metrics.reset(reason);
-        }
+        flow.reset(reason, || self.metrics.reset(reason));
     }
 
     fn close(&self, cause: ResetReason, reason: &str) {
