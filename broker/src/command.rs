@@ -4,9 +4,11 @@ mod external;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tombolo_clusterset::drain::{Schedule, StepTally};
+use tombolo_clusterset::drain::Schedule;
+use tombolo_clusterset::evidence::StepTally;
 use tombolo_clusterset::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
@@ -260,6 +262,11 @@ pub enum Command {
     /// The cluster accepts all calls at once.
     CancelDrain {
         cluster: ClusterId,
+    },
+    /// Callers end their connections to the drained cluster after this time.
+    CloseConnections {
+        cluster: ClusterId,
+        after: Duration,
     },
     /// `cluster` has counted these calls. A repeated report counts twice, which hardly changes a ratio.
     ReportDrain {

@@ -14,6 +14,7 @@
 //! applied. Every broker serves watchers from its own applied state, and reports whether that state is fresh.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod caller_reports;
 pub mod command;
 pub mod failed_joins;
 pub mod follower;

@@ -6,7 +6,9 @@
 
 mod brokers;
 mod clock;
+mod compat;
 mod drains;
+mod drill_guard;
 mod drills;
 mod exports;
 mod external;
@@ -226,6 +228,7 @@ impl Entry<'_> {
                 force,
             } => self.start_drain(cluster, schedule, force),
             Command::CancelDrain { cluster } => self.cancel_drain(&cluster),
+            Command::CloseConnections { cluster, after } => self.close_connections(cluster, after),
             Command::ReportDrain { cluster, report } => self.report_drain(cluster, &report),
             Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
             Command::Confine { namespace, label } => self.confine(namespace, label),

@@ -569,6 +569,9 @@ pub(crate) enum Grant {
         /// Clusters that may export, separated by commas
         #[arg(long, value_delimiter = ',', required = true)]
         clusters: Vec<ClusterId>,
+        /// Do not ask before exports are removed. Only a terminal is asked
+        #[arg(long)]
+        yes: bool,
     },
     /// Allow all clusters to export from a namespace again
     Release {

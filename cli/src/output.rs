@@ -218,6 +218,14 @@ pub(crate) fn relative_time(unix_ms: u64) -> String {
     }
 }
 
+/// A duration that a user has chosen, without rounding.
+pub(crate) fn format_exact(duration: std::time::Duration) -> String {
+    match duration.as_millis() {
+        ms @ 1.. if ms % 60_000 == 0 => format!("{} min", ms / 60_000),
+        _ => format!("{} s", duration.as_secs_f64()),
+    }
+}
+
 /// A duration in its largest unit.
 pub(crate) fn format_duration(ms: u64) -> String {
     match ms {

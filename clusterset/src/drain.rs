@@ -3,9 +3,10 @@
 //! The first step keeps the share, and gives the baseline. Callers count their calls in each step ([`Tally`]). `judge` compares these
 //! counts with the baseline. [`outlook`] says beforehand where the calls of a service would go.
 
+mod arrivals;
+pub mod compat;
 mod judge;
 mod outlook;
-mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -14,11 +15,12 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::drill::Share;
+use crate::evidence::{StepTally, Tally};
 use crate::name::{ClusterId, ServiceKey};
 use crate::steering::{ALL_PERCENT, DrainStep};
 
-pub use outlook::{Obstacle, Outlook, outlook};
-pub use tally::{Count, CountedCall, SERVICES_MAX, StepTally, Tally};
+pub use arrivals::{ARRIVALS_MAX, ARRIVALS_WINDOW, Arrival, Arrivals, Reason, Volume};
+pub use outlook::{Obstacle, Outlook, outlook, outlook_without};
 
 /// Most steps after the baseline. They allow steps of two points.
 pub const STEPS_MAX: usize = 50;
@@ -45,6 +47,8 @@ pub struct Schedule {
     pub step_duration: Duration,
     /// The share of the calls to a service that may fail in addition to the baseline.
     pub error_budget: Share,
+    /// False in a group with a broker before 0.4. Only failures count then.
+    pub judges_all_answers: bool,
 }
 
 /// A running or finished drain. One that raises the share is an undrain.
@@ -189,7 +193,7 @@ impl Drain {
             return self.finish(End::Completed);
         }
         for tally in self.tallies.iter_mut().skip(1) {
-            tally.services.clear();
+            tally.retain_services(|_| false);
         }
         self.tallies.push(Tally::default());
         self.step_began_ms = now_ms;
@@ -198,7 +202,7 @@ impl Drain {
     /// Ends the drain.
     pub fn finish(&mut self, end: End) {
         for tally in &mut self.tallies {
-            tally.services.clear();
+            tally.retain_services(|_| false);
         }
         self.end = Some(end);
     }

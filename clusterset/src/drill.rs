@@ -1,6 +1,8 @@
 //! Drills: simulated failures that are measured and then ended. Brokers replicate them, and each ends by itself at its expiry.
 
 mod http_fault;
+mod phases;
+mod real_calls;
 mod result;
 
 use std::time::Duration;
@@ -8,6 +10,8 @@ use std::time::Duration;
 use crate::name::{ClusterId, ServiceKey};
 
 pub use http_fault::{DELAY_MAX, FaultTally, FaultedRequest, HttpFault, Share, TALLY_MIN};
+pub use phases::{FAILOVER_TIME, Phase};
+pub use real_calls::judge_real_calls;
 pub use result::{
     BUCKET, Bucket, DnsSample, DrillResult, DrillVerdict, Outcome, Sample, judge, judge_http_fault,
 };
@@ -24,6 +28,8 @@ pub struct DrillId(pub u64);
 pub enum DrillKind {
     /// The whole target cluster. Its packets are dropped and no connection is closed.
     ClusterDown,
+    /// The target's endpoints of the service. They get no calls, also from their own cluster, and their connections are reset.
+    ServiceDown,
     /// The target's gateway process.
     GatewayKill,
     /// The link between `from` and the target. Packets are dropped in both directions, and no connection is closed.
@@ -42,6 +48,7 @@ impl DrillKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ClusterDown => "cluster-down",
+            Self::ServiceDown => "service-down",
             Self::GatewayKill => "gateway-kill",
             Self::LinkCut => "link-cut",
             Self::BrokerLeaderKill => "broker-leader-kill",
@@ -55,7 +62,7 @@ impl DrillKind {
     pub fn can_be_simulated(self) -> bool {
         matches!(
             self,
-            Self::ClusterDown | Self::GatewayKill | Self::LinkCut | Self::HttpFault(_)
+            Self::ClusterDown | Self::ServiceDown | Self::GatewayKill | Self::LinkCut | Self::HttpFault(_)
         )
     }
 }
@@ -107,7 +114,10 @@ impl Drill {
                     here == &self.target || peer == &self.target
                 }
                 DrillKind::LinkCut => touches(&self.from, &self.target),
-                DrillKind::BrokerLeaderKill | DrillKind::DnsKill | DrillKind::HttpFault(_) => false,
+                DrillKind::ServiceDown
+                | DrillKind::BrokerLeaderKill
+                | DrillKind::DnsKill
+                | DrillKind::HttpFault(_) => false,
             }
     }
 
@@ -115,6 +125,12 @@ impl Drill {
     #[must_use]
     pub fn silences(&self, cluster: &ClusterId, since_start: Duration) -> bool {
         self.simulates_failure(since_start) && self.kind == DrillKind::ClusterDown && cluster == &self.target
+    }
+
+    /// Whether the target's endpoints of the service are down at `since_start` after the start of the drill.
+    #[must_use]
+    pub fn stops_service(&self, since_start: Duration) -> bool {
+        self.kind == DrillKind::ServiceDown && self.simulates_failure(since_start)
     }
 
     /// The fault that the sidecars of `cluster` inject at `since_start` after the start of the drill.

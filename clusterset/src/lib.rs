@@ -7,7 +7,7 @@
 //!
 //! The way of a new flow: [`link`] turns pings into a state and [`health`] outcomes into ejections; [`reachability`] joins
 //! link and lease into a verdict, [`verdicts`] does so for every member; [`select`] orders what [`snapshot`] holds; at the other end [`local`] picks the endpoint.
-//! [`explain`] tells all of it, and [`drill`] proves it. Operators move flows with [`steering`] and [`drain`].
+//! [`explain`] tells all of it, and [`drill`] proves it. Operators move flows with [`steering`] and [`drain`]. [`evidence`] judges both by real calls.
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 #![cfg_attr(
@@ -25,6 +25,7 @@ pub mod drill;
 pub mod edges;
 pub mod egress;
 pub mod endpoint;
+pub mod evidence;
 pub mod explain;
 pub mod export;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub mod locality;
 pub mod merge;
 pub mod mesh;
 pub mod name;
+pub mod open_call;
 pub mod places;
 pub mod pods;
 pub mod policy;

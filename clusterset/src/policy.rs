@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
+use std::time::Duration;
 
 use crate::export::ServiceSpec;
 use crate::mesh::{EXCLUDE_INBOUND_PORTS, SIDECAR_LABEL};
 use crate::name::{ClusterId, Namespace, ServiceKey, excerpt};
 use crate::snapshot::Snapshot;
+use crate::steering::CLOSE_AFTER_MAX;
 
 /// The annotation in a ServiceExport's `exportedAnnotations` that declares that every endpoint of the export has a sidecar that
 /// terminates the clusterset's mTLS.
@@ -37,6 +39,9 @@ pub const MIN_READY_ANNOTATION: &str = "tombolo.io/min-ready";
 
 /// The annotation in `exportedAnnotations` that excludes a service from drains with the value `false`.
 pub const DRAIN_ANNOTATION: &str = "tombolo.io/drain";
+
+/// The annotation in `exportedAnnotations` that ends connections to other clusters when the own one has been ready for this time.
+pub const FAILBACK_ANNOTATION: &str = "tombolo.io/failback";
 
 /// The annotation of a Service whose own name fails over to other clusters. Its value is [`FAILOVER_CLUSTERSET`].
 pub const FAILOVER_ANNOTATION: &str = "tombolo.io/failover";
@@ -82,6 +87,21 @@ pub fn follows_drains(spec: &ServiceSpec) -> bool {
     value.is_none_or(|value| !value.eq_ignore_ascii_case("false"))
 }
 
+/// The value of [`FAILBACK_ANNOTATION`], if it is valid and has an effect.
+#[must_use]
+pub fn failback_after(spec: &ServiceSpec) -> Option<Duration> {
+    let after = parse_failback(spec.annotations.get(FAILBACK_ANNOTATION)?);
+    after.filter(|_| !has_annotation(spec, LOCALITY_ANNOTATION, SPREAD))
+}
+
+fn parse_failback(text: &str) -> Option<Duration> {
+    let mut units = [("s", 1), ("m", 60), ("h", 3_600)].into_iter();
+    let (number, unit) = units.find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, unit)))?;
+
+    let seconds = number.parse::<u64>().ok()?.checked_mul(unit)?;
+    Some(Duration::from_secs(seconds)).filter(|after| *after <= CLOSE_AFTER_MAX)
+}
+
 /// The value of [`MIN_READY_ANNOTATION`], if it is valid.
 pub(crate) fn min_ready(spec: &ServiceSpec) -> Option<usize> {
     parse_min_ready(spec.annotations.get(MIN_READY_ANNOTATION)?)
@@ -106,6 +126,12 @@ pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(St
             }
             DRAIN_ANNOTATION if !["true", "false"].contains(&value.to_ascii_lowercase().as_str()) => {
                 "use \"true\" or \"false\""
+            }
+            FAILBACK_ANNOTATION if parse_failback(value).is_none() => {
+                "use a time of at most 24h, such as \"30s\" or \"5m\""
+            }
+            FAILBACK_ANNOTATION if exported.get(LOCALITY_ANNOTATION).is_some_and(|one| one == SPREAD) => {
+                "remove it, or `tombolo.io/locality: spread`"
             }
             FAILOVER_ANNOTATION => "put it into the annotations of the Service",
             _ => return None,

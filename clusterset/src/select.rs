@@ -61,7 +61,7 @@ pub enum LeftOut {
     Withdrawn,
     /// Outlier detection has ejected the endpoint, and another one serves this UDP port.
     Unhealthy,
-    /// A drill hides the cluster from its own requests.
+    /// A drill has taken the service down in this cluster.
     HiddenByDrill,
     /// The service has `internalTrafficPolicy: Local`, and the endpoint is not on the client's node.
     OtherNode,
@@ -151,6 +151,16 @@ impl Plan {
         self.tiers.is_empty()
     }
 
+    /// The share of new flows that `cluster` gets, in parts per 10,000.
+    #[must_use]
+    pub fn share_of(&self, cluster: &ClusterId) -> u32 {
+        let of_tier = |tier: &Tier| {
+            let own = tier.candidates.iter().filter(|one| one.cluster == *cluster);
+            spill::part(own.count(), tier.candidates.len(), tier.share.into())
+        };
+        self.tiers.iter().map(of_tier).sum()
+    }
+
     /// Every candidate, best tier first.
     pub fn candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.tiers.iter().flat_map(|tier| &tier.candidates)
@@ -164,7 +174,7 @@ pub struct Signals {
     pub links: BTreeMap<ClusterId, Link>,
     /// Endpoints that outlier detection has ejected, as (cluster, address, port).
     pub ejected: BTreeSet<(ClusterId, IpAddr, u16)>,
-    /// Clusters that a drill hides from its own requests.
+    /// Clusters in which a drill has taken the service down.
     pub hidden: BTreeSet<ClusterId>,
     /// How many endpoints of the own cluster are usually ready: the last result of [`usually_ready`]. None: unknown.
     pub usually_ready: Option<usize>,

@@ -20,6 +20,9 @@ pub const WEIGHTS: RangeInclusive<u16> = 1..=10_000;
 /// Most labels of one cluster. Every sidecar gets those of all clusters.
 pub const LABELS_MAX: usize = 32;
 
+/// The longest time that connections may stay before a drain or a failback ends them.
+pub const CLOSE_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
+
 /// Parts of a unit of cost. Clouds name prices with up to six decimal places.
 const COST_PARTS: u64 = 1_000_000;
 
@@ -37,6 +40,23 @@ pub struct Steering {
     pub cost: Option<Cost>,
     /// Set while the brokers change the accepted share step by step.
     pub step: Option<DrainStep>,
+    /// Set if an operator wants the connections to the drained cluster to end.
+    pub closing: Option<Closing>,
+}
+
+/// One request to end the connections to a drained cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Closing {
+    /// The log index of the request.
+    pub id: u64,
+    /// How long connections may stay. Each process counts from the moment at which it learns of the request.
+    pub after: Duration,
+}
+
+/// The time over which connections end that could stay for `after`. Their clients then do not reconnect all at once.
+#[must_use]
+pub fn spread(after: Duration) -> Duration {
+    (after / 2).clamp(Duration::from_secs(1), Duration::from_secs(30))
 }
 
 /// One step of a drain. Callers count their calls for it.
@@ -50,6 +70,14 @@ pub struct DrainStep {
     pub report_every: Duration,
 }
 
+impl DrainStep {
+    /// A call is overdue after this time: a sixth of a step, from 0.5 to 10 s.
+    #[must_use]
+    pub fn patience(&self) -> Duration {
+        2 * self.report_every
+    }
+}
+
 /// The price of running in a cluster, in millionths of any unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cost(pub u64);
@@ -61,6 +89,7 @@ impl Default for Steering {
             weight: DEFAULT_WEIGHT,
             cost: None,
             step: None,
+            closing: None,
         }
     }
 }
@@ -78,6 +107,7 @@ impl Steering {
         Self {
             accepted_percent: ALL_PERCENT,
             step: None,
+            closing: None,
             ..self
         }
     }

@@ -68,6 +68,14 @@ impl Detour {
     }
 }
 
+/// Whether the flows to a service can take a detour. A gateway carries no SCTP, and it is not on every node.
+#[must_use]
+pub fn is_possible(spec: &ServiceSpec) -> bool {
+    spec.service_type == ServiceType::ClusterSetIp
+        && spec.internal_traffic_policy != "Local"
+        && spec.ports.iter().all(|port| port.protocol != Protocol::Sctp)
+}
+
 /// Whether clients of the cluster `own` need a detour to a service with these `exporters`. `local_first` is the cluster's setting.
 #[must_use]
 pub fn is_needed(
@@ -76,11 +84,7 @@ pub fn is_needed(
     own: &ClusterId,
     local_first: bool,
 ) -> bool {
-    // A gateway carries no SCTP, and it is not on every node.
-    let is_possible = spec.service_type == ServiceType::ClusterSetIp
-        && spec.internal_traffic_policy != "Local"
-        && spec.ports.iter().all(|port| port.protocol != Protocol::Sctp);
-    let ([(_, first), _, ..], true) = (exporters, is_possible) else {
+    let ([(_, first), _, ..], true) = (exporters, is_possible(spec)) else {
         return false;
     };
     let any = |holds: &dyn Fn(&Steering) -> bool| exporters.iter().any(|(_, steering)| holds(steering));

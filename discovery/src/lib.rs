@@ -28,6 +28,7 @@
 
 pub mod addresses;
 pub mod cache;
+mod caller_news;
 pub mod cluster_services;
 pub mod config;
 pub mod description;

@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod background;
 pub mod broker_channel;
+mod caller_reports;
 pub mod directory;
 mod drain_reports;
 pub mod identity;

@@ -73,7 +73,7 @@ pub struct ClustersetState {
 pub struct Changes {
     /// Any part may have changed.
     pub all: bool,
-    /// Services whose exports or grants changed.
+    /// Services whose exports, grants or drills changed.
     pub services: BTreeSet<ServiceKey>,
     /// Anything changed, for example a lease.
     pub any: bool,
@@ -161,6 +161,7 @@ impl ClustersetState {
                     started_unix_ms: (drill.started_unix_ms != 0).then_some(drill.started_unix_ms),
                     drill: Drill::try_from(drill).map_err(|invalid| invalid.within("drill"))?,
                 };
+                changes.services.insert(announced.drill.service.clone());
                 self.drills.insert(announced.drill.id, announced);
                 changes.drills = true;
             }
@@ -210,7 +211,10 @@ impl ClustersetState {
                 changes.all = true;
             }
             Key::Drill(id) => {
-                self.drills.remove(&DrillId(*id));
+                let ended = self.drills.remove(&DrillId(*id));
+                changes
+                    .services
+                    .extend(ended.map(|announced| announced.drill.service));
                 changes.drills = true;
             }
         }

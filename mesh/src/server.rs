@@ -196,6 +196,17 @@ impl DrainReports for SidecarServer {
         certified(&request)?;
         self.agent.drain_client().report(request.into_inner()).await
     }
+
+    async fn report_callers(
+        &self,
+        request: Request<v1::CallerReport>,
+    ) -> Result<Response<v1::DrainReportReply>, Status> {
+        certified(&request)?;
+        self.agent
+            .drain_client()
+            .report_callers(request.into_inner())
+            .await
+    }
 }
 
 #[tonic::async_trait]

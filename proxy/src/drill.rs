@@ -24,7 +24,7 @@ use crate::outbound::Outbound;
 use crate::outbound::own::{self, OWN_CLIENT};
 use crate::process::Process;
 use crate::upstream::backends::Side;
-use crate::upstream::{Route, Upstream, View};
+use crate::upstream::{Attempt, Route, Upstream, View};
 
 /// Attempts to send the report to the agent. With [`Backoff::default`] they take two minutes, and an agent restarts in
 /// seconds.
@@ -235,7 +235,7 @@ async fn sample(sender: &Sender, drill: &Drill, port: PortId, began: Instant) ->
             Sender::Sidecar(outbound) => {
                 own::get(outbound, port, &plan::http_request(path.unwrap_or("/"), &host)).await
             }
-            Sender::Gateway(_) => over_new_connection(upstream, port, path, &host).await,
+            Sender::Gateway(_) => over_new_connection(upstream, (port, &drill.target), path, &host).await,
         }
     })
     .await;
@@ -260,10 +260,11 @@ async fn sample(sender: &Sender, drill: &Drill, port: PortId, began: Instant) ->
     }
 }
 
-/// Sends one request over a new connection, without a retry. Endpoints of this cluster are excluded. Returns the cluster that served it.
+/// Sends one request over a new connection, without a retry. It goes to `target` while that is usable, and else where real calls go.
+/// Returns the cluster that served it.
 async fn over_new_connection(
     upstream: &Arc<Upstream>,
-    port: PortId,
+    (port, target): (PortId, &ClusterId),
     path: Option<&str>,
     host: &str,
 ) -> Result<ClusterId, String> {
@@ -276,10 +277,20 @@ async fn over_new_connection(
         side: Side::Import,
         policies: None,
     };
-    let remote = upstream
-        .remote_port(view, &port)
-        .map_err(|error| error.to_string())?;
-    let attempts = upstream.balance(&remote, None, OWN_CLIENT.ip());
+    let current = upstream.port(view, &port).map_err(|error| error.to_string())?;
+    let mut attempts = upstream.balance(&current, None, OWN_CLIENT.ip());
+    if current.all.can_use(target) {
+        attempts.retain(|attempt| attempt.cluster() != Some(target));
+        let cluster = target.clone();
+        attempts.insert(
+            0,
+            Attempt::Cluster {
+                cluster,
+                endpoint: None,
+            },
+        );
+    }
+
     let route = Route::new(Callee::Service(port), OWN_CLIENT, attempts);
     let connected = upstream
         .connect(&route)

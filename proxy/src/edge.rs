@@ -53,7 +53,7 @@ use crate::http::{self, Public};
 use crate::listen::Listeners;
 use crate::outbound::Outbound;
 use crate::outbound::routing::edge_port;
-use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord};
+use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
 use crate::upstream::backends::Side;
 use crate::upstream::{NoRoute, Route, View};
 
@@ -356,7 +356,7 @@ impl Edge {
     ) -> Result<(), FlowError> {
         let upstream = &self.outbound.upstream;
         Box::pin(Admitter::new(self, served, connection, connection.client).connection()).await?;
-        let route = self.route((served, listener), client.protocol(), connection)?;
+        let (route, judged) = self.route((served, listener), client.protocol(), connection)?;
         let callee = route.callee.clone();
         let mut record = FlowRecord::begin(
             &upstream.telemetry,
@@ -365,6 +365,7 @@ impl Edge {
             connection.client,
         );
         record.settings = self.telemetry(served);
+        record.judge(judged);
 
         let never = |_| std::future::pending();
         let end = Box::pin(flow::forward(
@@ -384,7 +385,7 @@ impl Edge {
         (served, listener): (&GatewayState, &Listener),
         protocol: Transport,
         connection: &Connection,
-    ) -> Result<Box<Route>, NoRoute> {
+    ) -> Result<(Box<Route>, Option<JudgedCall>), NoRoute> {
         let (upstream, client) = (&self.outbound.upstream, connection.client);
         let snapshot = &upstream.process.snapshots.current().ok_or(NoRoute::NoSnapshot)?;
         let view = View {
@@ -409,10 +410,10 @@ impl Edge {
             return Err(NoRoute::BackendTls(port.id.service.to_string()));
         }
         let attempts = upstream.balance(&port, backend.subset.as_deref(), client.ip());
-        Ok(Box::new(Route::new(
-            Callee::Service(port.id.clone()),
-            client,
-            attempts,
-        )))
+        let route = Route {
+            subset: backend.subset.clone(),
+            ..Route::new(Callee::Service(port.id.clone()), client, attempts)
+        };
+        Ok((Box::new(route), port.judged_call(backend.subset.as_deref())))
     }
 }

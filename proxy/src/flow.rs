@@ -21,8 +21,8 @@ use self::client::Channel;
 pub(crate) use self::client::Client;
 use self::datagrams::Relay;
 use crate::process::Process;
-use crate::telemetry::{End, FlowError, FlowRecord};
-use crate::upstream::{Attempt, Backend, BackendConnection, Route, Upstream};
+use crate::telemetry::{Direction, End, FlowError, FlowRecord};
+use crate::upstream::{Attempt, Backend, BackendConnection, Placement, Route, Upstream};
 
 /// A limit for flows, in all and for each source address.
 pub(crate) type Limit = ConnectionLimit<IpAddr>;
@@ -68,9 +68,22 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             Ok(connected) => connected,
             Err(error) => return Err(Box::pin(client.refuse(error)).await),
         };
-        record.connected(attempt.labels(&upstream.process.cluster), attempts);
+        let placement = {
+            let labels = attempt.labels(&upstream.process.cluster);
+            let placement = route.placement(&labels.cluster);
+            record.connected(labels, attempts);
+            placement
+        };
         reset_on_drop(&backend);
-        let revoked = Box::pin(revoked(attempt.clone()));
+
+        let record = &*record;
+        let revoked = revoked(attempt.clone());
+        let revoked = Box::pin(async {
+            tokio::select! {
+                end = revoked => end,
+                end = closure(upstream, placement, record) => end,
+            }
+        });
         let (datagrams, backend) = match (Box::pin(client.accept(is_nested)).await?, backend) {
             (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
             (client, backend) => {
@@ -97,6 +110,20 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         };
         route.attempts.retain(|other| *other != attempt);
     }
+}
+
+/// Resolves when the flow of a client of this process must end because of a drain, a drill or a failback.
+pub(crate) async fn closure(
+    upstream: &Upstream,
+    placement: Option<Placement>,
+    record: &FlowRecord<'_>,
+) -> End {
+    if record.info.direction != Direction::Outbound || placement.is_none() {
+        return std::future::pending().await;
+    }
+
+    let closure = upstream.until_closure(|| placement, || record.progress()).await;
+    End::ResetByLocal(closure.to_string())
 }
 
 /// Copies between a client's connection and its backend until both directions have ended.

@@ -5,11 +5,13 @@
 //! ```
 
 mod endpoint_rules;
+mod refusing_ports;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
@@ -18,11 +20,13 @@ use tombolo_observability::report::Report;
 use tombolo_tunnel::{ClientPod, IncomingFlow, Refusal};
 
 use self::endpoint_rules::{EndpointRules, FlowCaller};
+pub use self::refusing_ports::RefusingPort;
+use self::refusing_ports::RefusingPorts;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
-use crate::telemetry::{Direction, DrainedCall, End, ErrorKind, FlowError, FlowRecord};
+use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
@@ -37,6 +41,7 @@ pub struct Gateway {
     /// Flows from tunnels.
     peers: ConnectionLimit<IpAddr>,
     rules: EndpointRules,
+    refusing: Mutex<RefusingPorts>,
 }
 
 /// What a new flow asks for.
@@ -69,6 +74,7 @@ impl Gateway {
             clients: ConnectionLimit::new(flows_max, per_source),
             peers: ConnectionLimit::new(flows_max, per_source),
             rules: EndpointRules::default(),
+            refusing: Mutex::default(),
         })
     }
 
@@ -157,12 +163,12 @@ impl Gateway {
         );
         let mut caller = self.caller(&client, address);
         // Subscribed before the rules are asked, so that no change is missed.
-        let changes = process.compiler.changes.subscribe();
+        let changes = process.changes.subscribe();
         let permit = Permit::new(process, limit, client.source(address));
         let routed = Box::pin(async {
             let permit = permit?;
-            let attempts;
-            (attempts, record.drained) = self.allowed_attempts(&mut caller, &id, opening).await?;
+            let (attempts, judged) = self.allowed_attempts(&mut caller, &id, opening).await?;
+            record.judge(judged);
             Ok((permit, attempts))
         });
         let (_permit, attempts) = match routed.await {
@@ -177,15 +183,29 @@ impl Gateway {
             client_hello: client.client_hello(),
             ..Route::new(record.info.callee.clone(), address, attempts)
         });
-        let revoked = |attempt| {
+        let revoked = Box::new(|attempt| {
+            if direction == Direction::Inbound {
+                self.refusing.lock().on_success(&id);
+            }
             self.rules
                 .revoked(&upstream.telemetry, (&caller, &id), attempt, changes.clone())
-        };
+        });
         let end = tokio::select! {
             end = flow::forward(upstream, (client, limit), route, &mut record, revoked) => end,
             () = process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
         };
+        if let (Direction::Inbound, Err(error)) = (direction, &end)
+            && error.kind == ErrorKind::NotConnected
+        {
+            self.refusing.lock().on_failure(&id, &error.detail, process.now());
+        }
         record.end(end);
+    }
+
+    /// The exported ports at which the last connections of other clusters have all failed.
+    #[must_use]
+    pub fn refusing_ports(&self) -> Vec<RefusingPort> {
+        self.refusing.lock().current(self.upstream.process.now())
     }
 
     fn caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {
@@ -207,10 +227,10 @@ impl Gateway {
         caller: &mut FlowCaller,
         id: &PortId,
         opening: Box<Opening>,
-    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), FlowError> {
+    ) -> Result<(Vec<Attempt>, Option<JudgedCall>), FlowError> {
         let (upstream, process) = (&self.upstream, &self.upstream.process);
         opening.admission?;
-        let (mut attempts, drained) = self.route(
+        let (mut attempts, judged) = self.route(
             caller,
             (id, opening.target.endpoint.as_ref()),
             &opening.destination,
@@ -228,7 +248,7 @@ impl Gateway {
         }
         self.rules
             .keep_allowed(&upstream.telemetry, (caller, id), &mut attempts)?;
-        Ok((attempts, drained))
+        Ok((attempts, judged))
     }
 
     fn route(
@@ -236,7 +256,7 @@ impl Gateway {
         caller: &FlowCaller,
         (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
         destination: &Destination,
-    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), FlowError> {
+    ) -> Result<(Vec<Attempt>, Option<JudgedCall>), FlowError> {
         let side = match destination {
             Destination::Import { .. } => Side::Import,
             Destination::Export => Side::Export,
@@ -258,7 +278,7 @@ impl Gateway {
                 .as_ref()
                 .map_or_else(|| process.identity.id().to_string(), ToString::to_string)
         };
-        let (mut attempts, drained) =
+        let (mut attempts, judged) =
             self.upstream
                 .attempts(view, (id, endpoint), affinity_key(caller.address.ip(), identity))?;
         let has_detour = || {
@@ -270,7 +290,7 @@ impl Gateway {
         if matches!(destination, Destination::Import { own_last: true }) && !has_detour() {
             attempts.sort_by_key(|attempt| attempt.cluster().is_none());
         }
-        Ok((attempts, drained))
+        Ok((attempts, judged))
     }
 }
 

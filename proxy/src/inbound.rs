@@ -4,6 +4,7 @@
 //! limit ─▶ detect ─▶ mTLS ─▶ detect ─┬─▶ HTTP: for each request, admission ─▶ exchange
 //!                                    └─▶ other: admission ─▶ connect ─▶ copy
 //! ```
+//! A caller that can try another endpoint learns after the handshake whether the application accepts its connection.
 
 mod admission;
 mod caller;
@@ -17,7 +18,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
 
@@ -26,14 +27,15 @@ use self::caller::Caller;
 use self::policy::{InboundPolicy, PolicyCache};
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
+use crate::changes::Subscription;
 use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Permit};
-use crate::http;
-use crate::mtls::Origin;
+use crate::http::{self, Handler};
+use crate::mtls::{self, Content, Origin};
 use crate::outbound::Outbound;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record};
 use crate::upstream::port::Port;
-use crate::upstream::{Attempt, Peer, Route, Upstream, backends};
+use crate::upstream::{Attempt, BackendConnection, Peer, Route, Upstream, backends};
 
 /// Concurrent inbound connections of one application. Further connections are reset.
 const INBOUND_MAX: usize = 8_192;
@@ -113,14 +115,21 @@ impl Inbound {
         let (process, client) = (&self.upstream().process, record.info.client);
         let _permit = Permit::new(process, &self.connections, client.ip())?;
         let mut caller = Caller::default();
+        let mut early = None;
         let mut protocol;
         (stream, protocol) = Box::pin(self.detect(stream, client)).await?;
         loop {
             if protocol == Protocol::Mtls {
                 (stream, caller) = Box::pin(self.handshake(stream, client)).await?;
                 record.info.authenticated = true;
-                if caller.shares_connection {
-                    return Ok(Box::pin(shared::serve(self, stream, &caller, client)).await);
+                match caller.content {
+                    Content::Streams => {
+                        return Ok(Box::pin(shared::serve(self, stream, &caller, client)).await);
+                    }
+                    Content::ConfirmedConnection => {
+                        early = Box::pin(self.confirm(&mut stream, &caller, client)).await?
+                    }
+                    Content::Connection => {}
                 }
                 if caller.origin == Origin::Nested {
                     (stream, caller) = Box::pin(Caller::of_nested_handshake(process, stream)).await?;
@@ -136,9 +145,21 @@ impl Inbound {
             }
             if let Protocol::Http(version) = protocol {
                 record.carries_requests();
-                return Ok(Box::pin(http::serve(Requests::new(self, caller, client, version), stream)).await);
+                let ungranted = Box::pin(self.ungranted(caller.direct_cluster()));
+                let requests = Requests::new(self, caller, client, version);
+                if let Some(connected) = early {
+                    requests
+                        .session()
+                        .downstream
+                        .offer(connected.backend, process.now());
+                }
+                return Ok(tokio::select! {
+                    biased;
+                    end = Box::pin(http::serve(requests, stream)) => end,
+                    end = ungranted => end,
+                });
             }
-            match Box::pin(self.bytes((stream, protocol), &caller, record)).await? {
+            match Box::pin(self.bytes((stream, protocol), &caller, early.take(), record)).await? {
                 Break(end) => return Ok(end),
                 Continue(detected) => (stream, protocol) = detected,
             }
@@ -175,16 +196,49 @@ impl Inbound {
         })
     }
 
-    /// Connects a flow and copies its bytes. It continues if a client that was silent at first speaks a protocol that this process handles.
+    /// Connects to the application, and tells the caller the result. If the rules need more than the caller's name, that must wait,
+    /// and the connection counts as accepted.
+    async fn confirm(
+        &self,
+        stream: &mut Stream,
+        caller: &Caller,
+        client: SocketAddr,
+    ) -> Result<Option<Box<BackendConnection>>, FlowError> {
+        let policy = self.policy();
+        let connected = match self
+            .admitter(caller, client, policy.as_deref())
+            .allows_any_connection()
+        {
+            true => self
+                .connect(client)
+                .await
+                .map(|connected| Some(Box::new(connected))),
+            false => Ok(None),
+        };
+
+        let told = mtls::confirm(stream, connected.is_ok()).await;
+        told.map_err(|_| FlowError::abandoned())?;
+        connected
+    }
+
+    async fn connect(&self, client: SocketAddr) -> Result<BackendConnection, FlowError> {
+        let callee = Callee::Application(self.application.address);
+        self.upstream()
+            .connect(&Route::new(callee, client, vec![self.attempt(client)]))
+            .await
+    }
+
+    /// Connects a flow unless it has an `early` connection, and copies its bytes. It continues if a client that was silent at first speaks a protocol that this process handles.
     async fn bytes<'s>(
         &'s self,
         (mut stream, protocol): (Stream, Protocol),
         caller: &Caller,
+        early: Option<Box<BackendConnection>>,
         record: &mut FlowRecord<'s>,
     ) -> Result<ControlFlow<End, (Stream, Protocol)>, FlowError> {
-        let (upstream, process, client) = (self.upstream(), &self.upstream().process, record.info.client);
+        let (process, client) = (&self.upstream().process, record.info.client);
         // Subscribed before the rules are asked, so that no change is missed.
-        let changes = process.compiler.changes.subscribe();
+        let changes = process.changes.subscribe();
         let policy = self.policy();
         let admitter = self.admitter(caller, client, policy.as_deref());
         // The kubelet checks ports by connecting. That is no call.
@@ -210,8 +264,11 @@ impl Inbound {
                 }
             },
         };
-        let route = Route::new(record.info.callee.clone(), client, vec![self.attempt(client)]);
-        let mut connected = match Box::pin(upstream.connect(&route)).await {
+        let connected = match early {
+            Some(connected) => Ok(*connected),
+            None => Box::pin(self.connect(client)).await,
+        };
+        let mut connected = match connected {
             Ok(connected) => connected,
             // A late request gets an answer that lets the caller's sidecar try another endpoint.
             Err(error) if protocol == Protocol::Silent && caller.is_authenticated() => {
@@ -239,7 +296,7 @@ impl Inbound {
             record.is_call(call);
         }
         record.connected(endpoint, connected.attempts);
-        drop((admitter, route));
+        drop(admitter);
         drop(policy);
         Ok(Break(tokio::select! {
             end = flow::relay(stream, connected.backend, record) => end,
@@ -248,9 +305,10 @@ impl Inbound {
         }))
     }
 
-    /// Resolves when changed policies deny an open connection without HTTP. Requests are checked one by one anyway.
-    async fn revoked(&self, caller: &Caller, client: SocketAddr, mut changes: watch::Receiver<()>) -> End {
-        while changes.changed().await.is_ok() {
+    /// Resolves when changed policies or grants deny an open connection without HTTP. Requests are checked one by one anyway.
+    async fn revoked(&self, caller: &Caller, client: SocketAddr, mut changes: Subscription) -> End {
+        loop {
+            changes.next().await;
             let policy = self.policy();
             let admitter = self.admitter(caller, client, policy.as_deref());
             if let Err(rejection) = admitter.open_connection() {
@@ -258,7 +316,23 @@ impl Inbound {
                 return End::ResetByLocal(rejection.to_string());
             }
         }
-        std::future::pending().await
+    }
+
+    /// Resolves when `cluster` loses its grant, so that streams and upgraded connections end too. Gateways do this for their flows.
+    async fn ungranted(&self, cluster: Option<ClusterId>) -> End {
+        let process = &self.upstream().process;
+        let Some(cluster) = cluster.filter(|cluster| *cluster != process.cluster) else {
+            return std::future::pending().await;
+        };
+
+        let mut changes = process.changes.subscribe();
+        while !self
+            .policy()
+            .is_some_and(|policy| policy.grant.excludes(&cluster))
+        {
+            changes.next().await;
+        }
+        End::ResetByLocal(format!("the service is no longer granted to {cluster}"))
     }
 
     fn expectation(&self, caller: &Caller) -> Expectation {

@@ -12,7 +12,7 @@
 //! access                          asks access rules about a call
 //! telemetry                       one record for a flow or a request
 //! codec, foreign, mtls, mux       protocols
-//! process                         clock, identity, snapshot and policies
+//! process                         clock, identity, snapshot, policies, and the signal that open calls must be checked
 //! ```
 #![cfg_attr(
     test,
@@ -26,6 +26,7 @@
 mod access;
 mod admission;
 mod callee;
+mod changes;
 pub mod codec;
 pub mod drill;
 pub mod edge;

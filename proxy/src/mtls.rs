@@ -5,7 +5,7 @@ pub(crate) mod nested;
 use std::io;
 use std::net::IpAddr;
 
-use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{StartHandshake, TlsConnector};
@@ -37,6 +37,18 @@ pub const NESTED: &[u8] = b"tombolo-sidecar-nested/1";
 /// From a gateway: many streams, each with such a connection and HTTP/1 within that.
 pub const NESTED_SHARED: &[u8] = b"tombolo-sidecar-nested-shared/1";
 
+/// Like [`ALPN`]. The sidecar first answers with one byte, which says whether its application has accepted the connection.
+pub const CONFIRMED: &[u8] = b"tombolo-sidecar-confirmed/1";
+
+/// Like [`FORWARDED`], with that byte.
+pub const FORWARDED_CONFIRMED: &[u8] = b"tombolo-sidecar-forwarded-confirmed/1";
+
+/// Like [`NESTED`], with that byte. The gateway names the caller first, so that a denied one causes no connection to the application.
+pub const NESTED_CONFIRMED: &[u8] = b"tombolo-sidecar-nested-confirmed/1";
+
+/// The byte for a connection that the application has not refused.
+const ACCEPTED: u8 = 1;
+
 /// How a sidecar learns who calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -53,19 +65,48 @@ pub(crate) enum Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mode {
     pub(crate) origin: Origin,
+    pub(crate) content: Content,
+}
+
+/// What follows the handshake.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// One connection.
+    #[default]
+    Connection,
+    /// One connection, after the sidecar has said whether its application has accepted it.
+    ConfirmedConnection,
     /// Many streams.
-    pub(crate) is_shared: bool,
+    Streams,
 }
 
 /// The protocols, best first.
-const PROTOCOLS: [(&[u8], Origin, bool); 6] = [
-    (NESTED_SHARED, Origin::Nested, true),
-    (NESTED, Origin::Nested, false),
-    (FORWARDED_SHARED, Origin::Forwarded, true),
-    (FORWARDED, Origin::Forwarded, false),
-    (SHARED, Origin::Direct, true),
-    (ALPN, Origin::Direct, false),
+const PROTOCOLS: [(&[u8], Origin, Content); 9] = [
+    (NESTED_SHARED, Origin::Nested, Content::Streams),
+    (NESTED_CONFIRMED, Origin::Nested, Content::ConfirmedConnection),
+    (NESTED, Origin::Nested, Content::Connection),
+    (FORWARDED_SHARED, Origin::Forwarded, Content::Streams),
+    (
+        FORWARDED_CONFIRMED,
+        Origin::Forwarded,
+        Content::ConfirmedConnection,
+    ),
+    (FORWARDED, Origin::Forwarded, Content::Connection),
+    (SHARED, Origin::Direct, Content::Streams),
+    (CONFIRMED, Origin::Direct, Content::ConfirmedConnection),
+    (ALPN, Origin::Direct, Content::Connection),
 ];
+
+impl Mode {
+    /// Whether the first message names the caller.
+    fn names_caller(self) -> bool {
+        match self.origin {
+            Origin::Direct => false,
+            Origin::Forwarded => true,
+            Origin::Nested => self.content == Content::ConfirmedConnection,
+        }
+    }
+}
 
 /// What a client can use, if the sidecar knows it.
 #[derive(Debug, Clone, Copy)]
@@ -74,7 +115,8 @@ pub(crate) struct Options<'o> {
     pub(crate) caller: Option<&'o SpiffeId>,
     /// The pod that a gateway has found at the address of its client.
     pub(crate) pod: Option<&'o PodAccount>,
-    pub(crate) may_share: bool,
+    /// What it prefers to a plain connection.
+    pub(crate) content: Content,
     /// Whether the sidecar of that caller offers its own TLS connection.
     pub(crate) may_nest: bool,
 }
@@ -82,7 +124,7 @@ pub(crate) struct Options<'o> {
 /// Connects to the sidecar of a workload in `namespace` of `cluster`. `stream` leads to its `address`.
 ///
 /// # Errors
-/// The other side did not prove such an identity. There is no fallback to plain text.
+/// The other side did not prove such an identity, or its application has refused. There is no fallback to plain text.
 pub(crate) async fn to_workload(
     identity: &LocalIdentity,
     stream: Stream,
@@ -91,11 +133,11 @@ pub(crate) async fn to_workload(
 ) -> io::Result<(Stream, Mode)> {
     let own = identity.id();
     let caller = options.caller.or_else(|| is_gateway(&own).then_some(&own));
-    let is_offered = |(_, origin, is_shared): &(&[u8], Origin, bool)| match origin {
-        _ if *is_shared && !options.may_share => false,
+    let is_offered = |(_, origin, content): &(&[u8], Origin, Content)| match origin {
+        _ if ![Content::Connection, options.content].contains(content) => false,
         Origin::Nested => options.may_nest,
         Origin::Forwarded => caller.is_some(),
-        Origin::Direct => caller.is_none() || !is_shared,
+        Origin::Direct => caller.is_none() || *content == Content::Connection,
     };
     let protocols: Vec<_> = PROTOCOLS
         .into_iter()
@@ -108,14 +150,24 @@ pub(crate) async fn to_workload(
         .connect(ServerName::from(address), ReadAhead::new(stream))
         .await?;
     let mode = negotiated(stream.get_ref().1);
-    if let Some(caller) = caller.filter(|_| mode.origin == Origin::Forwarded) {
+    if let Some(caller) = caller.filter(|_| mode.names_caller()) {
         let source = caller.to_string();
         let pod = options.pod.map(ToString::to_string).unwrap_or_default();
         let message = frame::encode(&v1::ForwardedCaller { source, pod }).map_err(io::Error::other)?;
         stream.write_all(&message).await?;
         stream.flush().await?;
     }
+    if mode.content == Content::ConfirmedConnection && stream.read_u8().await? != ACCEPTED {
+        let reason = "the application behind the sidecar accepts no connection";
+        return Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason));
+    }
     Ok((of_tls(stream), mode))
+}
+
+/// Tells the caller of a [`Content::ConfirmedConnection`] whether the application has accepted it.
+pub(crate) async fn confirm(stream: &mut Stream, is_accepted: bool) -> io::Result<()> {
+    stream.write_u8(if is_accepted { ACCEPTED } else { 0 }).await?;
+    stream.flush().await
 }
 
 fn workload_of(cluster: &ClusterId, namespace: &Namespace) -> Permit {
@@ -152,8 +204,7 @@ pub(crate) struct Session {
     /// The client, if the caller is a gateway.
     pub(crate) pod: ClientPod,
     pub(crate) origin: Origin,
-    /// Whether the connection carries many streams.
-    pub(crate) is_shared: bool,
+    pub(crate) content: Content,
 }
 
 /// Accepts a workload, a sidecar or a gateway of this cluster, or a workload of a cluster that `is_granted`.
@@ -184,10 +235,11 @@ pub(crate) async fn accept(
     let config = identity.server_tls(permit, &PROTOCOLS.map(|(name, ..)| name));
     let mut stream = start.into_stream(config).await?;
     let (chain, peer) = peer_of(stream.get_ref().1);
-    let Mode { origin, is_shared } = negotiated(stream.get_ref().1);
+    let mode = negotiated(stream.get_ref().1);
+    let Mode { origin, content } = mode;
     let (caller, pod) = match (origin, peer) {
         (Origin::Direct, peer) => (peer, ClientPod::Unnamed),
-        (Origin::Forwarded, Some(peer)) if is_gateway(&peer) => {
+        (_, Some(peer)) if is_gateway(&peer) && mode.names_caller() => {
             let (caller, pod) = forwarded(&mut stream, &peer).await?;
             (Some(caller), pod)
         }
@@ -199,7 +251,7 @@ pub(crate) async fn accept(
         }
     };
     Ok(Session {
-        is_shared,
+        content,
         stream: of_tls(stream),
         chain,
         caller,
@@ -218,8 +270,8 @@ fn peer_of(session: &rustls::CommonState) -> (Vec<CertificateDer<'static>>, Opti
 fn negotiated(session: &rustls::CommonState) -> Mode {
     let mut protocols = PROTOCOLS.into_iter();
     let found = protocols.find(|(name, ..)| session.alpn_protocol() == Some(name));
-    let (_, origin, is_shared) = found.unwrap_or((ALPN, Origin::Direct, false));
-    Mode { origin, is_shared }
+    let (_, origin, content) = found.unwrap_or((ALPN, Origin::Direct, Content::Connection));
+    Mode { origin, content }
 }
 
 pub(crate) fn is_workload(id: &SpiffeId) -> bool {

@@ -41,7 +41,9 @@ use crate::telemetry::{Direction, End, FlowError, FlowRecord};
 use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
-use crate::upstream::{Attempt, Backend, BackendConnection, NoRoute, Peer, Route, Settings, Upstream, View};
+use crate::upstream::{
+    Attempt, Backend, BackendConnection, NoRoute, Peer, Placement, Route, Settings, Upstream, View,
+};
 
 /// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -51,6 +53,9 @@ const DATAGRAM_FLOWS_MAX: usize = 8_192;
 
 /// How long the end of the process waits for the last lines and spans.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client without HTTP, its backend, and where that is.
+type ConnectedFlow = (Stream, BackendConnection, Option<Placement>);
 
 /// The outgoing side of a sidecar.
 #[derive(Debug)]
@@ -151,9 +156,13 @@ impl Outbound {
         let version = match protocol {
             Protocol::Http(version) => version,
             _ => match Box::pin(self.connect((stream, protocol), destination, record)).await? {
-                Break((client, connected)) => {
+                Break(connected) => {
+                    let (client, connected, placement) = *connected;
                     record.connected(connected.labels(&process.cluster), connected.attempts);
-                    return Ok(flow::relay(client, connected.backend, record).await);
+                    return Ok(tokio::select! {
+                        end = flow::relay(client, connected.backend, record) => end,
+                        end = Box::pin(flow::closure(upstream, placement, record)) => end,
+                    });
                 }
                 Continue((client, version)) => {
                     stream = client;
@@ -215,26 +224,34 @@ impl Outbound {
         (mut stream, protocol): (Stream, Protocol),
         destination: &Destination,
         record: &mut FlowRecord<'_>,
-    ) -> Result<ControlFlow<(Stream, BackendConnection), (Stream, Version)>, FlowError> {
+    ) -> Result<ControlFlow<Box<ConnectedFlow>, (Stream, Version)>, FlowError> {
         let mut server_name = None;
         if self.needs_server_name(destination) {
             (stream, server_name) = detect::server_name(stream).await?;
         }
         let connected = async {
-            self.upstream
-                .connect(&*self.route(destination, server_name, record)?)
-                .await
+            let route = self.route(destination, server_name, record)?;
+            let connected = self.upstream.connect(&route).await?;
+            let placement = route.placement(&connected.labels(&self.upstream.process.cluster).cluster);
+            Ok::<_, FlowError>((connected, placement))
         }
         .await;
         if protocol != Protocol::Silent {
-            return Ok(Break((stream, connected?)));
+            let (connected, placement) = connected?;
+            return Ok(Break(Box::new((stream, connected, placement))));
         }
         let expectation = self.expectation(destination).unwrap_or_default();
         match connected {
-            Ok(connected) => match detect::first_speaker(stream, connected.backend, expectation).await? {
-                (stream, _, Protocol::Http(version)) => Ok(Continue((stream, version))),
-                (stream, backend, _) => Ok(Break((stream, BackendConnection { backend, ..connected }))),
-            },
+            Ok((connected, placement)) => {
+                match detect::first_speaker(stream, connected.backend, expectation).await? {
+                    (stream, _, Protocol::Http(version)) => Ok(Continue((stream, version))),
+                    (stream, backend, _) => Ok(Break(Box::new((
+                        stream,
+                        BackendConnection { backend, ..connected },
+                        placement,
+                    )))),
+                }
+            }
             // A route may send a request elsewhere.
             Err(error) => {
                 match detect::protocol(&self.upstream.process, stream, expectation, Some(PATIENCE)).await? {
@@ -290,9 +307,9 @@ impl Outbound {
                 {
                     return Ok(route);
                 }
-                let attempts;
-                (attempts, record.drained) =
+                let (attempts, judged) =
                     (self.upstream).attempts(view, (&id, target.endpoint.as_ref()), self.affinity(client))?;
+                record.judge(judged);
                 attempts
             }
             Destination::Address(address, sidecar) => {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_traffic::mtls::{self, MtlsMode};
@@ -33,8 +32,6 @@ pub(crate) struct Compiler {
     workload: Option<Workload>,
     last: ArcSwapOption<PolicySet>,
     compiling: Mutex<()>,
-    /// Signals that open connections must be checked against the access rules again.
-    pub(crate) changes: watch::Sender<()>,
 }
 
 /// The policies and the objects that they were made from.
@@ -53,21 +50,17 @@ impl Compiler {
             workload,
             last: ArcSwapOption::empty(),
             compiling: Mutex::default(),
-            changes: watch::Sender::default(),
         }
     }
 
     /// Compiles the policies of each new snapshot, for as long as the process runs.
     pub(crate) async fn run(&self, snapshots: &SnapshotFeed) {
         let mut snapshots = snapshots.receiver();
-        let mut before: Option<Arc<PolicySet>> = None;
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
-            let current = snapshot.map(|snapshot| self.of(&snapshot));
-            if before.as_ref().map(Arc::as_ptr) != current.as_ref().map(Arc::as_ptr) {
-                self.changes.send_replace(());
+            if let Some(snapshot) = snapshot {
+                self.of(&snapshot);
             }
-            before = current;
             if snapshots.changed().await.is_err() {
                 return std::future::pending().await;
             }

@@ -14,6 +14,7 @@ use tombolo_daemon::{Seams, Shutdown};
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::local::SnapshotFeed;
 
+use crate::changes::Changes;
 use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, PolicySet};
 
@@ -30,6 +31,7 @@ pub struct Process {
     pub(crate) identity: LocalIdentity,
     pub(crate) snapshots: SnapshotFeed,
     pub(crate) compiler: Compiler,
+    pub(crate) changes: Changes,
     pub(crate) outdated_keys: OutdatedKeys,
     pub(crate) warnings: LogLimit,
     pub(crate) rng: Mutex<StdRng>,

@@ -1,9 +1,11 @@
 //! Records flows and requests for metrics, the access log, traces and the tap.
 
-mod drain;
+mod arrivals;
 mod end;
+mod evidence;
 mod export;
 mod flow;
+mod ledger;
 mod metrics;
 mod record;
 
@@ -11,14 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_observability::Observer;
 use tombolo_observability::report::Report;
 
-use self::drain::DrainCounts;
-pub(crate) use self::drain::{DrainedCall, DrainedService};
+use self::arrivals::ArrivalCounts;
 pub use self::end::{End, ErrorKind, FlowError};
 pub(crate) use self::flow::FlowRecord;
+use self::ledger::Ledger;
+pub(crate) use self::ledger::{DrainedCluster, JudgedCall, JudgedService};
 pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics};
 pub(crate) use self::record::{Admission, EndpointLabels, Record};
 use crate::faults::Faults;
@@ -31,6 +35,12 @@ const ACCESS_LINES: u32 = 20;
 /// See [`ACCESS_LINES`].
 const ACCESS_LINE_EVERY: Duration = Duration::from_secs(1);
 
+/// Most services whose calls a sidecar tells apart in a drill. Their counts fit into the request of a pod.
+const SIDECAR_DRILL_SERVICES_MAX: usize = 40;
+
+/// The same for a gateway, which carries the calls of many workloads.
+const GATEWAY_DRILL_SERVICES_MAX: usize = 2_000;
+
 /// Where records go.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
@@ -39,7 +49,10 @@ pub(crate) struct Telemetry {
     pub(crate) observer: Arc<Observer>,
     /// The faults of a drill, with the counts for its report.
     pub(crate) faults: Faults,
-    pub(crate) drain: DrainCounts,
+    /// The calls that a drain or a drill concerns.
+    ledger: Mutex<Ledger>,
+    /// The calls to drained clusters.
+    pub(crate) arrivals: Mutex<ArrivalCounts>,
     /// For denied and audited calls.
     pub(crate) access_lines: LogLimit,
     /// The zone of this process, as the endpoints of its pod or node show it.
@@ -47,14 +60,24 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn new(process: Arc<Process>, metrics: Arc<dyn Metrics>, observer: Arc<Observer>) -> Self {
+    pub(crate) fn new(
+        process: Arc<Process>,
+        metrics: Arc<dyn Metrics>,
+        observer: Arc<Observer>,
+        is_sidecar: bool,
+    ) -> Self {
+        let drill_services_max = match is_sidecar {
+            true => SIDECAR_DRILL_SERVICES_MAX,
+            false => GATEWAY_DRILL_SERVICES_MAX,
+        };
         observer.set_trust_domain(process.identity.id().trust_domain().as_str());
         Self {
             process,
             metrics,
             observer,
             faults: Faults::default(),
-            drain: DrainCounts::default(),
+            ledger: Mutex::new(Ledger::new(drill_services_max)),
+            arrivals: Mutex::default(),
             access_lines: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
             zone: ArcSwapOption::empty(),
         }

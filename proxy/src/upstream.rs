@@ -19,6 +19,7 @@ pub mod endpoints;
 mod external;
 mod health;
 pub(crate) mod load;
+mod open_calls;
 pub(crate) mod pool;
 pub(crate) mod port;
 mod ports;
@@ -37,7 +38,7 @@ use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_observability::Observer;
 use tombolo_tunnel::LocalIdentity;
-use tombolo_wire::local::{AgentConnection, SnapshotFeed};
+use tombolo_wire::local::{AgentConnection, RunningDrill, SnapshotFeed};
 
 use self::client_pods::ClientPods;
 use self::connect::Connector;
@@ -49,7 +50,8 @@ pub use self::health::Member;
 use self::ports::Ports;
 pub(crate) use self::ports::View;
 pub use self::route::{Attempt, EgressTarget, Peer};
-pub(crate) use self::route::{NoRoute, Route};
+pub(crate) use self::route::{NoRoute, Placement, Route};
+use crate::changes::{ActiveDrill, Changes};
 use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, Workload};
 use crate::process::Process;
@@ -104,12 +106,15 @@ pub struct Upstream {
     ports: Ports,
     external: External,
     connector: Connector,
+    /// Whether it routes by policies.
+    is_sidecar: bool,
 }
 
 impl Upstream {
     /// `workload` is that of a sidecar. A gateway has none, and leaves the choice among the endpoints of another cluster to its gateway.
     pub(crate) fn new(settings: Settings, workload: Option<Workload>) -> Arc<Self> {
-        let health = Health::new(workload.is_some());
+        let is_sidecar = workload.is_some();
+        let health = Health::new(is_sidecar);
         let process = Arc::new(Process {
             cluster: settings.cluster,
             locality: settings.locality,
@@ -120,11 +125,18 @@ impl Upstream {
             identity: settings.identity,
             snapshots: settings.snapshots,
             compiler: Compiler::new(workload),
+            changes: Changes::default(),
             outdated_keys: OutdatedKeys::default(),
             warnings: LogLimit::default(),
         });
         Arc::new(Self {
-            telemetry: Telemetry::new(Arc::clone(&process), settings.metrics, settings.observer),
+            telemetry: Telemetry::new(
+                Arc::clone(&process),
+                settings.metrics,
+                settings.observer,
+                is_sidecar,
+            ),
+            is_sidecar,
             process,
             links: settings.links,
             pods: ClientPods::new(settings.pods),
@@ -135,9 +147,22 @@ impl Upstream {
         })
     }
 
-    /// Sends `agent` the calls that a running drain concerns, for as long as the process runs.
+    /// Sends `agent` the calls that drains and drills concern, for as long as the process runs.
     pub async fn report_drains(self: Arc<Self>, agent: AgentConnection) {
-        self.telemetry.drain.report(&agent).await;
+        self.telemetry.report_calls(&agent).await;
+    }
+
+    /// Counts the real calls of `running`, and takes its service down. Call it when a drill or its failure begins or ends.
+    pub fn apply_drill(&self, running: Option<&RunningDrill>) {
+        let now = self.process.seams.clock.now();
+        let active = running.map(|running| {
+            self.telemetry.enter_drill(running);
+            ActiveDrill {
+                stops_service: running.drill.stops_service(running.age(now)),
+                drill: running.drill.clone(),
+            }
+        });
+        self.process.changes.set_drill(active);
     }
 
     /// Asks `agent` for newer keys when tokens name unknown ones, for as long as the process runs.
@@ -173,6 +198,7 @@ impl Upstream {
         let policies = process.compiler.run(&process.snapshots);
         tokio::join!(
             policies,
+            process.changes.run(&process.snapshots),
             self.health.run(&self.telemetry),
             sweep,
             self.telemetry.run()

@@ -37,6 +37,7 @@ use super::raft::batcher::CommitResult;
 use super::raft::group::{Group, GroupError};
 use super::raft::log_store::LogStore;
 use super::renewals::{Leases, Renewals};
+use crate::caller_reports::ReportedCallers;
 use crate::command::{Command, Reply};
 use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
@@ -68,6 +69,7 @@ pub struct Broker {
     publishers: ConnectionLimit<ClusterId>,
     failed_joins: Mutex<FailedJoins>,
     problems: Mutex<ReportedProblems>,
+    callers: Mutex<ReportedCallers>,
 }
 
 impl Broker {
@@ -97,6 +99,7 @@ impl Broker {
             publishers: ConnectionLimit::new(PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER),
             failed_joins: Mutex::default(),
             problems: Mutex::default(),
+            callers: Mutex::default(),
         }
     }
 

@@ -1,8 +1,11 @@
 //! Drains: one at a time. The state machine runs the steps, so that they continue under another leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use tombolo_clusterset::drain::{Drain, End, Outlook, Schedule, StepTally, Tally, outlook};
+use tombolo_clusterset::drain::{Drain, End, Outlook, Schedule, outlook};
+use tombolo_clusterset::evidence::{StepTally, Tally};
+use tombolo_clusterset::steering::Closing;
 use tombolo_clusterset::{ClusterId, ClusterView, Export, Lease, ServiceKey};
 
 use super::{Entry, EntryKey, Refusal, State, Verdict};
@@ -44,6 +47,13 @@ impl State {
 
     /// What follows the current step of `drain`. None: the step goes on.
     fn after_step(&self, drain: &Drain) -> Option<Result<(), String>> {
+        let gone = drain.receivers.iter().find(|id| !self.members.contains_key(*id));
+        if let Some(gone) = gone.filter(|_| drain.schedule.judges_all_answers) {
+            return Some(Err(format!(
+                "the receiving cluster {gone} has left the clusterset"
+            )));
+        }
+
         let late_ms = self.clock_ms.checked_sub(drain.step_ends_ms())?;
         if let Some(lost) = drain.receivers.iter().find(|id| self.has_lost_lease(id)) {
             let reason = format!("the receiving cluster {lost} is lost");
@@ -113,6 +123,18 @@ impl Entry<'_> {
         Ok(Reply::Done)
     }
 
+    pub(super) fn close_connections(&mut self, cluster: ClusterId, after: Duration) -> Verdict {
+        let id = self.index;
+        let steering = &mut self.member(&cluster)?.view.steering;
+        if !steering.is_drained() || steering.step.is_some() {
+            return Err(Refusal::NotDrained(cluster));
+        }
+
+        steering.closing = Some(Closing { id, after });
+        self.changed.insert(EntryKey::Member(cluster));
+        Ok(Reply::Done)
+    }
+
     pub(super) fn report_drain(&mut self, by: ClusterId, report: &StepTally) -> Verdict {
         self.member(&by)?;
         let mut drains = self.state.drains.values_mut();
@@ -155,6 +177,9 @@ impl State {
         let steering = &mut member.view.steering;
         let before = *steering;
         (steering.accepted_percent, steering.step) = (drain.accepted_percent(), drain.step());
+        if *steering != before {
+            steering.closing = None;
+        }
         *steering != before
     }
 

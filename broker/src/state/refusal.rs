@@ -188,6 +188,8 @@ pub enum Refusal {
     DrainRunning(ClusterId),
     #[error("{0}")]
     DrainSchedule(String),
+    #[error("{0} is not drained, so its connections stay; run `tombolo drain {0}`")]
+    NotDrained(ClusterId),
     #[error(
         "calls to {} cannot leave {cluster}; `tombolo drain {cluster} --dry-run` says why, and --force drains the other services",
         shortened_list(.services, SERVICES_NAMED)
@@ -223,7 +225,7 @@ pub enum Refusal {
     )]
     DrillNeedsReal(&'static str),
     #[error(
-        "a drill of kind http-fault needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+        "this kind of drill needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
     )]
     DrillNeedsUpgrade,
     #[error("no cluster exports {0}, so a drill has nothing to call; see `tombolo get exports`")]
@@ -243,6 +245,19 @@ pub enum Refusal {
         from: ClusterId,
         services: Vec<ServiceKey>,
     },
+    #[error(
+        "without cluster {target}, some callers have no healthy endpoint of {}; for the first one: {obstacle}; --force runs the drill anyway",
+        shortened_list(.services, SERVICES_NAMED)
+    )]
+    DrillStrandsCallers {
+        target: ClusterId,
+        services: Vec<ServiceKey>,
+        obstacle: String,
+    },
+    #[error("{0} is headless, so its clients choose their pods; rehearse its loss with --kind cluster-down")]
+    DrillOfHeadless(ServiceKey),
+    #[error("a drill of kind {0} does not kill a process; run it without --real")]
+    DrillKillsNothing(&'static str),
     #[error("there is no drill {0}; the last {most} are remembered", most = limits::DRILLS_KEPT)]
     DrillUnknown(u64),
     #[error("drill {drill} is reported by cluster {from}, not by {asked}")]
@@ -279,6 +294,8 @@ impl Refusal {
             | Self::DrillTooShort
             | Self::DrillRate(_)
             | Self::DrillNeedsReal(_)
+            | Self::DrillKillsNothing(_)
+            | Self::DrillOfHeadless(_)
             | Self::DrillFromTarget(_)
             | Self::DrillReportTooLarge { .. } => Class::Invalid,
             Self::Reserved { .. }
@@ -310,6 +327,8 @@ impl Refusal {
             | Self::DrillNeedsUpgrade
             | Self::OperatorsNeedUpgrade
             | Self::DrillWithoutExport(_)
+            | Self::DrillStrandsCallers { .. }
+            | Self::NotDrained(_)
             | Self::DrillLeavesNoEndpoint { .. } => Class::Precondition,
             Self::TooManyTokens
             | Self::TooManyClusters

@@ -221,6 +221,10 @@ fn store(command: &Command) -> stored::Command {
             force: *force,
         }),
         Command::CancelDrain { cluster } => Body::CancelDrain(cluster.to_string()),
+        Command::CloseConnections { cluster, after } => Body::CloseConnections(v1::CloseConnectionsRequest {
+            cluster: cluster.to_string(),
+            after_ms: crate::state::millis(*after),
+        }),
         Command::ReportDrain { cluster, report } => Body::ReportDrain(stored::ReportDrain {
             cluster: cluster.to_string(),
             report: Some(report.as_ref().into()),
@@ -389,6 +393,10 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
             },
             Body::CancelDrain(cluster) => Command::CancelDrain {
                 cluster: cluster_id(&cluster)?,
+            },
+            Body::CloseConnections(request) => Command::CloseConnections {
+                cluster: cluster_id(&request.cluster)?,
+                after: tombolo_wire::convert::close_after(request.after_ms)?,
             },
             Body::ReportDrain(report) => Command::ReportDrain {
                 cluster: cluster_id(&report.cluster)?,

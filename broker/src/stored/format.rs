@@ -9,7 +9,7 @@
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
 //! | 6 | drains, settings and labels of clusters, confinements |
 //! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
-//! | 8 | corrections of the replicated clock: `CorrectClock` |
+//! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use tombolo_clusterset::drain::compat;
 use tombolo_clusterset::{Drill, DrillKind};
 
 use super::Outcome;
@@ -46,6 +47,9 @@ const EXTERNAL_TRUST: u32 = 7;
 
 /// Adds corrections of the replicated clock.
 pub const CLOCK_CORRECTIONS: u32 = 8;
+
+/// Adds drains that judge all answers, requests to close connections, and drills of one service.
+const VERDICTS: u32 = 8;
 
 /// The newest format that this build reads and writes.
 pub const FORMAT: u32 = CLOCK_CORRECTIONS;
@@ -82,6 +86,8 @@ fn of_command(command: &Command) -> u32 {
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
         Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
+        Command::StartDrain { schedule, .. } if schedule.judges_all_answers => VERDICTS,
+        Command::CloseConnections { .. } => VERDICTS,
         Command::StartDrain { .. }
         | Command::CancelDrain { .. }
         | Command::ReportDrain { .. }
@@ -96,6 +102,7 @@ fn of_command(command: &Command) -> u32 {
 fn of_drill(drill: &Drill) -> u32 {
     match drill.kind {
         DrillKind::HttpFault(_) => HTTP_FAULTS,
+        DrillKind::ServiceDown => VERDICTS,
         _ => FIRST,
     }
 }
@@ -127,7 +134,16 @@ pub fn format_of_state(state: &State) -> u32 {
         .iter()
         .filter(|trust| !trust.external.is_empty())
         .map(|_| EXTERNAL_TRUST);
+    let judges_all_answers = state
+        .drains
+        .values()
+        .any(|drain| drain.schedule.judges_all_answers);
+    let closes = state
+        .members
+        .values()
+        .any(|member| member.view.steering.closing.is_some());
     members
+        .chain((judges_all_answers || closes).then_some(VERDICTS))
         .chain(drills)
         .chain(operators)
         .chain(steering)
@@ -138,6 +154,13 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < VERDICTS {
+        match command {
+            Command::StartDrain { schedule, .. } => schedule.judges_all_answers = false,
+            Command::ReportDrain { report, .. } => compat::reduce(&mut report.tally),
+            _ => {}
+        }
+    }
     if format < STREAMS {
         *command = without_stream(std::mem::replace(command, Command::Tick));
     }
@@ -157,8 +180,8 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
         Outcome::from(Err(match of_command(command) {
             EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
-            STEERING => Refusal::SteeringNeedsUpgrade,
-            _ => Refusal::DrillNeedsUpgrade,
+            _ if matches!(command, Command::StartDrill { .. }) => Refusal::DrillNeedsUpgrade,
+            _ => Refusal::SteeringNeedsUpgrade,
         }))
     };
     (of_commands(commands) > format).then(|| commands.iter().map(refused).collect())

@@ -1,6 +1,7 @@
 //! Drains.
 
-use tombolo_clusterset::drain::{Count, End, Schedule, StepTally};
+use tombolo_clusterset::drain::{End, Schedule};
+use tombolo_clusterset::evidence::{Count, StepTally};
 
 use super::*;
 
@@ -13,6 +14,7 @@ fn drain(name: &str, steps: &[u8], force: bool) -> Command {
             steps: steps.to_vec(),
             step_duration: Duration::from_millis(STEP_MS),
             error_budget: Share::of_steps(100).unwrap(),
+            judges_all_answers: true,
         },
         force,
     }
@@ -42,7 +44,7 @@ impl Log {
         report.tally.total = Count {
             calls,
             failures,
-            kept: 0,
+            ..Count::default()
         };
         report
             .tally
@@ -120,10 +122,10 @@ fn missing_reports_pause_and_failures_roll_back() {
     );
     log.report("east", 100, 0);
     assert_eq!(log.accepted(), 50);
-    log.report("north", 100, 9);
+    log.report("north", 100, 12);
     assert_eq!(log.accepted(), 100);
     assert!(
-        log.reason().starts_with("9 of 100 calls to shop/cart failed"),
+        log.reason().starts_with("12 of 100 calls to shop/cart failed"),
         "{}",
         log.reason()
     );
@@ -184,7 +186,7 @@ fn drains_are_refused_with_a_reason() {
     );
     assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), 6);
+    assert_eq!(format_of_state(&log.state), 8);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,
@@ -197,4 +199,52 @@ fn drains_are_refused_with_a_reason() {
         (log.accepted(), log.reason()),
         (100, "the brokers were restored from a backup")
     );
+}
+
+#[test]
+fn a_receiver_that_is_evicted_rolls_back_at_once() {
+    let mut log = Log::busy();
+    log.done(drain("west", &[0], false));
+    assert_eq!(log.after(STEP_MS), 0);
+
+    log.done(Command::Evict {
+        cluster: cluster("east"),
+    });
+    assert_eq!(log.accepted(), 100);
+    assert_eq!(log.reason(), "the receiving cluster east has left the clusterset");
+}
+
+#[test]
+fn a_group_with_an_older_broker_drains_by_the_older_rules() {
+    let mut log = Log::busy();
+    let mut start = drain("west", &[0], false);
+    tombolo_broker::stored::limit(&mut start, 7);
+    assert!(refuse(std::slice::from_ref(&start), 7).is_none());
+
+    log.done(start);
+    assert_eq!(format_of_state(&log.state), 6);
+}
+
+#[test]
+fn connections_are_closed_only_while_the_cluster_is_drained() {
+    let close = || Command::CloseConnections {
+        cluster: cluster("west"),
+        after: Duration::from_secs(60),
+    };
+    let closing = |log: &Log| log.state.members[&cluster("west")].view.steering.closing;
+    let mut log = Log::busy();
+    assert!(refuse(&[close()], 7).is_some());
+
+    log.done(drain("west", &[0], false));
+    log.after(STEP_MS);
+    assert!(log.refused(close()).to_string().contains("west is not drained"));
+
+    log.after(STEP_MS);
+    log.done(close());
+    let id = log.index;
+    log.after(1);
+    assert_eq!(closing(&log).map(|closing| closing.id), Some(id));
+
+    log.done(drain("west", &[100], false));
+    assert_eq!(closing(&log), None);
 }

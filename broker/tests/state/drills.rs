@@ -150,3 +150,37 @@ fn a_drill_expires_and_keeps_only_its_first_report() {
     assert_eq!(log.state.drills.finished.len(), limits::DRILLS_KEPT);
     assert!(matches!(log.refused(report("east", 3)), Refusal::DrillUnknown(_)));
 }
+
+#[test]
+fn the_guard_knows_drains_grants_and_the_callers_own_pods() {
+    let mut log = Log::busy();
+    log.done(upsert("north", "shop/pair", 1));
+    log.done(upsert("east", "shop/pair", 1));
+    let refusal = |log: &Log, kind| {
+        let drill = Drill {
+            kind,
+            ..drill("north", "east", "shop/pair")
+        };
+        assert_eq!(log.state.check_drill(&drill, true), Ok(()));
+        let refused = log.state.check_drill(&drill, false).err();
+        refused.map(|refusal| refusal.to_string()).unwrap_or_default()
+    };
+    assert_eq!(refusal(&log, DrillKind::ClusterDown), "");
+
+    let grant = |importers: &[&str]| Command::SetGrant {
+        key: service("shop/pair"),
+        exporter: cluster("east"),
+        importers: Some(importers.iter().map(|name| cluster(name)).collect()),
+    };
+    log.done(grant(&["west"]));
+    assert_eq!(refusal(&log, DrillKind::ClusterDown), "");
+    assert!(refusal(&log, DrillKind::ServiceDown).contains("keeps north from"));
+
+    log.done(grant(&[]));
+    assert!(refusal(&log, DrillKind::ClusterDown).contains("keeps west from"));
+    assert_eq!(refusal(&log, DrillKind::LinkCut), "");
+
+    let east = log.state.members.get_mut(&cluster("east")).unwrap();
+    east.view.steering.accepted_percent = 0;
+    assert!(refusal(&log, DrillKind::LinkCut).contains("drained"));
+}

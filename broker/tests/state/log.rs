@@ -1,5 +1,7 @@
 //! A state machine that applies one command per log entry.
 
+use tombolo_broker::stored::{decode_batch, encode_batch};
+
 use super::*;
 
 /// The state, the index of the last log entry, and the leader's clock.
@@ -48,7 +50,14 @@ impl Log {
             unix_ms: self.now,
             commands: vec![command],
         };
-        apply(&mut self.state, self.index, batch).verdicts.pop().unwrap()
+        let stored = decode_batch(encode_batch(&batch));
+
+        let verdict = apply(&mut self.state, self.index, batch).verdicts.pop().unwrap();
+        assert!(
+            verdict.is_err() || stored.is_ok(),
+            "the log cannot store it: {stored:?}"
+        );
+        verdict
     }
 
     pub(crate) fn done(&mut self, command: Command) -> Reply {

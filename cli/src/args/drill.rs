@@ -7,11 +7,12 @@ use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use tombolo_clusterset::drill::Share;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
-use super::parse_duration;
+use super::{Clusters, parse_duration};
 
 /// All kinds but http-fault, which has no target.
-const KINDS_WITH_TARGET: [(&str, &str); 5] = [
+const KINDS_WITH_TARGET: [(&str, &str); 6] = [
     ("kind", "cluster-down"),
+    ("kind", "service-down"),
     ("kind", "gateway-kill"),
     ("kind", "link-cut"),
     ("kind", "broker-leader-kill"),
@@ -23,6 +24,8 @@ pub(crate) enum DrillKind {
     /// The gateways of the target drop all traffic with other clusters, and its DNS stops answering
     /// clusterset.local
     ClusterDown,
+    /// The target's pods of --service get no calls, also from their own cluster, and their connections are reset
+    ServiceDown,
     /// The gateways of the target drop all traffic with other clusters
     GatewayKill,
     /// All traffic between --from and the target is dropped
@@ -56,7 +59,7 @@ pub(crate) struct DrillRun {
     /// The service to call during the drill
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub(crate) service: ServiceKey,
-    /// The calling cluster; default: a member that the target serves. http-fault needs it
+    /// The calling cluster; default: a member with a link to the target, or the target itself for service-down. http-fault needs it
     #[arg(long, required_if_eq("kind", "http-fault"))]
     pub(crate) from: Option<ClusterId>,
     /// Service port; default: the first TCP port
@@ -90,6 +93,8 @@ pub(crate) struct DrillRun {
     /// Write a self-contained HTML report with the timeline
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) clusters: Clusters,
     // The last one, because its heading is that of all options that follow.
     #[command(flatten)]
     pub(crate) http_fault: HttpFaultOptions,

@@ -7,7 +7,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drill::Share;
 use tombolo_clusterset::steering::{ALL_PERCENT, Cost, check_label_text};
 
-use super::parse_duration;
+use super::{Clusters, parse_duration};
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Drain {
@@ -25,9 +25,15 @@ pub(crate) struct Drain {
     /// How long each step lasts, also the baseline before the first one
     #[arg(long, default_value = "60s", value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) step_duration: Duration,
-    /// Roll back when this many more calls to a service fail than in the baseline
+    /// Roll back when this many more calls to a service do not succeed than in the baseline
     #[arg(long, default_value = "1%", value_name = "PERCENT")]
     pub(crate) error_budget: Share,
+    /// After the last step, end the connections that are still open after this time. The exit code is then 0 only if nothing
+    /// arrives but your exceptions
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) close_after: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) clusters: Clusters,
 }
 
 #[derive(Debug, ClapArgs)]
@@ -43,7 +49,7 @@ pub(crate) struct Undrain {
     /// How long each step lasts; default: as in the drain
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) step_duration: Option<Duration>,
-    /// Roll back when this many more calls to a service fail than in the baseline; default: as in the drain
+    /// Roll back when this many more calls to a service do not succeed than in the baseline; default: as in the drain
     #[arg(long, value_name = "PERCENT")]
     pub(crate) error_budget: Option<Share>,
 }

@@ -11,7 +11,7 @@ use tombolo_observability::tap::Statuses;
 use super::parse_duration;
 
 /// The clusters to look at.
-#[derive(Debug, ClapArgs)]
+#[derive(Debug, Clone, ClapArgs)]
 pub(crate) struct Clusters {
     /// Kubeconfig context; repeatable. Default: the clusters that run on this machine
     #[arg(long = "context", value_name = "CONTEXT")]

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use serde::Serialize;
 
+use super::status;
 use super::status::findings::{Finding, unencrypted};
 use crate::args::{Counted, Target};
 use crate::operator::counting::{ClusterAccess, clusters};
@@ -99,16 +100,24 @@ fn findings_of_files(files: &[PathBuf]) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Checks the service mesh of Kubernetes clusters.
+/// Checks the status and the service mesh of Kubernetes clusters.
 pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode> {
     let mut findings = Findings::default();
     for cluster in clusters(target, &args.clusters).await? {
         mesh::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
     }
+
+    // The owner of one namespace may not ask the pods of Tombolo.
+    if args.namespace.is_none() {
+        findings.record_check("status");
+        findings
+            .found
+            .extend(status::findings_in(target, &args.clusters).await);
+    }
     report(target, findings)
 }
 
-/// What [`run_mesh`] finds in all namespaces of one cluster.
+/// What [`run_mesh`] finds about sidecars in all namespaces of one cluster.
 pub(super) async fn findings_of_mesh(cluster: &ClusterAccess) -> Result<Vec<Finding>> {
     let mut findings = Findings::default();
     mesh::check(cluster, None, &mut findings).await?;

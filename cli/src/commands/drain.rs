@@ -1,17 +1,19 @@
 //! `tombolo drain` and `tombolo undrain`. The brokers run the steps; these commands only start and watch them.
 
+mod ending;
 mod preview;
 mod report;
+mod routes;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drain::{Drain, End, Schedule};
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::steering::{ALL_PERCENT, CLOSE_AFTER_MAX};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 
@@ -19,6 +21,7 @@ use self::preview::Preview;
 use self::report::{Outcome, Progress};
 use super::status;
 use crate::args::{self, Format, Target};
+use crate::operator::callers::Callers;
 use crate::operator::view::{From, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{eprint_line, print, print_line, warn};
@@ -33,9 +36,21 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode> {
-    let mut watched = DrainTarget::open(target, args.cluster).await?;
+    let mut watched = DrainTarget::open(target, args.cluster, Some(&args.clusters)).await?;
     if !args.steps.is_sorted_by(|a, b| a > b) || args.steps == [ALL_PERCENT] {
         bail!("the steps of a drain must fall, such as 90,50,0");
+    }
+    if let Some(after) = args.close_after {
+        ensure!(
+            args.steps.last() == Some(&0),
+            "--close-after needs steps that end with 0"
+        );
+        ensure!(after <= CLOSE_AFTER_MAX, "--close-after is at most 24h");
+
+        if let Some(failure) = Callers::ask(&watched.connector, None).await.failure {
+            bail!("--close-after cannot count the connections: {failure}");
+        }
+        watched.close_after = Some(after);
     }
     // A repeated command continues where the cluster is.
     let steps = args.steps.into_iter();
@@ -43,6 +58,7 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
         steps: steps.filter(|step| *step < watched.accepted_percent).collect(),
         step_duration: args.step_duration,
         error_budget: args.error_budget,
+        judges_all_answers: true,
     };
     if args.dry_run {
         let preview = Preview::of(&watched, &schedule, args.force);
@@ -51,17 +67,17 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
     }
     match watched.running().map(Drain::lowers_share) {
         Some(true) => warn("a drain of this cluster is running already; watching it"),
-        _ if schedule.steps.is_empty() && watched.running().is_none() => return watched.print_unchanged(),
+        _ if schedule.steps.is_empty() && watched.running().is_none() => return watched.finish(None).await,
         _ => watched.start(&schedule, args.force).await?,
     }
     watched.watch().await
 }
 
 pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<ExitCode> {
-    let mut watched = DrainTarget::open(target, args.cluster.clone()).await?;
+    let mut watched = DrainTarget::open(target, args.cluster.clone(), None).await?;
     match (watched.running().map(Drain::lowers_share), &watched.last) {
         (Some(false), _) if !args.now => warn("an undrain of this cluster is running already; watching it"),
-        (None, _) if watched.accepted_percent == ALL_PERCENT => return watched.print_unchanged(),
+        (None, _) if watched.accepted_percent == ALL_PERCENT => return watched.finish(None).await,
         (None, Some(last)) if !args.now => {
             let schedule = backwards(last, watched.accepted_percent, args)?;
             watched.start(&schedule, false).await?;
@@ -72,7 +88,7 @@ pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<Exit
             let cancelled = client.cancel_drain(watched.request()).await;
             cancelled.map_err(|status| status_error(&status))?;
             watched.accepted_percent = ALL_PERCENT;
-            return watched.print_unchanged();
+            return watched.finish(None).await;
         }
     }
     watched.watch().await
@@ -111,6 +127,7 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
         steps,
         step_duration: args.step_duration.unwrap_or(last.schedule.step_duration),
         error_budget: args.error_budget.unwrap_or(last.schedule.error_budget),
+        judges_all_answers: true,
     })
 }
 
@@ -132,12 +149,19 @@ struct DrainTarget {
     view: View,
     /// It knows all brokers, so that the command outlives each of them.
     connector: BrokerConnector,
+    close_after: Option<Duration>,
     format: Format,
 }
 
 impl DrainTarget {
-    async fn open(target: &Target, cluster: ClusterId) -> Result<Self> {
-        let (view, groups) = tokio::join!(View::gather(target), status::groups(target));
+    async fn open(target: &Target, cluster: ClusterId, clusters: Option<&args::Clusters>) -> Result<Self> {
+        let view = async {
+            match clusters {
+                Some(clusters) => View::gather_with(target, clusters).await,
+                None => View::gather(target).await,
+            }
+        };
+        let (view, groups) = tokio::join!(view, status::groups(target));
         let view = view?;
         if view.source.from == From::Agent {
             bail!("no broker answers; see `tombolo status`");
@@ -145,17 +169,12 @@ impl DrainTarget {
         let member = view.records.members.get(&cluster);
         let member =
             member.with_context(|| format!("there is no cluster {cluster}; see `tombolo get clusters`"))?;
-        let mut connector = BrokerConnector::from_target(target)?;
-        let others: BTreeSet<_> = groups.iter().flat_map(status::api_addresses).collect();
-        let others: Vec<_> = others
-            .into_iter()
-            .filter(|api| !connector.brokers.contains(api))
-            .collect();
-        connector.brokers.extend(others);
+        let connector = status::all_brokers(target, &groups)?;
         let outdated = groups.into_iter().flat_map(|group| group.outdated_members);
         let mut watched = Self {
             accepted_percent: member.view.steering.accepted_percent,
             last: None,
+            close_after: None,
             outdated: outdated.collect::<BTreeSet<_>>().into_iter().collect(),
             format: target.output,
             cluster,
@@ -196,10 +215,40 @@ impl DrainTarget {
         started.map(drop).map_err(|status| status_error(&status))
     }
 
-    fn print_unchanged(&self) -> Result<ExitCode> {
-        let outcome = Outcome::without_steps(self);
+    /// Prints the result. `ended` is the drain that this command has watched.
+    async fn finish(&mut self, ended: Option<Drain>) -> Result<ExitCode> {
+        let mut outcome = match &ended {
+            Some(drain) => Outcome::of(self, drain),
+            None => Outcome::without_steps(self),
+        };
+        let mut has_succeeded = ended
+            .as_ref()
+            .is_none_or(|drain| drain.end == Some(End::Completed));
+
+        if let Some(drain) = ended {
+            self.accepted_percent = drain.accepted_percent();
+            self.last = Some(drain);
+        }
+        if has_succeeded && self.accepted_percent == 0 {
+            let remainder = match self.close_after {
+                Some(after) => self.close(after).await?,
+                None => self.remainder().await,
+            };
+            has_succeeded = self.close_after.is_none() || remainder.is_empty();
+            outcome.remainder = Some(remainder);
+        }
+
         print(self.format, "drain", &outcome, Outcome::text)?;
-        Ok(ExitCode::SUCCESS)
+        Ok(exit_code(has_succeeded))
+    }
+
+    /// Prints a line of the progress. Standard output has only the result if that is JSON.
+    fn tell(&self, line: &str) -> Result<()> {
+        match self.format {
+            Format::Table => print_line(line)?,
+            Format::Json => eprint_line(line),
+        }
+        Ok(())
     }
 
     /// Shows the progress until the drain has ended.
@@ -214,14 +263,10 @@ impl DrainTarget {
             let drain =
                 drain.context("the cluster has left, or another drain has begun; see `tombolo status`")?;
             for line in progress.new_lines(&drain, unix_ms) {
-                match self.format {
-                    Format::Table => print_line(&line)?,
-                    Format::Json => eprint_line(&line),
-                }
+                self.tell(&line)?;
             }
-            if let Some(end) = &drain.end {
-                print(self.format, "drain", &Outcome::of(self, &drain), Outcome::text)?;
-                return Ok(exit_code(*end == End::Completed));
+            if drain.end.is_some() {
+                return self.finish(Some(drain)).await;
             }
             sleep(POLL_EVERY).await;
         }

@@ -5,6 +5,7 @@ mod fault_result;
 mod html_report;
 mod observe;
 mod plan;
+mod real_calls;
 mod result;
 
 use std::fs::File;
@@ -18,7 +19,7 @@ use tombolo_clusterset::drill::{HttpFault, Share};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
 use tombolo_wire::v1;
 
-use super::status::DrillItem;
+use super::status::{self, DrillItem};
 use crate::args::{self, Drill as Command, DrillRun, Target};
 use crate::interrupt::interrupted;
 use crate::operator::view::{From, Source, View};
@@ -137,8 +138,9 @@ async fn stop(target: &Target, connector: &BrokerConnector, drill: &Drill) -> Re
 async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     let kind = kind(args)?;
     check_args(kind, args)?;
-    let connector = BrokerConnector::from_target(target)?;
-    let view = View::gather(target).await?;
+    let (view, groups) = tokio::join!(View::gather_with(target, &args.clusters), status::groups(target));
+    let connector = status::all_brokers(target, &groups)?;
+    let view = view?;
     require_broker(&view)?;
     let (drilled, from) = clusters(&view, args)?;
     if args.real {
@@ -161,9 +163,6 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         recovery: args.recovery,
         real: args.real,
     };
-    if let Some(low_share_warning) = plan::low_share_warning(&view, &requested) {
-        eprint_line(&low_share_warning);
-    }
     // A clusterset of `up` is for testing, so no confirmation is needed.
     if target.broker.is_some() && !args.yes {
         confirm(requested.target.as_str(), &effect_on_traffic(&requested))?;
@@ -207,6 +206,9 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
 fn clusters(view: &View, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
     match (&args.target, &args.from) {
         (Some(target), Some(from)) => Ok((target.clone(), from.clone())),
+        (Some(target), None) if args.kind == args::DrillKind::ServiceDown => {
+            Ok((target.clone(), target.clone()))
+        }
         (Some(target), None) => {
             let from = plan::default_from(view, target, &args.service).with_context(|| {
                 format!("{target} is the only member; a drill needs another one to send traffic from")
@@ -231,6 +233,10 @@ fn effect_on_traffic(drill: &Drill) -> String {
         );
     }
     let cut = match drill.kind {
+        DrillKind::ServiceDown => format!(
+            "resets all connections to {} in {target}, and keeps its calls away",
+            drill.service
+        ),
         DrillKind::LinkCut => format!("drops all traffic between {from} and {target}"),
         _ => format!("drops all traffic between {target} and all other clusters"),
     };
@@ -276,6 +282,7 @@ fn kind(args: &DrillRun) -> Result<DrillKind> {
             bail!("--status, --delay, --share and --error-budget are only for --kind http-fault")
         }
         args::DrillKind::ClusterDown => DrillKind::ClusterDown,
+        args::DrillKind::ServiceDown => DrillKind::ServiceDown,
         args::DrillKind::GatewayKill => DrillKind::GatewayKill,
         args::DrillKind::LinkCut => DrillKind::LinkCut,
         args::DrillKind::BrokerLeaderKill => DrillKind::BrokerLeaderKill,
@@ -288,6 +295,10 @@ fn check_args(kind: DrillKind, args: &DrillRun) -> Result<()> {
     if args.real && kind == DrillKind::LinkCut {
         bail!("link-cut does not kill a process; run it without --real, and the gateways drop the traffic");
     }
+    ensure!(
+        !args.real || kind != DrillKind::ServiceDown,
+        "service-down does not kill a process; run it without --real"
+    );
     if let DrillKind::HttpFault(fault) = kind {
         ensure!(
             !args.real,

@@ -259,7 +259,8 @@ fn explain_service(
     } = explanation;
     let reason = |cluster: &ClusterId| {
         let why = if records.grants.may_import(&key, cluster, &observed.cluster) {
-            "not granted, or not synchronised yet; see `tombolo grant list`"
+            services::import_obstacle(observed, &key)
+                .unwrap_or("not granted, or not synchronised yet; see `tombolo grant list`")
         } else if records.grants.confined.contains_key(&key.namespace) {
             "the namespace is confined, or this cluster has no grant; see `tombolo grant list`"
         } else {

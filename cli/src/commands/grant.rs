@@ -1,17 +1,23 @@
 //! `tombolo grant`: which clusters may import an export, and which may export from a namespace.
 
+mod warnings;
+
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 
 use anyhow::Result;
 use serde::Serialize;
 use tombolo_clusterset::policy::Grants;
-use tombolo_clusterset::{Namespace, ServiceKey};
+use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 
 use crate::args::{Grant, Target};
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, BrokerRecords, status_error};
-use crate::output::{print, print_line, table};
+use crate::output::{confirm, print, print_line, table, warn};
+
+/// Most names in one message.
+const NAMED_MAX: usize = 10;
 
 /// A restricted export. JSON kind `grants`.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -53,23 +59,20 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
             exporter,
             importers,
             nobody: _,
-        } => {
-            let importers: Vec<String> = importers.iter().map(ToString::to_string).collect();
-            set(target, &service, exporter.as_str(), false, importers.clone()).await?;
-            let who = if importers.is_empty() {
-                "no other cluster".to_owned()
-            } else {
-                importers.join(", ")
-            };
-            print_line(&format!("{service} of {exporter} may be imported by {who}"))
-        }
+        } => restrict(target, &service, &exporter, &importers).await,
         Grant::Clear { service, exporter } => {
             set(target, &service, exporter.as_str(), true, Vec::new()).await?;
             print_line(&format!(
                 "{service} of {exporter} may be imported by every cluster"
             ))
         }
-        Grant::Reserve { namespace, clusters } => {
+        Grant::Reserve {
+            namespace,
+            clusters,
+            yes,
+        } => {
+            check_reservation(&View::gather(target).await?.records, &namespace, &clusters, yes)?;
+
             let clusters: Vec<String> = clusters.iter().map(ToString::to_string).collect();
             reserve(target, &namespace, clusters.clone()).await?;
             print_line(&format!(
@@ -109,6 +112,62 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
             print(target.output, "grants", &listing, text)
         }
     }
+}
+
+async fn restrict(
+    target: &Target,
+    service: &ServiceKey,
+    exporter: &ClusterId,
+    importers: &[ClusterId],
+) -> Result<()> {
+    let names = importers.iter().map(ToString::to_string).collect();
+    set(target, service, exporter.as_str(), false, names).await?;
+
+    let records = View::gather(target).await?.records;
+    let mut notes = warnings::unknown_clusters(&records, importers.iter().chain([exporter]));
+    notes.extend(warnings::unknown_export(&records, service, exporter));
+
+    let mut allowed = Vec::new();
+    for importer in importers {
+        let namespace = &service.namespace;
+        match warnings::confining_label(&records, namespace, [exporter, importer]) {
+            Some(label) => notes.push(format!(
+                "{importer} cannot import it while {namespace} is confined by {label}"
+            )),
+            None => allowed.push(importer.as_str()),
+        }
+    }
+    notes.iter().for_each(|note| warn(note));
+
+    let who = match allowed.as_slice() {
+        [] => "no other cluster".to_owned(),
+        allowed => allowed.join(", "),
+    };
+    print_line(&format!("{service} of {exporter} may be imported by {who}"))
+}
+
+/// Warns of unknown names. At a terminal, it asks before exports go.
+fn check_reservation(
+    records: &BrokerRecords,
+    namespace: &Namespace,
+    clusters: &[ClusterId],
+    is_confirmed: bool,
+) -> Result<()> {
+    warnings::unknown_clusters(records, clusters)
+        .iter()
+        .for_each(|note| warn(note));
+
+    let removed = warnings::removed_exports(records, namespace, clusters);
+    if removed.is_empty() {
+        return Ok(());
+    }
+
+    let effect = format!("removes the exports {}", shortened_list(&removed, NAMED_MAX));
+    if is_confirmed || !std::io::stdin().is_terminal() {
+        warn(&format!("this {effect}"));
+        return Ok(());
+    }
+    confirm(namespace.as_str(), &effect)
 }
 
 fn text(listing: &Listing) -> String {
@@ -195,7 +254,7 @@ fn losses(records: &BrokerRecords, namespace: &Namespace) -> Vec<String> {
         (!lost.is_empty()).then(|| {
             format!(
                 "warning: {importer} cannot call {}",
-                tombolo_clusterset::shortened_list(&lost, 10)
+                shortened_list(&lost, NAMED_MAX)
             )
         })
     };

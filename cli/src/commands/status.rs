@@ -1,8 +1,10 @@
 //! `tombolo status`: the health of the clusterset. The exit code is 1 if there is a problem.
 
 mod brokers;
+mod drains;
 mod external;
 pub(super) mod findings;
+mod pods;
 pub(super) mod services;
 mod text;
 
@@ -21,11 +23,14 @@ use tombolo_wire::v1::rotate_root_request::Step;
 
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use crate::args::{self, Target};
+use crate::operator::callers::Callers;
+use crate::operator::pods::query_each_context;
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
 use crate::up::Layout;
 use crate::up::control::{self, Answer, ProcessInfo, Request};
+use drains::Drains;
 use findings::Finding;
 use text::text;
 
@@ -42,6 +47,8 @@ struct Status {
     clusters: Vec<ClusterStatus>,
     /// The running drill; null if there is none.
     drill: Option<DrillItem>,
+    #[serde(flatten)]
+    drains: Drains,
     findings: Vec<Finding>,
     /// Processes started by `up` on this machine; null if `up` does not run here. `pid` is 0 while a process
     /// is stopped.
@@ -123,25 +130,78 @@ const QUORUM_AGE_MAX_MS: u64 = 5_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(target: &Target, clusters: &args::Clusters) -> Result<ExitCode> {
-    let (view, groups, rotation, processes, external) = tokio::join!(
-        View::gather_with(target, clusters),
-        groups(target),
-        rotation(target),
-        processes(target),
-        external::findings(target)
-    );
-    let mut view = view?;
-    view.query_listeners().await;
-    let mut status = Status::of(&view, &groups, rotation.as_ref(), processes);
-    status.healthy &= !external.iter().any(Finding::is_problem);
-    status.findings.extend(external);
-    status.findings.sort_by_key(|finding| finding.severity);
+    let status = gather(target, clusters).await?;
     print(target.output, "status", &status, text)?;
     Ok(if status.healthy {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
+}
+
+async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
+    let of_brokers = async {
+        let groups = groups(target).await;
+        let callers = callers(target, &groups).await;
+        (groups, callers)
+    };
+    let (view, (groups, callers), rotation, processes, external) = tokio::join!(
+        View::gather_with(target, clusters),
+        of_brokers,
+        rotation(target),
+        processes(target),
+        external::findings(target)
+    );
+    let mut view = view?;
+    view.query_listeners().await;
+
+    let mut status = Status::of(&view, &groups, rotation.as_ref(), processes);
+    status.drains = Drains::of(&view.records, &callers);
+    status.healthy &= !external.iter().any(Finding::is_problem);
+    status.findings.extend(external);
+    status.findings.sort_by_key(|finding| finding.severity);
+    Ok(status)
+}
+
+/// The findings about Kubernetes clusters, for `check`. Without `--broker`, it asks only their pods.
+pub(super) async fn findings_in(target: &Target, clusters: &args::Clusters) -> Vec<Finding> {
+    if target.broker.is_some() {
+        return match gather(target, clusters).await {
+            Ok(status) => status.findings,
+            Err(error) => vec![Finding::problem(
+                "the clusterset",
+                format!("{error:#}"),
+                "see `tombolo status`",
+            )],
+        };
+    }
+
+    let (observed, unreachable) = query_each_context(clusters).await;
+    let mut findings = findings::unreachable(&unreachable);
+    if let Some(view) = View::of_agents(observed) {
+        findings.extend(findings::of(&view, &[], None, &[], None, None));
+    }
+    findings
+}
+
+/// A connector that also knows the brokers which only `groups` name.
+pub(super) fn all_brokers(target: &Target, groups: &[v1::GroupStatusReply]) -> Result<BrokerConnector> {
+    let mut connector = BrokerConnector::from_target(target)?;
+    let mut others: BTreeSet<_> = groups.iter().flat_map(api_addresses).collect();
+
+    others.retain(|api| !connector.brokers.contains(api));
+    connector.brokers.extend(others);
+    Ok(connector)
+}
+
+async fn callers(target: &Target, groups: &[v1::GroupStatusReply]) -> Callers {
+    match all_brokers(target, groups) {
+        Ok(connector) if !groups.is_empty() => Callers::ask(&connector, None).await,
+        Ok(_) | Err(_) => Callers {
+            failure: Some("no broker answers".to_owned()),
+            ..Callers::default()
+        },
+    }
 }
 
 /// The group status from every broker that answers. Also asks brokers that are known only from the replies of
@@ -181,7 +241,7 @@ async fn query_brokers(
 }
 
 /// API addresses of all brokers in `reply`.
-pub(super) fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = SocketAddr> {
+fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = SocketAddr> {
     reply
         .brokers
         .iter()
@@ -256,6 +316,7 @@ impl Status {
             brokers,
             clusters,
             drill: view.records.drill.as_ref().map(DrillItem::of),
+            drains: Drains::default(),
             findings,
             processes,
         }

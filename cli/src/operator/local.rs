@@ -24,7 +24,7 @@ use tombolo_wire::v1::gateway_client::GatewayClient;
 use tombolo_wire::version::PROTOCOL_VERSION;
 use tonic::transport::Channel;
 
-use super::listeners::{FailedListener, failed_listeners};
+use super::listeners::{FailedListener, RefusingPorts, ports};
 use crate::args::Target;
 use crate::output::warn;
 use crate::up::{ClusterAddresses, Layout};
@@ -46,6 +46,20 @@ pub(crate) struct ObservedCluster {
     pub(crate) failed_listeners: Vec<FailedListener>,
     /// Roles that did not report their listeners, with the reason.
     pub(crate) unknown_listeners: Vec<(&'static str, String)>,
+    /// What the gateways say about the exports.
+    pub(crate) refusing_ports: RefusingPorts,
+    /// All pods of Tombolo. Empty outside Kubernetes, and for commands that ask only one.
+    pub(crate) pods: Vec<ObservedPod>,
+}
+
+/// One pod of Tombolo.
+#[derive(Debug, Clone)]
+pub(crate) struct ObservedPod {
+    pub(crate) name: String,
+    /// None if its agent does not answer.
+    pub(crate) links: Option<LinkTable>,
+    /// Why it does not answer, or is not ready.
+    pub(crate) failure: Option<String>,
 }
 
 impl ObservedCluster {
@@ -53,8 +67,11 @@ impl ObservedCluster {
     pub(crate) async fn query_listeners(&mut self) {
         let roles = self.addresses.iter().flat_map(ClusterAddresses::listening_roles);
         for (role, admin) in roles {
-            match failed_listeners(role, admin).await {
-                Ok(failed) => self.failed_listeners.extend(failed),
+            match ports(role, admin).await {
+                Ok(ports) => {
+                    self.failed_listeners.extend(ports.failed);
+                    self.refusing_ports.extend(ports.refusing);
+                }
                 Err(reason) => self.unknown_listeners.push((role, reason)),
             }
         }
@@ -150,6 +167,8 @@ pub(crate) async fn query_cluster(name: &str, folder: &Path) -> Result<ObservedC
         addresses: ClusterAddresses::load(folder),
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
+        refusing_ports: Default::default(),
+        pods: Vec::new(),
     })
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod admin;
 mod broker;
+pub(crate) mod callers;
 pub(crate) mod counting;
 pub(crate) mod dns;
 pub(crate) mod external;
@@ -14,5 +15,5 @@ mod records;
 pub(crate) mod view;
 
 pub(crate) use broker::{BrokerConnector, CALL_TIMEOUT, certificate_and_roots, status_error};
-pub(crate) use records::BrokerRecords;
+pub(crate) use records::{BrokerRecords, MemberRecord};
 pub(crate) use view::members;

@@ -129,14 +129,22 @@ impl View {
     /// Queries the agents of the Kubernetes clusters that `clusters` names, which needs no operator's identity. Without such a cluster,
     /// it is [`gather`](Self::gather).
     pub(crate) async fn gather_in(target: &Target, clusters: &Clusters) -> Result<Self> {
-        let observed = query_contexts(clusters).await?;
-        let Some((source, records)) = from_agents(&observed) else {
+        let Some(view) = Self::of_agents(query_contexts(clusters).await?) else {
             return Self::gather(target).await;
         };
-        if !source.fresh {
-            eprint_line(&stale_line("the agents reach no broker with a quorum", &source));
+        if !view.source.fresh {
+            eprint_line(&stale_line(
+                "the agents reach no broker with a quorum",
+                &view.source,
+            ));
         }
-        Ok(Self {
+        Ok(view)
+    }
+
+    /// What these agents know. None if there are none.
+    pub(crate) fn of_agents(observed: Vec<ObservedCluster>) -> Option<Self> {
+        let (source, records) = from_agents(&observed)?;
+        Some(Self {
             source,
             broker_failure: None,
             records,

@@ -19,7 +19,6 @@ pub(super) async fn text(target: &Target, sites: &[Site]) -> String {
         return String::new();
     };
     let (dns, cluster) = (first.dns.listen, &first.site.cluster);
-    let other = &sites.get(1).unwrap_or(first).site.cluster;
     let mut lines = vec![
         format!(
             "dig @{} -p {} checkout.shop.svc.clusterset.local",
@@ -27,9 +26,7 @@ pub(super) async fn text(target: &Target, sites: &[Site]) -> String {
             dns.port()
         ),
         format!("tombolo explain shop/checkout --from {cluster}{data_dir}"),
-        format!(
-            "tombolo drill run --kind cluster-down --target {cluster} --from {other} --service shop/checkout{data_dir}"
-        ),
+        format!("tombolo drill run --kind service-down --target {cluster} --service shop/checkout{data_dir}"),
     ];
     lines.extend(requests(first, &data_dir).await);
     lines.extend(from_outside(first).await);

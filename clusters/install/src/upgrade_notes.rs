@@ -170,6 +170,18 @@ const NOTES: &[Note] = &[
         change: "a gateway opens up to 16 tunnels to each cluster, each from a source port of its own instead of UDP 7443",
         remedy: "let firewalls accept any source port; to keep one tunnel, set `gateway.tunnelsMax` to 1",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: false,
+        change: "equally near clusters share the calls to an import by their ready endpoints, also if all have the default weight",
+        remedy: "to keep nearly all calls in one of them, run `tombolo cluster set CLUSTER --weight 10000`",
+    },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: false,
+        change: "open connections end when a grant or a confinement forbids them",
+        remedy: "`tombolo grant list` shows what is forbidden; grant what must go on",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

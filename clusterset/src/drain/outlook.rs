@@ -56,9 +56,18 @@ pub fn outlook(
     may_import: impl Fn(&ClusterId, &ClusterId) -> bool,
 ) -> Option<Outlook> {
     let own = exports.iter().find(|export| export.cluster == *drained)?;
-    if !follows_drains(&own.spec) {
-        return None;
-    }
+    outlook_without(drained, members, exports, may_import).filter(|_| follows_drains(&own.spec))
+}
+
+/// The same if the cluster fails, which no export can ignore.
+#[must_use]
+pub fn outlook_without(
+    drained: &ClusterId,
+    members: &[&ClusterView],
+    exports: &[&Export],
+    may_import: impl Fn(&ClusterId, &ClusterId) -> bool,
+) -> Option<Outlook> {
+    let own = exports.iter().find(|export| export.cluster == *drained)?;
     let is_usable = |export: &&&Export| {
         let view = members.iter().find(|view| view.id == export.cluster);
         export.cluster != *drained

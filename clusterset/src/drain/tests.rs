@@ -1,5 +1,6 @@
 use super::*;
 use crate::endpoint::{Protocol, Readiness};
+use crate::evidence::Count;
 use crate::export::Export;
 use crate::fixtures::{World, id, key, record, spec};
 use crate::policy::DRAIN_ANNOTATION;
@@ -10,6 +11,7 @@ fn schedule(steps: &[u8]) -> Schedule {
         steps: steps.to_vec(),
         step_duration: Duration::from_secs(60),
         error_budget: "1%".parse().unwrap(),
+        judges_all_answers: true,
     }
 }
 
@@ -35,6 +37,7 @@ fn report(drain: &Drain, service: &str, [calls, failures, kept]: [u64; 3]) -> St
         calls,
         failures,
         kept,
+        ..Count::default()
     };
     report.tally.services.insert(key(service), report.tally.total);
     report
@@ -56,7 +59,10 @@ fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
 }
 
 #[test]
-fn failures_above_the_baseline_and_the_budget_roll_back() {
+fn the_judge_of_an_earlier_release_keeps_its_results() {
+    let mut earlier = drain(100, &[50]);
+    earlier.schedule.judges_all_answers = false;
+
     for (baseline, step, expected) in [
         ([1_000, 0, 0], [1_000, 10, 0], false),
         ([1_000, 0, 0], [1_000, 11, 0], true),
@@ -69,7 +75,7 @@ fn failures_above_the_baseline_and_the_budget_roll_back() {
         ([u64::MAX; 3], [u64::MAX, u64::MAX, 0], false),
     ] {
         assert_eq!(
-            rolls_back(drain(100, &[50]), baseline, step),
+            rolls_back(earlier.clone(), baseline, step),
             expected,
             "{baseline:?} {step:?}"
         );
@@ -133,20 +139,26 @@ fn steps_go_in_one_direction() {
 }
 
 #[test]
-fn the_parts_of_a_tally_add_up_to_it() {
-    let mut whole = StepTally::new(drain(100, &[0]).step().unwrap());
-    for number in 0..7 {
-        whole.tally.count(CountedCall {
-            service: &key(&format!("shop/s{number}")),
-            served_by: Some(&id("east")),
-            is_request: true,
-            has_failed: number == 3,
-            is_kept: false,
-        });
+fn a_returning_cluster_must_take_its_share() {
+    for (kept, due, expected) in [
+        (500, 500, false),
+        (400, 500, false),
+        (5, 500, true),
+        (0, 6, false),
+        (0, 12, true),
+    ] {
+        let mut undrain = drain(0, &[50]);
+        undrain.advance(60_000);
+
+        let mut counted = report(&undrain, "shop/checkout", [1_000, 0, kept]);
+        counted
+            .tally
+            .services
+            .values_mut()
+            .for_each(|count| count.due = due * 10_000);
+        undrain.add_report(id("east"), &counted, 60_001);
+        assert_eq!(undrain.end.is_some(), expected, "{kept} of {due}");
     }
-    let (parts, mut sum) = (whole.clone().split(3), Tally::default());
-    parts.iter().for_each(|part| sum.add(&part.tally));
-    assert_eq!((parts.len(), sum), (3, whole.tally));
 }
 
 #[test]

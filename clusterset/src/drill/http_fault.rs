@@ -32,6 +32,9 @@ impl Share {
     /// All requests, in steps.
     const ALL: u16 = 10_000;
 
+    /// The error budget of drills that have no other one.
+    pub const ONE_PERCENT: Self = Self(100);
+
     /// A share of `steps` times 0.01 %. None if that is more than 100 %.
     #[must_use]
     pub fn of_steps(steps: u32) -> Option<Self> {

@@ -6,7 +6,8 @@ mod http_fault;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Drill, DrillKind};
+use super::{Drill, DrillKind, Share};
+use crate::evidence::{self, Count, CountedCall, Tally};
 use crate::name::ClusterId;
 
 pub use http_fault::judge_http_fault;
@@ -60,6 +61,19 @@ impl Sample {
 
     fn failed(&self) -> bool {
         matches!(self.outcome, Outcome::Failed { .. })
+    }
+
+    /// The status with which a server has refused the request.
+    fn status(&self) -> Option<u16> {
+        match &self.outcome {
+            Outcome::Failed { reason } => reason.strip_prefix("HTTP status ")?.get(..3)?.parse().ok(),
+            Outcome::Served { .. } => None,
+        }
+    }
+
+    /// Whether the request has failed without an answer.
+    fn is_lost(&self) -> bool {
+        self.failed() && self.status().is_none()
     }
 
     fn served_by(&self) -> Option<&ClusterId> {
@@ -141,8 +155,14 @@ pub struct DrillResult {
 pub fn judge(drill: &Drill, samples: &[Sample], dns: &[DnsSample]) -> DrillResult {
     let phases = Phases::of(drill, samples);
     let failures = samples.iter().filter(|sample| sample.failed());
-    let (interrupted, failed): (Vec<&Sample>, Vec<&Sample>) =
-        failures.partition(|sample| sample.in_flight_at(phases.failure_start));
+    // The target resets connections when the failure begins by its own clock.
+    let slack = match drill.kind {
+        DrillKind::ServiceDown => micros(FAILURE_START_SLACK),
+        _ => 0,
+    };
+    let (interrupted, failed): (Vec<&Sample>, Vec<&Sample>) = failures.partition(|sample| {
+        sample.started_us < phases.failure_start + slack && sample.ended_us + slack >= phases.failure_start
+    });
     let baseline = Baseline::of(drill, &phases, samples);
     let failover = failover_time(drill, &phases, samples);
     let verdict = verdict(drill, &phases, samples, &baseline, &failed, failover);
@@ -205,6 +225,8 @@ struct Baseline {
     total: usize,
     by_target: usize,
     failed: usize,
+    /// The failed requests that got no status.
+    lost: usize,
 }
 
 impl Baseline {
@@ -213,6 +235,7 @@ impl Baseline {
             total: 0,
             by_target: 0,
             failed: 0,
+            lost: 0,
         };
         for sample in samples
             .iter()
@@ -220,6 +243,7 @@ impl Baseline {
         {
             baseline.total += 1;
             baseline.failed += usize::from(sample.failed());
+            baseline.lost += usize::from(sample.is_lost());
             baseline.by_target += usize::from(sample.served_by() == Some(&drill.target));
         }
         baseline
@@ -253,8 +277,8 @@ fn verdict(
     }
     if 2 * baseline.by_target < baseline.total {
         return inconclusive(format!(
-            "{target} served {} of the baseline's {} requests, fewer than half, so its failure has little effect; drill the \
-             cluster that serves {from}, see `tombolo explain`",
+            "{target} served {} of the baseline's {} requests, fewer than half, so its failure has little effect; \
+             `tombolo explain` shows whether {from} can use it",
             baseline.by_target, baseline.total
         ));
     }
@@ -281,7 +305,7 @@ fn verdict(
     }
     let after: Vec<&&Sample> = failed
         .iter()
-        .filter(|sample| sample.ended_us >= phases.failure_start)
+        .filter(|sample| sample.is_lost() && sample.ended_us >= phases.failure_start)
         .collect();
     if let Some(Outcome::Failed { reason }) = after.first().map(|sample| &sample.outcome) {
         return DrillVerdict::Failed {
@@ -291,6 +315,16 @@ fn verdict(
             ),
         };
     }
+    let before = tally(
+        drill,
+        samples
+            .iter()
+            .filter(|sample| sample.ended_us < phases.failure_start),
+    );
+    let now = tally(drill, during.iter().copied());
+    if let Some(why) = evidence::harm(&drill.service, &before, &now, Share::ONE_PERCENT) {
+        return DrillVerdict::Failed { why };
+    }
     if let Some(ended) = phases.stopped_early {
         return inconclusive(format!(
             "the traffic ended after {:.1} s, but the failure was planned to last until {:.1} s: the drill was stopped, or \
@@ -299,10 +333,10 @@ fn verdict(
             (drill.baseline + drill.duration).as_secs_f64()
         ));
     }
-    if baseline.failed > 0 {
+    if baseline.lost > 0 {
         return inconclusive(format!(
             "{} requests failed before the drill's failure began, so the result is not meaningful; repair the service first",
-            baseline.failed
+            baseline.lost
         ));
     }
     match failover {
@@ -313,10 +347,27 @@ fn verdict(
     }
 }
 
+/// The answered requests among `samples`. Their statuses are judged like those of real calls, because some services always fail a few.
+fn tally<'s>(drill: &Drill, samples: impl Iterator<Item = &'s Sample>) -> Tally {
+    let mut tally = Tally::default();
+    for sample in samples.filter(|sample| !sample.is_lost()) {
+        tally.count(CountedCall {
+            service: Some(&drill.service),
+            served_by: None,
+            is_request: true,
+            count: Count::one(evidence::Outcome::of_response(
+                sample.status().unwrap_or(200),
+                None,
+            )),
+        });
+    }
+    tally
+}
+
 /// Whether the whole target cluster is unreachable for `from`, so that only another cluster can serve.
 fn makes_cluster_unreachable(drill: &Drill) -> bool {
     match drill.kind {
-        DrillKind::ClusterDown | DrillKind::LinkCut => true,
+        DrillKind::ClusterDown | DrillKind::ServiceDown | DrillKind::LinkCut => true,
         // A real kill ends one process. Another gateway of the cluster, or the restarted one, may still serve.
         DrillKind::GatewayKill => !drill.real,
         DrillKind::BrokerLeaderKill | DrillKind::DnsKill | DrillKind::HttpFault(_) => false,

@@ -9,7 +9,7 @@ use crate::name::ClusterId;
 use crate::policy::prefers_cheapest;
 use crate::reachability::{Verdict, verdict};
 use crate::snapshot::{Import, ImportedCluster, Snapshot};
-use crate::steering::{Cost, DEFAULT_WEIGHT};
+use crate::steering::Cost;
 
 /// One exporter of an import, in its place.
 pub(super) struct RankedExporter<'a> {
@@ -32,15 +32,7 @@ pub(super) fn clusters<'a>(
     let (mut used, mut drained, mut last) = (0..u16::MAX, 0..u16::MAX, 0..u16::MAX);
     let next = |positions: &mut Range<u16>| positions.next().unwrap_or(u16::MAX);
     let exporters = by_distance(snapshot, import, from, signals);
-    // One cluster gets the calls while all is well, so that they have one latency and one cache. Settings and losses spread them.
-    let is_spread = prefers_cheapest(&import.spec)
-        || exporters.iter().any(|(_, id, imported)| {
-            imported.steering.weight != DEFAULT_WEIGHT
-                || verdict_over(snapshot, id, imported, signals) != Verdict::Use
-        });
-    let mut ids = exporters.iter().map(|(_, id, _)| *id);
-    let alone = ids.find(|id| !is_spread && !signals.hidden.contains(*id));
-    let groups = exporters.chunk_by(|a, b| a.0 == b.0 && Some(a.1) != alone);
+    let groups = exporters.chunk_by(|a, b| a.0 == b.0);
     let mut ranked = Vec::new();
     for (equals, group) in groups.zip(0..u16::MAX) {
         for (_, id, imported) in equals {

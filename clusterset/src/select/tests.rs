@@ -635,9 +635,9 @@ fn percentages(world: &World) -> String {
 }
 
 #[test]
-fn equally_near_clusters_share_only_calls_that_fail_over_or_have_weights() {
+fn equally_near_clusters_share_calls_by_their_weights() {
     let caller = with_equal_neighbours(&[]);
-    assert_eq!(percentages(&caller), "a 100");
+    assert_eq!(percentages(&caller), "a 33, b 33, c 33");
     let lost = caller.clone().link("a", LinkState::Down, None);
     assert_eq!(percentages(&lost), "b 50, c 50");
     let weighted = steer(caller, "c", |steering| steering.weight = 200);

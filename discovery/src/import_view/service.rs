@@ -11,8 +11,8 @@ use tombolo_clusterset::policy::follows_drains;
 use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
 use tombolo_clusterset::snapshot::GatewayPort;
 use tombolo_clusterset::{
-    ClusterId, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort, ServiceSpec,
-    ServiceType, SlicePort, shortened_list,
+    ClusterId, DrillKind, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort,
+    ServiceSpec, ServiceType, SlicePort, shortened_list,
 };
 
 use super::{Inputs, records};
@@ -112,7 +112,7 @@ pub(super) fn compute(
         inputs.now_unix_ms,
     );
     let old = before.and_then(|view| view.state.as_ref());
-    let needs_detour = addresses.is_from_platform() && needs_detour(inputs, &spec, &clusters);
+    let needs_detour = addresses.is_from_platform() && needs_detour(inputs, key, &spec, &clusters);
     let detour = old.map_or(Detour::Off, |old| old.detour);
     let detour = detour.next(needs_detour, inputs.now_unix_ms);
     let required = RequiredAddresses {
@@ -176,14 +176,16 @@ pub(super) fn compute(
     })
 }
 
-fn needs_detour(inputs: Inputs<'_>, spec: &ServiceSpec, clusters: &Contributions) -> bool {
+fn needs_detour(inputs: Inputs<'_>, key: &ServiceKey, spec: &ServiceSpec, clusters: &Contributions) -> bool {
     let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported.steering));
-    detour::is_needed(
-        spec,
-        &exporters.collect::<Vec<_>>(),
-        &inputs.site.cluster,
-        inputs.local_first,
-    )
+    let exporters: Vec<_> = exporters.collect();
+
+    // Only a gateway can keep calls from the pods that a drill takes down.
+    let mut drills = inputs.watched.drills.values().map(|announced| &announced.drill);
+    let is_drilled = drills.any(|drill| drill.kind == DrillKind::ServiceDown && drill.service == *key);
+
+    (is_drilled && detour::is_possible(spec))
+        || detour::is_needed(spec, &exporters, &inputs.site.cluster, inputs.local_first)
 }
 
 /// How many endpoints of the cluster `own` are usually ready, and whether a port has too few now.

@@ -7,13 +7,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::drain::StepTally;
+use tombolo_clusterset::evidence::{CallerReport, StepTally};
 use tombolo_clusterset::steering::DrainStep;
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_client::DrainReportsClient;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
+
+use super::caller_reports::CallerReporter;
 
 /// Time limit of a report. After it, another broker may lead.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,15 +25,17 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct DrainReporter {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     counted: Arc<Mutex<Option<StepTally>>>,
+    callers: CallerReporter,
 }
 
 impl DrainReporter {
-    /// The running drain is that of the newest snapshot.
+    /// The running drain is that of the newest snapshot. `callers` gets the reports that are not for the log.
     #[must_use]
-    pub fn new(snapshots: watch::Receiver<Option<Arc<Snapshot>>>) -> Self {
+    pub fn new(snapshots: watch::Receiver<Option<Arc<Snapshot>>>, callers: CallerReporter) -> Self {
         Self {
             snapshots,
             counted: Arc::default(),
+            callers,
         }
     }
 
@@ -91,6 +95,16 @@ impl DrainReports for DrainReporter {
     ) -> Result<Response<v1::DrainReportReply>, Status> {
         let report = StepTally::try_from(request.get_ref());
         self.add(&report.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?);
+        Ok(Response::new(v1::DrainReportReply {}))
+    }
+
+    async fn report_callers(
+        &self,
+        request: Request<v1::CallerReport>,
+    ) -> Result<Response<v1::DrainReportReply>, Status> {
+        let report = CallerReport::try_from(request.get_ref());
+        self.callers
+            .add(report.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?);
         Ok(Response::new(v1::DrainReportReply {}))
     }
 }

@@ -27,6 +27,7 @@ use super::agent::{Agent, Blockers, Files};
 use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
 };
+use super::caller_reports::{self, CallerReporter};
 use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
 use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
@@ -164,7 +165,14 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     };
 
     let sidecars = Sidecars::default();
-    let drains = DrainReporter::new(snapshots.clone());
+    let callers = CallerReporter::new(seams.clone());
+    let drains = DrainReporter::new(snapshots.clone(), callers.clone());
+    let caller_sources = caller_reports::Sources {
+        snapshots: snapshots.clone(),
+        drill: drill.clone(),
+        broker: channel.clone(),
+        has_kube_proxy: gateway.is_some(),
+    };
     let (keys, outdated_keys) = KeyServer::new();
     let local = LocalServer {
         drains: drains.clone(),
@@ -226,6 +234,10 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     tasks.essential(
         "drain-reports",
         until_drain(shutdown.clone(), drains.run(channel.clone())),
+    );
+    tasks.essential(
+        "caller-reports",
+        until_drain(shutdown.clone(), callers.run(caller_sources)),
     );
     start_background_tasks(
         &mut tasks,

@@ -21,6 +21,8 @@ pub(super) async fn apply_cuts(context: Arc<Context>, drills: DrillFeed, endpoin
     loop {
         let drill = running.borrow_and_update().clone();
         let now = context.seams.clock.now();
+        context.proxy.upstream.apply_drill(drill.as_ref());
+
         let wanted = drill
             .as_ref()
             .map(|drill| wanted_cut(&context, drill, now))

@@ -34,6 +34,14 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
         .iter()
         .map(|(_, address)| address.to_string())
         .collect();
+    let refusing = context.proxy.refusing_ports().into_iter().map(|port| {
+        json!({
+            "service": port.service.to_string(),
+            "port": port.port,
+            "failures": port.failures,
+            "reason": port.reason,
+        })
+    });
     let (tcp, udp) = context.metrics.open_flows();
     json!({
         "cluster": context.site.cluster.as_str(),
@@ -49,6 +57,7 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
         "listeners": report(listeners),
         "flows": { "tcp": tcp, "udp": udp },
         "ejected_endpoints": ejected,
+        "refusing_ports": refusing.collect::<Vec<_>>(),
         "draining": context.shutdown.is_draining(),
     })
 }

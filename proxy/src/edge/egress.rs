@@ -90,7 +90,7 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
 async fn accept(upstream: &Upstream, stream: Stream) -> io::Result<(Stream, SpiffeId, RequestHead)> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
     let session = mtls::accept(&upstream.process.identity, start, |_| false).await?;
-    let is_own_call = session.origin == mtls::Origin::Direct && !session.is_shared;
+    let is_own_call = session.origin == mtls::Origin::Direct && session.content == mtls::Content::Connection;
     let caller = session.caller.filter(|_| is_own_call);
     let caller = caller.ok_or_else(|| io::Error::other("only a workload may call, and only for itself"))?;
     let (mut stream, mut input, mut search) = (session.stream, BytesMut::new(), Search::default());

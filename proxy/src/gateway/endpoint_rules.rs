@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tombolo_clusterset::open_call::Closure;
 use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::access::{Peer as Caller, Rules};
@@ -17,6 +17,7 @@ use tombolo_tunnel::ClientPod;
 
 use crate::access::{Call, Rejection, peer};
 use crate::callee::PortId;
+use crate::changes::Subscription;
 use crate::policies::PolicySet;
 use crate::process::Process;
 use crate::telemetry::{End, Telemetry};
@@ -92,15 +93,20 @@ impl EndpointRules {
         )
     }
 
-    /// Resolves when changed policies deny the flow, which is connected by `attempt`.
+    /// Resolves when changed policies, grants or drills forbid the flow, which is connected by `attempt`.
     pub(super) async fn revoked(
         &self,
         telemetry: &Telemetry,
         parties: Parties<'_>,
         attempt: Attempt,
-        mut changes: watch::Receiver<()>,
+        mut changes: Subscription,
     ) -> End {
-        while changes.changed().await.is_ok() {
+        loop {
+            if let Some(reason) = withdrawal(&telemetry.process, parties, &attempt) {
+                return End::ResetByLocal(reason);
+            }
+
+            changes.next().await;
             let verdict = self.ask(telemetry, parties, &attempt, |call, rules| {
                 let verdict = rules.map_or(Ok(()), |rules| call.check(rules, None).map(drop));
                 verdict.inspect_err(|rejection| call.report(rejection, true))
@@ -109,7 +115,6 @@ impl EndpointRules {
                 return End::ResetByLocal(rejection.to_string());
             }
         }
-        std::future::pending().await
     }
 
     /// The verdict of `judge` if `attempt` leads to an endpoint without a sidecar. It gets no rules if the cluster has none.
@@ -174,4 +179,21 @@ impl EndpointRules {
                 .or_insert_with(new),
         ))
     }
+}
+
+/// Why this cluster no longer offers its export to the caller of a flow from a tunnel.
+fn withdrawal(process: &Process, (caller, id): Parties<'_>, attempt: &Attempt) -> Option<String> {
+    let cluster = caller
+        .source
+        .as_ref()?
+        .cluster()
+        .filter(|_| attempt.cluster().is_none())?;
+    if process.changes.down_in(&id.service).as_ref() == Some(&process.cluster) {
+        return Some(Closure::Drill.to_string());
+    }
+
+    let snapshot = process.snapshots.current()?;
+    let granted = snapshot.exports.get(&id.service)?.granted.as_ref()?;
+    (*cluster != process.cluster && !granted.contains(cluster))
+        .then(|| format!("{} is no longer granted to {cluster}", id.service))
 }

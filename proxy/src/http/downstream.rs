@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,10 +17,13 @@ use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::upstream::connection::Http1;
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::pool::Owner;
-use crate::upstream::{Attempt, Upstream};
+use crate::upstream::{Attempt, Backend, Upstream};
 
 /// Most backend connections that are pinned to one client. It needs one for each backend at which it has logged in.
 const PINNED_MAX: usize = 8;
+
+/// An offered connection is used within this time. Later, the application may have given up on it.
+const OFFER_VALID: Duration = Duration::from_secs(1);
 
 /// What all requests of a client's connection share.
 #[derive(Debug, Clone)]
@@ -47,6 +50,8 @@ pub(crate) struct Downstream {
     pub(crate) going_away: Arc<Notify>,
     is_new: AtomicBool,
     pinned: Mutex<Vec<PinnedConnection>>,
+    /// A connection to the application that has carried nothing yet.
+    offered: Mutex<Option<Box<(Backend, Instant)>>>,
 }
 
 /// How a client of the edge is treated.
@@ -77,6 +82,7 @@ impl Default for Downstream {
             going_away: Arc::default(),
             is_new: AtomicBool::new(false),
             pinned: Mutex::default(),
+            offered: Mutex::default(),
         }
     }
 }
@@ -110,6 +116,16 @@ impl Downstream {
 
     pub(crate) fn set_new(&self, is_new: bool) {
         self.is_new.store(is_new, Ordering::Relaxed);
+    }
+
+    /// The first request can use `backend` instead of a new connection.
+    pub(crate) fn offer(&self, backend: Backend, now: Instant) {
+        *self.offered.lock() = Some(Box::new((backend, now)));
+    }
+
+    pub(crate) fn take_offer(&self, now: Instant) -> Option<Backend> {
+        let (backend, since) = *self.offered.lock().take()?;
+        (now < since + OFFER_VALID).then_some(backend)
     }
 
     /// Keeps a connection for the next request of this client.

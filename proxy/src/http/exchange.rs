@@ -30,6 +30,7 @@ use crate::codec::body::Body;
 use crate::codec::message::RequestHead;
 use crate::codec::{Version, translate};
 use crate::telemetry::Record;
+use crate::upstream::Placement;
 use crate::upstream::connection::Http1;
 use crate::upstream::counts::RequestPermit;
 use crate::upstream::port::Port;
@@ -49,6 +50,8 @@ pub(crate) enum NextStep {
         backend: Box<Http1>,
         /// The server has answered a CONNECT with 2xx, and not an upgrade with 101.
         is_connect: bool,
+        /// None at the sidecar of the server.
+        placement: Option<Box<Placement>>,
     },
 }
 

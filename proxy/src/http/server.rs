@@ -140,9 +140,19 @@ async fn http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
                 used = session.upstream.process.now();
             }
             NextStep::Continue | NextStep::Close => return end(reader, writer).await,
-            NextStep::Tunnel { backend, is_connect } => {
+            NextStep::Tunnel {
+                backend,
+                is_connect,
+                placement,
+            } => {
                 let refuses_requests = is_connect && handler.checks_requests();
-                return Box::pin(upgrade::relay(join(reader, writer), *backend, refuses_requests)).await;
+                let closure = session
+                    .upstream
+                    .until_closure(|| placement.map(|boxed| *boxed), || None);
+                return tokio::select! {
+                    ended = Box::pin(upgrade::relay(join(reader, writer), *backend, refuses_requests)) => ended,
+                    closure = Box::pin(closure) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure)),
+                };
             }
         }
     }

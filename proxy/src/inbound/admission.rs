@@ -69,6 +69,16 @@ impl<'a> Admitter<'a> {
             .map(drop)
     }
 
+    /// Whether a connection is certainly allowed, whatever it will carry.
+    pub(super) fn allows_any_connection(&self) -> bool {
+        self.policy_of_connection().is_ok_and(|policy| {
+            let authorizers = policy
+                .access
+                .authorizers(&self.call.caller(), self.call.facts(None));
+            authorizers.is_empty() && self.call.check(&policy.access, None).is_ok()
+        })
+    }
+
     /// Admits a request, and returns what authorizers change of its response. `admission` stays None for probes of the kubelet.
     pub(super) async fn request(
         mut self,

@@ -23,7 +23,7 @@ use tombolo_tunnel::{LocalIdentity, ReadAhead};
 use super::policy::InboundPolicy;
 use crate::access::peer;
 use crate::callee::PortId;
-use crate::mtls::Origin;
+use crate::mtls::{Content, Origin};
 use crate::process::Process;
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::{foreign, mtls};
@@ -43,8 +43,8 @@ pub(super) struct Caller {
     pub(super) origin: Origin,
     /// Whether a gateway can read and change what it sends.
     pub(super) trusts_gateway: bool,
-    /// Whether its connection carries many streams.
-    pub(super) shares_connection: bool,
+    /// What its connection carries.
+    pub(super) content: Content,
     /// Empty for a caller of another trust domain, whose connection watches its own trust.
     chain: Arc<[CertificateDer<'static>]>,
 }
@@ -99,7 +99,9 @@ impl Caller {
 
         handshake.map_err(|error| {
             let kind = match error.kind() {
-                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => ErrorKind::PortCheck,
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                    ErrorKind::PortCheck
+                }
                 _ => ErrorKind::Unauthenticated,
             };
             let advice = "see `mode` of sidecar.inbound, or the AccessPolicies of the pod";
@@ -126,10 +128,15 @@ impl Caller {
             peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded, session.pod.account())),
             origin: session.origin,
             trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
-            shares_connection: session.is_shared,
+            content: session.content,
             chain: session.chain.into(),
         };
         (session.stream, caller)
+    }
+
+    /// Its cluster, unless a gateway carries its connection.
+    pub(super) fn direct_cluster(&self) -> Option<ClusterId> {
+        self.cluster.clone().filter(|_| self.origin == Origin::Direct)
     }
 
     /// The labels of its calls to `service`.

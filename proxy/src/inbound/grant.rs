@@ -31,6 +31,11 @@ impl Grant {
         })
     }
 
+    /// Whether an export leads there, and is not granted to `cluster`.
+    pub(super) fn excludes(&self, cluster: &ClusterId) -> bool {
+        matches!(self, Self::Only(granted) if !granted.contains(cluster))
+    }
+
     pub(super) fn includes(&self, cluster: &ClusterId) -> bool {
         match self {
             Self::NotExported => false,

@@ -16,7 +16,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::Permit;
 use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
-use super::{ALPN, Origin, Session, is_workload, peer_of, workload_of};
+use super::{ALPN, Content, Origin, Session, is_workload, peer_of, workload_of};
 use crate::stream::{layer, unconnected};
 
 /// A handshake that waits for its flow.
@@ -61,7 +61,7 @@ pub(crate) async fn accept(identity: &LocalIdentity, connection: Stream) -> io::
         caller,
         pod: tombolo_tunnel::ClientPod::Unnamed,
         origin: Origin::Nested,
-        is_shared: false,
+        content: Content::Connection,
     })
 }
 

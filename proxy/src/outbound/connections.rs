@@ -54,15 +54,14 @@ impl Outbound {
             Verdict::Forward(backend) => backend,
         };
         let (port, client) = (find(backend)?, record.info.client);
-        record.drained = port.drained_call(backend.subset.as_deref());
+        record.judge(port.judged_call(backend.subset.as_deref()));
         let attempts = self
             .upstream
             .balance(&port, backend.subset.as_deref(), self.affinity(client));
-        Ok(Some(Box::new(Route::new(
-            Callee::Service(port.id.clone()),
-            client,
-            attempts,
-        ))))
+        Ok(Some(Box::new(Route {
+            subset: backend.subset.clone(),
+            ..Route::new(Callee::Service(port.id.clone()), client, attempts)
+        })))
     }
 }
 

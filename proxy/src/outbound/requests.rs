@@ -110,7 +110,7 @@ impl Requests {
             record.labels.service = Some(target.port.id.service.clone());
         }
         record.labels.subset = target.subset().cloned();
-        record.drained = target.port.drained_call(record.labels.subset.as_deref());
+        record.judge(target.port.judged_call(target.subset().map(AsRef::as_ref)));
         if let Some(fault) = target.rule.as_ref().and_then(|rule| rule.fault.as_ref()) {
             let (delay, abort) = self.draw(fault, &exchange.head);
             if let Some(delay) = delay {

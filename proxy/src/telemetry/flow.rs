@@ -2,19 +2,21 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::evidence::Outcome;
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 
 use super::end::{End, ErrorKind, FlowError};
+use super::ledger::Ticket;
 use super::metrics::{Bytes, Direction, FlowInfo};
 use super::record::{EndpointLabels, Record};
-use super::{DrainedCall, Telemetry};
+use super::{JudgedCall, Telemetry};
 use crate::callee::Callee;
 
 /// A flow. If its task is dropped, it counts as reset at the drain.
@@ -25,8 +27,8 @@ pub(crate) struct FlowRecord<'t> {
     began: Instant,
     bytes: Bytes,
     call: Option<Box<Call<'t>>>,
-    /// Set until the flow is counted for a running drain.
-    pub(crate) drained: Option<DrainedCall>,
+    /// Set if a running drain or drill concerns the flow.
+    judged: Option<Ticket>,
     /// For a flow to the edge: the settings of its Gateway.
     pub(crate) settings: Option<Arc<Settings>>,
     is_over: bool,
@@ -38,6 +40,8 @@ struct Call<'t> {
     series: Connection,
     /// From and to the client.
     bytes: [AtomicU64; 2],
+    /// Whether the last bytes came from the client.
+    awaits_answer: AtomicBool,
 }
 
 impl<'t> FlowRecord<'t> {
@@ -62,15 +66,31 @@ impl<'t> FlowRecord<'t> {
             began: telemetry.process.now(),
             bytes: Bytes::default(),
             call: None,
-            drained: None,
+            judged: None,
             settings: None,
             is_over: false,
         }
     }
 
+    /// Counts the flow for a running drain or drill. Its outcome is whether its client gets an answer.
+    pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
+        self.judged = call.map(|call| self.telemetry.begin_judged(call, false));
+    }
+
+    /// The bytes that the flow has carried. None while its client waits for an answer.
+    pub(crate) fn progress(&self) -> Option<u64> {
+        let call = self
+            .call
+            .as_ref()
+            .filter(|call| !call.awaits_answer.load(Ordering::Relaxed))?;
+        Some(call.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum())
+    }
+
     /// Each request is recorded on its own.
     pub(crate) fn carries_requests(&mut self) {
-        self.drained = None;
+        if let Some(ticket) = self.judged.take() {
+            self.telemetry.ledger.lock().cancel(ticket);
+        }
         self.telemetry
             .metrics
             .connected(&self.info, None, 0, self.after());
@@ -89,10 +109,11 @@ impl<'t> FlowRecord<'t> {
             .metrics
             .connected(&self.info, path, attempts, after);
         self.info.path = path;
-        if let Some(call) = self.drained.take() {
-            self.telemetry
-                .drain
-                .count(&call, Some(&endpoint.cluster), false, false);
+        if let Some(ticket) = self.judged {
+            self.telemetry.note_judged(ticket, |call| {
+                call.served_by = Some(endpoint.cluster.clone());
+                call.outcome = Outcome::Success;
+            });
         }
         if self.info.direction == Direction::Outbound {
             let zone = endpoint.address.and_then(|address| self.zone_of(address));
@@ -118,6 +139,7 @@ impl<'t> FlowRecord<'t> {
             series: observer.connection(&record.labels, record.measured.is_other_zone),
             record,
             bytes: Default::default(),
+            awaits_answer: AtomicBool::new(false),
         }));
     }
 
@@ -129,10 +151,26 @@ impl<'t> FlowRecord<'t> {
                 counter.inc_by(bytes);
             }
         }
-        if let Some(call) = &self.call {
-            call.series.carried(from_client, to_client);
-            call.bytes[0].fetch_add(from_client, Ordering::Relaxed);
-            call.bytes[1].fetch_add(to_client, Ordering::Relaxed);
+        let Some(call) = &self.call else {
+            return;
+        };
+
+        call.series.carried(from_client, to_client);
+        let sent = call.bytes[0].fetch_add(from_client, Ordering::Relaxed);
+        let received = call.bytes[1].fetch_add(to_client, Ordering::Relaxed);
+        if from_client + to_client > 0 {
+            call.awaits_answer.store(to_client == 0, Ordering::Relaxed);
+        }
+
+        match self.judged.filter(|_| received == 0) {
+            Some(ticket) if to_client > 0 => self
+                .telemetry
+                .end_judged(ticket, |call| call.outcome = Outcome::Success),
+            Some(ticket) if sent == 0 && from_client > 0 => {
+                self.telemetry
+                    .note_judged(ticket, |call| call.outcome = Outcome::Silence);
+            }
+            _ => {}
         }
     }
 
@@ -158,11 +196,7 @@ impl<'t> FlowRecord<'t> {
 
     fn finish(&mut self, end: &Result<End, FlowError>) {
         self.is_over = true;
-        if let (Some(call), Err(error)) = (self.drained.take(), end)
-            && error.kind != ErrorKind::Abandoned
-        {
-            self.telemetry.drain.count(&call, None, false, true);
-        }
+        self.end_judged(end);
         self.telemetry.metrics.ended(&self.info, end, self.after());
         if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end) {
             let mut record = self.outbound();
@@ -184,6 +218,34 @@ impl<'t> FlowRecord<'t> {
             };
             call.record
                 .end_flow(call.bytes.map(AtomicU64::into_inner), reason);
+        }
+    }
+
+    fn end_judged(&mut self, end: &Result<End, FlowError>) {
+        let telemetry = self.telemetry;
+        let is_reset = matches!(end, Ok(End::ResetByLocal(_) | End::ResetByTunnel(_)));
+
+        let served_by = self
+            .call
+            .as_ref()
+            .and_then(|call| call.record.labels.cluster.as_ref());
+        if let Some(cluster) = served_by.filter(|_| is_reset && self.info.direction == Direction::Outbound) {
+            telemetry
+                .ledger
+                .lock()
+                .note_reset(cluster, telemetry.process.now());
+        }
+
+        match (self.judged.take(), end) {
+            (None, _) => {}
+            (Some(ticket), Err(error)) if error.kind == ErrorKind::Abandoned => {
+                telemetry.ledger.lock().cancel(ticket)
+            }
+            (Some(ticket), _) => telemetry.end_judged(ticket, |call| {
+                if is_reset || end.is_err() {
+                    call.outcome = Outcome::Failure;
+                }
+            }),
         }
     }
 

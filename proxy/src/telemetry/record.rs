@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::evidence::Outcome;
 use tombolo_clusterset::pods::PodAccount;
 use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measurements, Protocol};
 use tombolo_observability::calls::InboundCall;
@@ -16,7 +17,8 @@ use tombolo_observability::workload::PEER_HEADER;
 use tombolo_traffic::server::Server;
 use tombolo_traffic::telemetry::{AccessLog, Telemetry as Settings};
 
-use super::{DrainedCall, Telemetry};
+use super::ledger::Ticket;
+use super::{JudgedCall, Telemetry};
 use crate::callee::UNKNOWN;
 use crate::codec::body::CopyError;
 use crate::codec::message::{Frame, Headers, REASON_HEADER, RequestHead, ResponseHead};
@@ -58,8 +60,8 @@ pub(crate) struct Record<'t> {
     pub(crate) fault: Option<Arc<DrillFault>>,
     /// What the fault has done to the request.
     pub(crate) faulted: FaultedRequest,
-    /// Set if a running drain concerns the request.
-    pub(crate) drained: Option<DrainedCall>,
+    /// Set if a running drain or drill concerns the request.
+    judged: Option<Ticket>,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
 }
@@ -155,8 +157,22 @@ impl<'t> Record<'t> {
             sample: None,
             fault: None,
             faulted: FaultedRequest::default(),
-            drained: None,
+            judged: None,
             admission: None,
+        }
+    }
+
+    /// Counts the request for a running drain or drill.
+    pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
+        self.judged = call.map(|call| self.telemetry.begin_judged(call, true));
+    }
+
+    fn outcome(&self) -> Outcome {
+        let labels = &self.labels;
+        match labels.status {
+            CLIENT_GONE => Outcome::Failure,
+            _ if labels.is_failure() => Outcome::Failure,
+            status => Outcome::of_response(status, labels.grpc_status),
         }
     }
 
@@ -208,6 +224,10 @@ impl<'t> Record<'t> {
     /// Notes the endpoint of a try. If it has a sidecar, the request names this workload to it.
     pub(crate) fn sends(&mut self, endpoint: &EndpointLabels, head: &mut RequestHead) {
         self.served_by(endpoint);
+        if let Some(ticket) = self.judged {
+            self.telemetry
+                .note_judged(ticket, |call| call.served_by = Some(endpoint.cluster.clone()));
+        }
         head.headers.remove(PEER_HEADER);
         if endpoint.security == Security::Mtls {
             head.headers
@@ -245,6 +265,10 @@ impl<'t> Record<'t> {
     fn responds(&mut self, head: &mut ResponseHead) {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
+        if let Some(ticket) = self.judged {
+            self.telemetry
+                .note_judged(ticket, |call| call.outcome = self.outcome());
+        }
         if self.is_from_sidecar() {
             head.headers
                 .push(PEER_HEADER.into(), self.telemetry.observer.header());
@@ -315,6 +339,10 @@ impl<'t> Record<'t> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
+        if let Some(ticket) = self.judged {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = self.outcome());
+        }
         // Probes of the kubelet would make a failing service look better.
         if !self.is_counted || (self.is_inbound() && self.admission.is_none()) {
             return;
@@ -326,12 +354,6 @@ impl Drop for Record<'_> {
             telemetry
                 .faults
                 .count(fault, self.faulted, process.seams.clock.now());
-        }
-        if let Some(call) = &self.drained {
-            let has_failed = labels.is_failure() || labels.status == CLIENT_GONE;
-            telemetry
-                .drain
-                .count(call, labels.cluster.as_ref(), true, has_failed);
         }
         let finished = self.finished.unwrap_or_else(|| process.now());
         self.measured.took = finished.saturating_duration_since(self.began);

@@ -130,6 +130,36 @@ impl Endpoints {
         self.tiers.iter().any(|tier| tier.rank != Rank::Unhealthy)
     }
 
+    /// Whether an endpoint outside `cluster` is healthy, and in use.
+    pub(super) fn serve_without(&self, cluster: &ClusterId) -> bool {
+        let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
+        usable
+            .flat_map(|tier| &tier.candidates)
+            .any(|endpoint| endpoint.labels.cluster != *cluster)
+    }
+
+    /// Whether a policy has selected only endpoints of `cluster`.
+    pub(super) fn are_held_in(&self, cluster: &ClusterId) -> bool {
+        self.is_selection && self.iter().all(|endpoint| endpoint.labels.cluster == *cluster)
+    }
+
+    /// Whether all new calls go to healthy endpoints of this cluster.
+    pub(super) fn stay_home(&self) -> bool {
+        let is_own = |tier: &Tier<_>| tier.rank <= Rank::Cluster;
+        self.tiers.iter().any(is_own) && self.tiers.iter().all(|tier| is_own(tier) || tier.share == 0)
+    }
+
+    /// Whether `cluster` is another one, has a healthy endpoint, and is in use.
+    pub(crate) fn can_use(&self, cluster: &ClusterId) -> bool {
+        let remote = self
+            .tiers
+            .iter()
+            .filter(|tier| matches!(tier.rank, Rank::Remote(_)));
+        remote
+            .flat_map(|tier| &tier.candidates)
+            .any(|endpoint| endpoint.labels.cluster == *cluster)
+    }
+
     /// The attempts of a flow, in order. The gateway of another cluster chooses the endpoint there.
     pub fn attempts(&self, choice: Choice<'_>, rng: &mut impl Rng) -> Vec<Attempt> {
         let Some(first) = self.choose(choice, &[], rng) else {

@@ -17,7 +17,7 @@ use super::counts::Counts;
 use super::endpoints::{EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
 use crate::callee::PortId;
-use crate::telemetry::{DrainedCall, DrainedService};
+use crate::telemetry::{JudgedCall, JudgedService};
 
 /// A service port.
 #[derive(Debug)]
@@ -35,8 +35,8 @@ pub(crate) struct Port {
     pub(crate) is_sticky: bool,
     /// Whether the Service declares the port as HTTP/2 or gRPC.
     pub(crate) is_http2: bool,
-    /// Set while a drain of one of its clusters runs.
-    pub(super) drained: Option<Arc<DrainedService>>,
+    /// Set while a drain or a drill concerns it.
+    pub(super) judged: Option<Arc<JudgedService>>,
     /// None if all endpoints are known.
     pub(crate) lookup: Option<Box<Lookup>>,
 }
@@ -109,7 +109,7 @@ impl Port {
             counts: old.map_or_else(|| Arc::new(Counts::new(now)), |old| Arc::clone(&old.counts)),
             is_sticky: backends.sticky,
             is_http2: false,
-            drained: None,
+            judged: None,
             lookup: None,
         }
     }
@@ -123,12 +123,22 @@ impl Port {
         }
     }
 
-    /// How a running drain counts a call to `subset`. None if no drain concerns this port.
-    pub(crate) fn drained_call(&self, subset: Option<&str>) -> Option<DrainedCall> {
-        let to = Arc::clone(self.drained.as_ref()?);
+    /// How a running drain or drill counts a call to `subset`. None if none concerns this port.
+    pub(crate) fn judged_call(&self, subset: Option<&str>) -> Option<JudgedCall> {
+        let to = Arc::clone(self.judged.as_ref()?);
         let has_key = self.is_sticky || matches!(self.policy(subset).balancing, Balancing::Hash(_));
-        let is_balanced = !has_key && self.endpoints(subset).is_some_and(|all| !all.is_selection);
-        Some(DrainedCall { to, is_balanced })
+        let endpoints = self.endpoints(subset);
+        let is_held = |all: &Endpoints| {
+            to.drain
+                .as_ref()
+                .is_some_and(|drain| all.are_held_in(&drain.cluster))
+        };
+
+        Some(JudgedCall {
+            is_balanced: !has_key && endpoints.is_some_and(|all| !all.is_selection),
+            can_move: !endpoints.is_some_and(is_held),
+            to,
+        })
     }
 
     /// Closes connections that have waited too long.

@@ -1,9 +1,9 @@
 //! Keeps each service port that is in use.
 //!
-//! A port depends on the service, on the members of the clusterset, on the links, on ejected endpoints and on the policies. The first call
+//! A port depends on the service, on the members of the clusterset, on the links, on ejected endpoints, on the policies and on the drill. The first call
 //! after a change computes it again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
-use tombolo_clusterset::select::{Signals, rtt_grains, usually_ready};
-use tombolo_clusterset::snapshot::LocalExport;
-use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
+use tombolo_clusterset::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
+use tombolo_clusterset::snapshot::{LocalExport, Scope};
+use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, ServicePort, Snapshot};
 use tombolo_traffic::model::{Balancing, HashOn};
 
 use super::app_protocol::is_http2;
@@ -24,8 +24,9 @@ use super::port::Port;
 use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
+use crate::changes::ActiveDrill;
 use crate::policies::PolicySet;
-use crate::telemetry::{DrainedCall, DrainedService};
+use crate::telemetry::{DrainedCluster, JudgedCall, JudgedService};
 
 /// The service ports in use.
 #[derive(Debug, Default)]
@@ -42,6 +43,7 @@ pub(super) struct Ports {
 struct Clusters {
     snapshot: Arc<Snapshot>,
     links: Arc<Links>,
+    drill: Option<Arc<ActiveDrill>>,
     version: Arc<()>,
 }
 
@@ -69,19 +71,20 @@ pub(crate) struct View<'v> {
 
 impl Upstream {
     /// Lists the endpoints that a flow to the port `id` tries, in order. If `endpoint` is given, only that one is tried.
-    /// `key` is the client's address for session affinity. The second value is set if a running drain concerns the flow.
+    /// `key` is the client's address for session affinity. The second value is set if a drain or a drill concerns the flow.
     pub(crate) fn attempts(
         &self,
         view: View<'_>,
         (id, endpoint): (&PortId, Option<&(ClusterId, IpAddr)>),
         key: IpAddr,
-    ) -> Result<(Vec<Attempt>, Option<DrainedCall>), NoRoute> {
+    ) -> Result<(Vec<Attempt>, Option<JudgedCall>), NoRoute> {
         if let Some(endpoint) = endpoint {
             let attempt = backends::of_endpoint(view.snapshot, view.side, id, endpoint);
-            return Ok((attempt.into_iter().collect(), None));
+            let is_down = self.process.changes.down_in(&id.service).as_ref() == Some(&endpoint.0);
+            return Ok((attempt.filter(|_| !is_down).into_iter().collect(), None));
         }
         let port = self.port(view, id)?;
-        Ok((self.balance(&port, None, key), port.drained_call(None)))
+        Ok((self.balance(&port, None, key), port.judged_call(None)))
     }
 
     /// The attempts of a flow to `port`, or to a subset of it.
@@ -99,7 +102,9 @@ impl Upstream {
     /// The port `id` as it is now.
     pub(crate) fn port(&self, view: View<'_>, id: &PortId) -> Result<Arc<Port>, NoRoute> {
         let (snapshot, links) = (view.snapshot, self.links.borrow().clone());
-        let clusters = self.ports.clusters(snapshot, &links);
+        let clusters = self
+            .ports
+            .clusters(snapshot, &links, self.process.changes.drill());
         let import = snapshot.service(id.scope, &id.service);
         let export = snapshot.exports.get(&id.service);
         let ejected = self.health.ejected_of(id);
@@ -149,14 +154,10 @@ impl Upstream {
         Ok(port)
     }
 
-    /// The port `id` without the endpoints of this cluster, for the requests of a drill.
-    pub(crate) fn remote_port(&self, view: View<'_>, id: &PortId) -> Result<Port, NoRoute> {
-        let links = self.links.borrow().clone();
-        let signals = Signals {
-            hidden: BTreeSet::from([self.process.cluster.clone()]),
-            ..self.signals(view.snapshot, id, &links, None)
-        };
-        self.compute(view, id, &signals, None)
+    /// The cluster in which a drill has taken the endpoints of `id` down. The own name of a Service is affected only if it fails over.
+    pub(super) fn down_in(&self, snapshot: &Snapshot, id: &PortId) -> Option<ClusterId> {
+        let cluster = self.process.changes.down_in(&id.service)?;
+        spans_clusters(id.scope, snapshot.service(id.scope, &id.service)?).then_some(cluster)
     }
 
     /// For each service port in use: its service, the requests that run, and those of them that wait for a connection.
@@ -183,7 +184,7 @@ impl Upstream {
         Signals {
             links: links.clone(),
             ejected: self.health.ejected_of(id).as_deref().cloned().unwrap_or_default(),
-            hidden: BTreeSet::new(),
+            hidden: self.down_in(snapshot, id).into_iter().collect(),
             usually_ready: import.and_then(usual),
         }
     }
@@ -204,7 +205,10 @@ impl Upstream {
         };
         if view.side == Side::Export {
             let export = snapshot.exports.get(&id.service).ok_or_else(unknown)?;
-            let backends = backends::of_export(snapshot, export, id, from, &signals.ejected);
+            let mut backends = backends::of_export(snapshot, export, id, from, &signals.ejected);
+            if self.process.changes.down_in(&id.service).as_ref() == Some(&snapshot.cluster) {
+                backends.plan = Plan::default();
+            }
             return Ok(Port::new(id, &backends, None, old, now));
         }
         let import = snapshot.service(id.scope, &id.service).ok_or_else(unknown)?;
@@ -225,11 +229,42 @@ impl Upstream {
         let policies = (view.policies).map(|compiled| (&compiled.policies, Some(port.name.as_str())));
         let mut new = Port::new(id, &backends, policies, old, now);
         new.is_http2 = is_http2(port);
-        new.drained = DrainedService::of(import);
+        new.judged = self.judged(snapshot, (id.scope, import), port, from, signals);
         if let Some(compiled) = view.policies {
             new.connections = compiled.policies.connection_routes(&id.service, port);
         }
         Ok(new)
+    }
+
+    /// None unless a drain of one of the exporters runs, or a drill concerns the service.
+    fn judged(
+        &self,
+        snapshot: &Snapshot,
+        (scope, import): (Scope, &Import),
+        port: &ServicePort,
+        from: &Locality,
+        signals: &Signals,
+    ) -> Option<Arc<JudgedService>> {
+        let drain = import.clusters.iter().find_map(|(cluster, imported)| {
+            let step = imported.steering.step?;
+            let all_healthy = Signals {
+                ejected: Members::new(),
+                ..signals.clone()
+            };
+            Some(DrainedCluster {
+                cluster: cluster.clone(),
+                step,
+                accepted_percent: imported.steering.accepted_percent,
+                due: plan_in(snapshot, (scope, import), port, None, from, &all_healthy).share_of(cluster),
+            })
+        });
+        let is_drilled = self.process.changes.drill().is_some_and(|active| {
+            let is_at_target = import.clusters.contains_key(&active.drill.target);
+            spans_clusters(scope, import) && active.drill.concerns(&import.key, is_at_target)
+        });
+
+        let service = import.key.clone();
+        (drain.is_some() || is_drilled).then(|| Arc::new(JudgedService { service, drain }))
     }
 }
 
@@ -243,16 +278,24 @@ impl Ports {
             .collect()
     }
 
-    /// The version of members and links. It stays the same when the difference cannot change a plan.
-    fn clusters(&self, snapshot: &Arc<Snapshot>, links: &Arc<Links>) -> Arc<()> {
-        let old = self.clusters.load();
-        if let Some(old) = old.as_deref()
+    /// The version of members, links and drill. It stays the same when the difference cannot change a plan.
+    fn clusters(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        links: &Arc<Links>,
+        drill: Option<Arc<ActiveDrill>>,
+    ) -> Arc<()> {
+        let loaded = self.clusters.load();
+        let old = loaded
+            .as_deref()
+            .filter(|old| same(old.drill.as_ref(), drill.as_ref()));
+        if let Some(old) = old
             && Arc::ptr_eq(&old.snapshot, snapshot)
             && Arc::ptr_eq(&old.links, links)
         {
             return Arc::clone(&old.version);
         }
-        let unchanged = old.as_deref().filter(|old| {
+        let unchanged = old.filter(|old| {
             old.snapshot.fresh == snapshot.fresh
                 && old.snapshot.clusters == snapshot.clusters
                 && ranks(&old.links).eq(ranks(links))
@@ -261,10 +304,16 @@ impl Ports {
         self.clusters.store(Some(Arc::new(Clusters {
             snapshot: Arc::clone(snapshot),
             links: Arc::clone(links),
+            drill,
             version: Arc::clone(&version),
         })));
         version
     }
+}
+
+/// Whether calls to `service` can reach other clusters.
+fn spans_clusters(scope: Scope, service: &Import) -> bool {
+    scope == Scope::Clusterset || service.clusters.len() > 1
 }
 
 fn same<T>(old: Option<&Arc<T>>, new: Option<&Arc<T>>) -> bool {

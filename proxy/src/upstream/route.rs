@@ -11,7 +11,7 @@ use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
 
-use crate::callee::Callee;
+use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
 
@@ -19,6 +19,8 @@ use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
     pub(crate) callee: Callee,
+    /// The subset that a route has chosen.
+    pub(crate) subset: Option<Arc<str>>,
     /// Best first. The first one that answers counts.
     pub(crate) attempts: Vec<Attempt>,
     /// The version of HTTP that a sidecar speaks to the backend. None: the content is not known.
@@ -37,6 +39,7 @@ impl Route {
     pub(crate) fn new(callee: Callee, client: SocketAddr, attempts: Vec<Attempt>) -> Self {
         Self {
             callee,
+            subset: None,
             attempts,
             version: None,
             client,
@@ -45,6 +48,23 @@ impl Route {
             pod: ClientPod::Unnamed,
         }
     }
+
+    /// Where the flow goes if `cluster` serves it. None if it calls no service.
+    pub(crate) fn placement(&self, cluster: &ClusterId) -> Option<Placement> {
+        Some(Placement {
+            port: self.callee.service()?.clone(),
+            subset: self.subset.clone(),
+            cluster: cluster.clone(),
+        })
+    }
+}
+
+/// Where an open call goes.
+#[derive(Debug, Clone)]
+pub(crate) struct Placement {
+    pub(crate) port: PortId,
+    pub(crate) subset: Option<Arc<str>>,
+    pub(crate) cluster: ClusterId,
 }
 
 /// An endpoint, and the path to it.

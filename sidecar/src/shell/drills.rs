@@ -42,6 +42,7 @@ pub(super) async fn apply(
             .clone()
             .filter(|drill| !drill.is_over(now));
         proxy.apply_faults(drill.as_ref());
+        proxy.upstream.apply_drill(drill.as_ref());
         let snapshot = members.borrow_and_update().clone();
         let wanted = match (&drill, &snapshot) {
             (Some(drill), Some(snapshot)) => cuts(drill, snapshot, now),

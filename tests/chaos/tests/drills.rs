@@ -7,8 +7,7 @@ use tombolo_test_support::{Clusterset, Finished, eventually, within};
 
 use crate::{AKS, EKS, GKE};
 
-/// Runs a drill with 100 requests per second from `from`, without its own backends. The nearest other cluster serves
-/// them until it fails.
+/// Runs a drill with 100 requests per second from `from`. The target serves them until it fails.
 fn drill(clusterset: &Clusterset, kind: &str, target: &str, from: &str, more: &[&str]) -> (i32, Value) {
     let args = [
         "drill",
@@ -24,8 +23,7 @@ fn drill(clusterset: &Clusterset, kind: &str, target: &str, from: &str, more: &[
         "-o",
         "json",
     ];
-    // A drill changes the measured round trips for a while.
-    wait_until_aks_serves(clusterset);
+    await_links(clusterset);
     let finished = clusterset.tombolo(&[&args[..], more].concat());
     eprintln!("{kind} of {target} {more:?}: {}", finished.stderr);
     (finished.code, finished.json())
@@ -46,23 +44,16 @@ fn assert_proved(kind: &str, (code, result): (i32, Value)) {
     );
 }
 
-/// The other clusters call AKS if it is about as near as the third one: of equally near clusters, the one with the lowest id serves.
-/// The first pings are slow while the machine is busy with the start.
-fn wait_until_aks_serves(clusterset: &Clusterset) {
-    within(Duration::from_secs(60), "AKS is nearest to both others", || {
+/// The links return a moment after a drill.
+fn await_links(clusterset: &Clusterset) {
+    within(Duration::from_secs(60), "all links are up", || {
         let links = clusterset.json(&["get", "links"]);
-        let rtt_ms = |from: &str, to: &str| {
-            let mut items = links["items"].as_array()?.iter();
-            let link = items.find(|link| link["from"] == from && link["to"] == to)?;
-            link["rtt_ms"].as_f64().filter(|_| link["state"] == "up")
-        };
-        let is_nearest = |from, other| Some(rtt_ms(from, AKS)? < rtt_ms(from, other)? + 1.0);
-        let both = is_nearest(GKE, EKS).zip(is_nearest(EKS, GKE));
-        if both == Some((true, true)) {
-            Ok(())
-        } else {
-            Err(links)
-        }
+        let up = links["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|link| link["state"] == "up");
+        (up.count() == 6).then_some(()).ok_or(links.clone())
     });
 }
 
@@ -100,17 +91,10 @@ fn drills_are_conclusive_or_reported_as_inconclusive() {
         "one self-contained page"
     );
 
-    // The target does not serve requests of `from`, because another cluster is nearer.
-    let (code, result) = drill(
-        &clusterset,
-        "cluster-down",
-        EKS,
-        GKE,
-        &[&short[..], &["--force"]].concat(),
+    assert_proved(
+        "service-down",
+        drill(&clusterset, "service-down", AKS, AKS, &http),
     );
-    assert_ne!(code, 0, "{result}");
-    assert_eq!(result["verdict"], "inconclusive", "{result}");
-    assert!(result["failover_ms"].is_null(), "{result}");
 
     // A drill that would leave a service without an endpoint is refused.
     let only = [
@@ -131,7 +115,6 @@ fn drills_are_conclusive_or_reported_as_inconclusive() {
         refused.stderr.contains("no healthy endpoint of shop/invoices;"),
         "{refused:?}"
     );
-    wait_until_aks_serves(&clusterset);
     a_stopped_drill_ends_at_once_and_is_inconclusive(&clusterset);
 }
 

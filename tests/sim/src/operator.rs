@@ -181,6 +181,7 @@ impl Operator {
             choice @ 0..5 => Command::StartDrain {
                 cluster,
                 schedule: Schedule {
+                    judges_all_answers: true,
                     steps: [&[50, 0][..], &[0], &[0], &[10], &[50, 100]][choice].to_vec(),
                     step_duration: Duration::from_secs(1),
                     error_budget,

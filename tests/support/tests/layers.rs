@@ -174,7 +174,7 @@ fn pure_crates_do_no_io() {
 }
 
 /// The modules of the proxy. Each may only import those after it.
-const PROXY: [&str; 23] = [
+const PROXY: [&str; 24] = [
     "drill",
     "edge",
     "inbound",
@@ -195,6 +195,7 @@ const PROXY: [&str; 23] = [
     "stream",
     "keyed_semaphore",
     "process",
+    "changes",
     "outdated_keys",
     "policies",
     "callee",

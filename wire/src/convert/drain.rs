@@ -1,112 +1,17 @@
-//! Conversions of drains and their counts.
+//! Conversions of drains.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tombolo_clusterset::drain::{Count, Drain, End, SERVICES_MAX, Schedule, StepTally, Tally};
+use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::drain::{Drain, End, Schedule};
 use tombolo_clusterset::drill::Share;
-use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_clusterset::evidence::Tally;
 
-use super::steering::{drain_step, percent};
-use super::{InvalidField, check_count, cluster_id, required, service_key};
+use super::evidence::{number_messages, numbers};
+use super::steering::percent;
+use super::{InvalidField, cluster_id, required};
 use crate::v1;
 use crate::v1::drain::State;
-
-impl From<Count> for v1::DrainCount {
-    fn from(
-        Count {
-            calls,
-            failures,
-            kept,
-        }: Count,
-    ) -> Self {
-        Self {
-            calls,
-            failures,
-            kept,
-        }
-    }
-}
-
-fn count(sent: Option<v1::DrainCount>) -> Count {
-    let v1::DrainCount {
-        calls,
-        failures,
-        kept,
-    } = sent.unwrap_or_default();
-    Count {
-        calls,
-        failures: failures.min(calls),
-        kept: kept.min(calls),
-    }
-}
-
-fn numbers(field: &str, sent: &[v1::ClusterNumber]) -> Result<BTreeMap<ClusterId, u64>, InvalidField> {
-    let entry = |one: &v1::ClusterNumber| Ok((cluster_id(field, &one.cluster)?, one.number));
-    sent.iter().map(entry).collect()
-}
-
-fn number_messages(numbers: &BTreeMap<ClusterId, u64>) -> Vec<v1::ClusterNumber> {
-    let message = |(cluster, number): (&ClusterId, &u64)| v1::ClusterNumber {
-        cluster: cluster.to_string(),
-        number: *number,
-    };
-    numbers.iter().map(message).collect()
-}
-
-impl From<&Tally> for v1::DrainTally {
-    fn from(tally: &Tally) -> Self {
-        let service = |(service, count): (&ServiceKey, &Count)| v1::ServiceCount {
-            service: Some(service.into()),
-            count: Some((*count).into()),
-        };
-        Self {
-            total: Some(tally.total.into()),
-            requests: tally.requests,
-            served: number_messages(&tally.served),
-            services: tally.services.iter().map(service).collect(),
-        }
-    }
-}
-
-impl TryFrom<&v1::DrainTally> for Tally {
-    type Error = InvalidField;
-    fn try_from(sent: &v1::DrainTally) -> Result<Self, InvalidField> {
-        check_count("services", sent.services.len(), SERVICES_MAX)?;
-        check_count("served", sent.served.len(), SERVICES_MAX)?;
-        let service =
-            |one: &v1::ServiceCount| Ok((service_key("services", one.service.as_ref())?, count(one.count)));
-        Ok(Self {
-            total: count(sent.total),
-            requests: sent.requests,
-            served: numbers("served", &sent.served)?,
-            services: sent
-                .services
-                .iter()
-                .map(service)
-                .collect::<Result<_, InvalidField>>()?,
-        })
-    }
-}
-
-impl From<&StepTally> for v1::DrainReport {
-    fn from(report: &StepTally) -> Self {
-        Self {
-            step: Some(report.step.into()),
-            tally: Some((&report.tally).into()),
-        }
-    }
-}
-
-impl TryFrom<&v1::DrainReport> for StepTally {
-    type Error = InvalidField;
-    fn try_from(sent: &v1::DrainReport) -> Result<Self, InvalidField> {
-        Ok(Self {
-            step: drain_step(sent.step.as_ref())?,
-            tally: required("tally", sent.tally.as_ref())?.try_into()?,
-        })
-    }
-}
 
 impl From<&Schedule> for v1::DrainSchedule {
     fn from(schedule: &Schedule) -> Self {
@@ -114,6 +19,7 @@ impl From<&Schedule> for v1::DrainSchedule {
             steps: schedule.steps.iter().copied().map(u32::from).collect(),
             step_duration_ms: u64::try_from(schedule.step_duration.as_millis()).unwrap_or(u64::MAX),
             error_budget: schedule.error_budget.steps(),
+            judges_all_answers: schedule.judges_all_answers,
         }
     }
 }
@@ -127,6 +33,7 @@ impl TryFrom<&v1::DrainSchedule> for Schedule {
             step_duration: Duration::from_millis(sent.step_duration_ms),
             error_budget: Share::of_steps(sent.error_budget)
                 .ok_or_else(|| InvalidField::new("error_budget", "is more than 100 %"))?,
+            judges_all_answers: sent.judges_all_answers,
         })
     }
 }

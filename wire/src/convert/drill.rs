@@ -18,6 +18,7 @@ fn kind(drill: &v1::Drill) -> Result<DrillKind, InvalidField> {
     Ok(match v1::DrillKind::try_from(drill.kind).map_err(unknown)? {
         v1::DrillKind::Unspecified => return Err(InvalidField::new("kind", "is not set")),
         v1::DrillKind::ClusterDown => DrillKind::ClusterDown,
+        v1::DrillKind::ServiceDown => DrillKind::ServiceDown,
         v1::DrillKind::GatewayKill => DrillKind::GatewayKill,
         v1::DrillKind::LinkCut => DrillKind::LinkCut,
         v1::DrillKind::BrokerLeaderKill => DrillKind::BrokerLeaderKill,
@@ -41,6 +42,7 @@ impl From<DrillKind> for v1::DrillKind {
     fn from(kind: DrillKind) -> Self {
         match kind {
             DrillKind::ClusterDown => Self::ClusterDown,
+            DrillKind::ServiceDown => Self::ServiceDown,
             DrillKind::GatewayKill => Self::GatewayKill,
             DrillKind::LinkCut => Self::LinkCut,
             DrillKind::BrokerLeaderKill => Self::BrokerLeaderKill,

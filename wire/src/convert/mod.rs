@@ -10,6 +10,7 @@ mod drill;
 mod edges;
 mod egress;
 mod endpoints;
+mod evidence;
 pub mod foreign;
 mod interest;
 mod listener;
@@ -37,7 +38,7 @@ pub use interest::MAX_INTEREST;
 pub use listener::{apply_listeners_update, listeners_update};
 pub(crate) use snapshot::trust_bundle;
 pub use snapshot::{LinkLoad, LinkReport, SnapshotBatch, gateways, meta_of};
-pub use steering::{cluster_labels, label_messages, label_text, weight};
+pub use steering::{close_after, cluster_labels, label_messages, label_text, weight};
 
 /// Maximum number of slices of one export. With 1,000 endpoints each, they have 128,000 endpoints, half of the limit for a whole
 /// clusterset.

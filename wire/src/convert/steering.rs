@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tombolo_clusterset::drain::REPORT_INTERVALS;
 use tombolo_clusterset::steering::{
-    ALL_PERCENT, ClusterLabels, Cost, DrainStep, LABELS_MAX, Steering, WEIGHTS, check_label_text,
+    ALL_PERCENT, CLOSE_AFTER_MAX, Closing, ClusterLabels, Cost, DrainStep, LABELS_MAX, Steering, WEIGHTS,
+    check_label_text,
 };
 
 use super::{InvalidField, check_count, required};
@@ -20,7 +21,20 @@ pub(super) fn steering(sent: Option<&v1::Steering>) -> Result<Steering, InvalidF
         weight: weight(sent.weight)?,
         cost: sent.cost_millionths.map(Cost),
         step: sent.step.map(|step| drain_step(Some(&step))).transpose()?,
+        closing: sent.closing.map(|closing| Closing {
+            id: closing.id,
+            after: Duration::from_millis(closing.after_ms).min(CLOSE_AFTER_MAX),
+        }),
     })
+}
+
+/// Parses how long the connections to a drained cluster may stay.
+///
+/// # Errors
+/// [`InvalidField`] if that is too long.
+pub fn close_after(ms: u64) -> Result<Duration, InvalidField> {
+    let after = Some(Duration::from_millis(ms)).filter(|after| *after <= CLOSE_AFTER_MAX);
+    after.ok_or_else(|| InvalidField::new("after_ms", "is more than 24 h"))
 }
 
 /// None for the default, so that messages stay as earlier releases wrote them.
@@ -30,6 +44,10 @@ pub(super) fn steering_message(steering: Steering) -> Option<v1::Steering> {
         weight: steering.weight.into(),
         cost_millionths: steering.cost.map(|cost| cost.0),
         step: steering.step.map(Into::into),
+        closing: steering.closing.map(|closing| v1::Closing {
+            id: closing.id,
+            after_ms: u64::try_from(closing.after.as_millis()).unwrap_or(u64::MAX),
+        }),
     })
 }
 

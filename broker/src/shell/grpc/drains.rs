@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::drain::{Drain, StepTally};
+use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::evidence::{CallerReport, StepTally};
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tonic::{Request, Response, Status};
@@ -26,8 +27,7 @@ impl DrainReports for DrainService {
         let is_current = self.0.read(|state| {
             report
                 .tally
-                .services
-                .retain(|key, _| state.exports.contains_key(key));
+                .retain_services(|key| state.exports.contains_key(key));
             report.tally.served.retain(|id, _| state.members.contains_key(id));
             state.running_drain().and_then(Drain::step) == Some(report.step)
         });
@@ -35,6 +35,18 @@ impl DrainReports for DrainService {
             let report = Box::new(report);
             self.0.decide(Command::ReportDrain { cluster, report }).await?;
         }
+        Ok(Response::new(v1::DrainReportReply {}))
+    }
+
+    async fn report_callers(
+        &self,
+        request: Request<v1::CallerReport>,
+    ) -> Result<Response<v1::DrainReportReply>, Status> {
+        let cluster = agent(&self.0, &request)?;
+        CallerReport::try_from(request.get_ref()).map_err(invalid)?;
+
+        let now = self.0.seams.clock.now().into_std();
+        self.0.callers.lock().insert(cluster, request.into_inner(), now);
         Ok(Response::new(v1::DrainReportReply {}))
     }
 }

@@ -409,9 +409,14 @@ impl Operator for OperatorService {
             .as_ref()
             .ok_or_else(|| Status::invalid_argument("field drill: is missing"))?;
         let mut drill = Drill::try_from(drill).map_err(invalid)?;
+
+        self.catch_up().await?;
+        let checked = self.broker.read(|state| state.check_drill(&drill, request.force));
+        checked.map_err(|refusal| super::refused(refusal.class(), refusal.to_string()))?;
+
         let command = Command::StartDrill {
             drill: Box::new(drill.clone()),
-            force: request.force,
+            force: true,
         };
         let (reply, _) = self.broker.decide(command).await?;
         let Reply::DrillStarted { id } = reply else {
@@ -507,6 +512,24 @@ impl Operator for OperatorService {
         operator(&self.broker, &request)?;
         self.catch_up().await?;
         self.last_drain(&request.get_ref().cluster).map(Response::new)
+    }
+
+    async fn close_connections(
+        &self,
+        request: Request<v1::CloseConnectionsRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.begin_closing(&by, request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn callers(
+        &self,
+        request: Request<v1::CallersRequest>,
+    ) -> Result<Response<v1::CallersReply>, Status> {
+        operator(&self.broker, &request)?;
+        Ok(Response::new(self.reported_callers(request.get_ref().drill)))
     }
 
     async fn set_cluster(

@@ -18,7 +18,7 @@ use crate::args::Target;
 use crate::commands::status::findings::reported;
 use crate::commands::status::{group_status, services};
 use crate::operator::admin::is_ready;
-use crate::operator::listeners::failed_listeners;
+use crate::operator::listeners::ports;
 use crate::operator::local::query_cluster;
 use crate::operator::view::now_unix_ms;
 use crate::operator::{BrokerConnector, CALL_TIMEOUT};
@@ -55,7 +55,7 @@ pub(super) async fn roles(site: &Site, findings: &mut Findings) {
             continue;
         }
         if let "gateway" | "sidecar" = role {
-            match failed_listeners(role, admin).await {
+            match ports(role, admin).await.map(|ports| ports.failed) {
                 Ok(failed) => findings
                     .found
                     .extend(services::failed_listeners(cluster.as_str(), &failed)),

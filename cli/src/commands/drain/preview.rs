@@ -3,13 +3,17 @@
 use serde::Serialize;
 use tombolo_clusterset::drain::{Schedule, outlook};
 use tombolo_clusterset::policy::ineffective_annotation;
-use tombolo_clusterset::{ClusterId, ClusterView, Export};
+use tombolo_clusterset::{ClusterId, ClusterView, Export, shortened_list};
 
 use super::DrainTarget;
 use super::report::outdated_note;
+use super::routes;
 use crate::commands::get::text_or_dash;
-use crate::operator::BrokerRecords;
+use crate::operator::view::View;
 use crate::output::{Tone, paint, table};
+
+/// Most routes or clusters in one message.
+const NAMED_MAX: usize = 5;
 
 /// JSON kind `drain-preview`.
 #[derive(Debug, Serialize)]
@@ -24,6 +28,8 @@ pub(super) struct Preview {
     obstacles: Vec<String>,
     /// Members that would keep sending calls.
     outdated_members: Vec<String>,
+    /// Members whose routes are unknown.
+    unchecked: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -37,12 +43,15 @@ struct Service {
     follows_drains: bool,
     /// An annotation of its export that has no effect; else null.
     warning: Option<String>,
+    /// Routes whose calls would stay, because no other cluster has their subset.
+    routes: Vec<String>,
 }
 
 impl Preview {
     pub(super) fn of(watched: &DrainTarget, schedule: &Schedule, is_forced: bool) -> Self {
         let records = &watched.view.records;
-        let services = services(records, &watched.cluster);
+        let services = services(&watched.view, &watched.cluster);
+        let is_unchecked = |id: &&ClusterId| watched.view.observed.iter().all(|one| one.cluster != **id);
         let staying = services.iter().filter(|one| one.obstacle.is_some()).count();
         let mut members = records.members.values().map(|member| &member.view);
         let running = members.find(|view| view.steering.step.is_some());
@@ -65,6 +74,12 @@ impl Preview {
             cluster: watched.cluster.to_string(),
             is_possible: obstacles.is_empty(),
             outdated_members: watched.outdated.clone(),
+            unchecked: records
+                .members
+                .keys()
+                .filter(is_unchecked)
+                .map(ToString::to_string)
+                .collect(),
             services,
             obstacles,
         }
@@ -75,6 +90,10 @@ impl Preview {
             let note = match (&one.obstacle, one.follows_drains) {
                 (Some(obstacle), _) => paint(Tone::Bad, &format!("stays: {obstacle}")),
                 (None, false) => "stays: its export ignores drains".to_owned(),
+                (None, true) if !one.routes.is_empty() => paint(
+                    Tone::Warn,
+                    &format!("some calls stay: {}", shortened_list(&one.routes, NAMED_MAX)),
+                ),
                 (None, true) if one.to.is_empty() => "it has no ready endpoint here".to_owned(),
                 (None, true) => paint(Tone::Warn, one.warning.as_deref().unwrap_or_default()),
             };
@@ -86,14 +105,14 @@ impl Preview {
         }];
         lines.push(String::new());
         lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
+        if !self.unchecked.is_empty() {
+            let clusters = shortened_list(&self.unchecked, NAMED_MAX);
+            lines.push(format!(
+                "routes were not checked in {clusters}; name each Kubernetes cluster with --context"
+            ));
+        }
         lines.push(match self.is_possible {
-            true => paint(
-                Tone::Good,
-                &format!(
-                    "{} can be drained, as far as exports and grants show; routes are not checked",
-                    self.cluster
-                ),
-            ),
+            true => paint(Tone::Good, &format!("{} can be drained", self.cluster)),
             false => paint(
                 Tone::Bad,
                 &format!(
@@ -107,7 +126,9 @@ impl Preview {
     }
 }
 
-fn services(records: &BrokerRecords, cluster: &ClusterId) -> Vec<Service> {
+fn services(view: &View, cluster: &ClusterId) -> Vec<Service> {
+    let records = &view.records;
+    let pinning = routes::pinning(view, cluster);
     let members: Vec<&ClusterView> = records.members.values().map(|member| &member.view).collect();
     let all: Vec<&Export> = records.exports.values().map(|record| &record.export).collect();
     let by_service = all.chunk_by(|a, b| a.key == b.key);
@@ -121,6 +142,7 @@ fn services(records: &BrokerRecords, cluster: &ClusterId) -> Vec<Service> {
         let ineffective = own.and_then(|export| ineffective_annotation(&export.spec.annotations));
         Service {
             warning: ineffective.map(|(message, advice)| format!("{message}; {advice}")),
+            routes: pinning.get(key).into_iter().flatten().cloned().collect(),
             service: key.to_string(),
             to: receivers.map(ToString::to_string).collect(),
             follows_drains: outlook.is_some(),

@@ -1,14 +1,16 @@
 //! What the progress and the end of a drain look like. Pure.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
-use tombolo_clusterset::drain::{Drain, End, Tally};
+use tombolo_clusterset::drain::{Drain, End};
+use tombolo_clusterset::evidence::Tally;
+use tombolo_clusterset::policy::follows_drains;
 use tombolo_clusterset::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, shortened_list};
 
-use super::DrainTarget;
-use crate::output::{Tone, format_duration, paint};
+use super::{DrainTarget, routes};
+use crate::commands::counts::{Counts, evidence};
+use crate::commands::remainder::Remainder;
+use crate::output::{Tone, format_exact, paint};
 
 /// Most names in one message.
 const NAMED_MAX: usize = 10;
@@ -48,16 +50,22 @@ pub(super) struct Outcome {
     staying: Vec<String>,
     /// Members that keep sending calls.
     outdated_members: Vec<String>,
+    /// Services whose export ignores drains.
+    excepted: Vec<String>,
+    /// Services with a route whose subset only this cluster has.
+    pinned: Vec<String>,
+    /// What still arrives; null unless the cluster accepts no calls.
+    pub(super) remainder: Option<Remainder>,
+    /// False if a broker is older than 0.4. Only failures count then.
+    #[serde(skip)]
+    judges_all_answers: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct Step {
     accepted_percent: u8,
-    requests: u64,
-    connections: u64,
-    failures: u64,
-    /// The calls that each cluster has served.
-    served: BTreeMap<String, u64>,
+    #[serde(flatten)]
+    counts: Counts,
 }
 
 impl Progress {
@@ -65,10 +73,9 @@ impl Progress {
     pub(super) fn new_lines(&mut self, drain: &Drain, unix_ms: u64) -> Vec<String> {
         let mut lines = Vec::new();
         if self.begun == 0 {
-            let duration = u64::try_from(drain.schedule.step_duration.as_millis()).unwrap_or(u64::MAX);
             lines.push(format!(
                 "The brokers run a baseline and the steps, for {} each. They go on if this command ends.",
-                format_duration(duration)
+                format_exact(drain.schedule.step_duration)
             ));
         }
         for (number, tally) in drain.tallies.iter().enumerate().skip(self.ended) {
@@ -86,7 +93,7 @@ impl Progress {
                 (self.begun, self.is_late) = (number + 1, false);
             }
             if number < drain.step_number() || drain.end.is_some() {
-                lines.push(counts_line(drain, tally));
+                lines.push(format!("  {}", Counts::of(tally).line(&drain.cluster)));
                 self.ended = number + 1;
             }
         }
@@ -105,25 +112,6 @@ impl Progress {
     }
 }
 
-fn counts_line(drain: &Drain, tally: &Tally) -> String {
-    if tally.total.calls == 0 {
-        return "  no calls".to_owned();
-    }
-    let mut served = tally.served.clone();
-    let all = served.values().map(|calls| *calls as f64).sum::<f64>().max(1.0);
-    let own = (drain.cluster.clone(), served.remove(&drain.cluster).unwrap_or(0));
-    let shares = [own].into_iter().chain(served);
-    let shares: Vec<String> = shares
-        .map(|(cluster, calls)| format!("{cluster} {:.0} %", calls as f64 * 100.0 / all))
-        .collect();
-    format!(
-        "  {} calls, {} failed; served by {}",
-        tally.total.calls,
-        tally.total.failures,
-        shortened_list(&shares, NAMED_MAX)
-    )
-}
-
 /// Why `tallies`, the baseline first, do not show that the moved calls work.
 fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&'static str> {
     let judged = || tallies.iter().skip(1);
@@ -133,13 +121,13 @@ fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&
         .map(|(_, calls)| calls)
         .sum();
     let calls: u64 = judged().map(|tally| tally.total.calls).sum();
-    let failures: u64 = judged().map(|tally| tally.total.failures).sum();
+    let failures: u64 = judged().map(|tally| tally.total.unsuccessful()).sum();
     if tallies.last().is_none_or(|last| last.total.calls == 0) {
         Some("no gateway or sidecar saw a call in the last step")
     } else if moved < MOVED_MIN {
         Some("too few calls have moved to judge their new place")
     } else {
-        (failures > calls / 2).then_some("most calls have failed, so the baseline could hide a fault")
+        (failures > calls / 2).then_some("most calls did not succeed, so the baseline could hide a fault")
     }
 }
 
@@ -155,7 +143,16 @@ pub(super) fn outdated_note(members: &[String]) -> Option<String> {
 impl Outcome {
     /// The cluster has the requested share without any step.
     pub(super) fn without_steps(watched: &DrainTarget) -> Self {
+        let pinned = routes::pinning(&watched.view, &watched.cluster);
+        let exports = watched.view.records.exports.values().map(|record| &record.export);
+        let excepted =
+            exports.filter(|export| export.cluster == watched.cluster && !follows_drains(&export.spec));
+
         Self {
+            excepted: excepted.map(|export| export.key.to_string()).collect(),
+            pinned: pinned.keys().map(ToString::to_string).collect(),
+            remainder: None,
+            judges_all_answers: true,
             cluster: watched.cluster.to_string(),
             result: "completed",
             reason: None,
@@ -171,10 +168,7 @@ impl Outcome {
     pub(super) fn of(watched: &DrainTarget, drain: &Drain) -> Self {
         let step = |(number, tally): (usize, &Tally)| Step {
             accepted_percent: drain.percent_at(number),
-            requests: tally.requests,
-            connections: tally.total.calls.saturating_sub(tally.requests),
-            failures: tally.total.failures,
-            served: (tally.served.iter().map(|(id, calls)| (id.to_string(), *calls))).collect(),
+            counts: Counts::of(tally),
         };
         let (result, reason) = match &drain.end {
             Some(End::RolledBack(reason)) => ("rolled back", Some(reason.clone())),
@@ -189,6 +183,7 @@ impl Outcome {
             steps: drain.tallies.iter().enumerate().map(step).collect(),
             conclusive: doubt.is_none(),
             doubt,
+            judges_all_answers: drain.schedule.judges_all_answers,
             staying: drain.staying.iter().map(ToString::to_string).collect(),
             ..Self::without_steps(watched)
         }
@@ -196,10 +191,10 @@ impl Outcome {
 
     pub(super) fn text(&self) -> String {
         let cluster = &self.cluster;
-        let state = match self.accepted_percent {
-            0 => format!("{cluster} is drained"),
-            ALL_PERCENT => format!("{cluster} accepts all calls"),
-            percent => format!("{cluster} accepts {percent} % of its calls"),
+        let state = match (&self.remainder, self.accepted_percent) {
+            (Some(remainder), _) => remainder.headline(cluster),
+            (None, ALL_PERCENT) => format!("{cluster} accepts all calls"),
+            (None, percent) => format!("{cluster} accepts {percent} % of its calls"),
         };
         if self.result != "completed" {
             let reason = self
@@ -208,28 +203,49 @@ impl Outcome {
                 .unwrap_or("an operator ran `tombolo undrain`");
             return format!("{}: {reason}\n{state}", paint(Tone::Bad, self.result));
         }
-        let mut lines = vec![paint(Tone::Good, &state)];
-        let judged = || self.steps.iter().skip(1);
-        let requests: u64 = judged().map(|step| step.requests).sum();
-        let connections: u64 = judged().map(|step| step.connections).sum();
+
+        let is_clean = self.remainder.as_ref().is_none_or(Remainder::is_empty);
+        let mut lines = vec![paint(if is_clean { Tone::Good } else { Tone::Warn }, &state)];
+        lines.extend(self.remainder.iter().flat_map(Remainder::lines));
+
         if self.conclusive {
-            lines.push(format!("evidence: the status of {requests} HTTP requests, and whether {connections} connections were accepted"));
+            lines.push(evidence(self.steps.iter().skip(1).map(|step| &step.counts)));
         }
-        lines.extend(
-            self.doubt
-                .map(|doubt| paint(Tone::Warn, &format!("inconclusive: {doubt}"))),
-        );
-        if !self.staying.is_empty() {
-            let services = shortened_list(&self.staying, NAMED_MAX);
-            lines.push(paint(Tone::Warn, &format!("it still gets calls to {services}")));
-        }
-        if self.accepted_percent < ALL_PERCENT {
-            lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
+        lines.extend(self.warnings().map(|warning| paint(Tone::Warn, &warning)));
+        lines.extend(self.remainder.as_ref().and_then(Remainder::blind_spots));
+
+        if self.remainder.as_ref().is_some_and(Remainder::has_closable) {
             lines.push(format!(
-                "open connections stay; `tombolo undrain {cluster}` brings the calls back"
+                "`tombolo drain {cluster} --close-after 60s` ends the open connections"
             ));
         }
+        if self.accepted_percent < ALL_PERCENT {
+            lines.push(format!("`tombolo undrain {cluster}` brings the calls back"));
+        }
         lines.join("\n")
+    }
+
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        let is_lowered = self.accepted_percent < ALL_PERCENT;
+        let named = |services: &[String]| {
+            (is_lowered && !services.is_empty()).then(|| shortened_list(services, NAMED_MAX))
+        };
+
+        let warnings = [
+            self.doubt.map(|doubt| format!("inconclusive: {doubt}")),
+            (!self.judges_all_answers).then(|| {
+                "a broker is older than 0.4, so statuses below 500 and missing answers were not judged"
+                    .to_owned()
+            }),
+            named(&self.staying).map(|services| format!("it still gets calls to {services}")),
+            named(&self.excepted)
+                .map(|services| format!("tombolo.io/drain keeps the calls to {services} there")),
+            named(&self.pinned).map(|services| {
+                format!("routes keep some calls to {services} there; `--dry-run` names them")
+            }),
+            outdated_note(&self.outdated_members).filter(|_| is_lowered),
+        ];
+        warnings.into_iter().flatten()
     }
 }
 

@@ -41,6 +41,23 @@ pub(super) fn html(result: &DrillResult) -> String {
             format!("<span>{}</span>", escape(&result.why))
         },
     );
+    if let Some(real) = &result.real_calls {
+        page.push_str("<h2>Real calls</h2>\n<ul>\n");
+        for (name, value) in &real.figures {
+            let _ = writeln!(
+                page,
+                "<li><strong>{}:</strong> {}</li>",
+                escape(name),
+                escape(value)
+            );
+        }
+        page.push_str("</ul>\n");
+
+        for note in &real.notes {
+            let _ = writeln!(page, "<p class=\"sub\">{}</p>", escape(note));
+        }
+        page.push_str("<h2>The drill's own calls</h2>\n");
+    }
     page.push_str("<dl>\n");
     for (name, value) in result.figures() {
         let (number, note) = value.split_once(" (").unwrap_or((value.as_str(), ""));

@@ -11,6 +11,7 @@ use tombolo_wire::v1;
 
 use super::dns_watch::{DnsObservation, DnsWatch, resolves_to_endpoints};
 use super::plan;
+use super::real_calls::{self, RealCalls};
 use crate::args::Target;
 use crate::commands::status::group_status;
 use crate::operator::view::View;
@@ -36,6 +37,8 @@ pub(super) struct Observations {
     /// The processes killed by a drill with `--real`.
     pub(super) killed: Option<KillRecord>,
     pub(super) dns: DnsObservation,
+    /// None for `http-fault`.
+    pub(super) real_calls: Option<RealCalls>,
 }
 
 /// The killed processes and the time of the kill.
@@ -65,7 +68,7 @@ pub(super) async fn run(
         Schedule::of(drill).rate_per_second(),
         drill.total().as_secs_f64()
     ));
-    let needs_dns = !matches!(drill.kind, DrillKind::HttpFault(_));
+    let needs_dns = !matches!(drill.kind, DrillKind::HttpFault(_) | DrillKind::ServiceDown);
     let watch = DnsWatch::of(view, drill).filter(|_| needs_dns);
     let (mut killed, mut answers) = (None, Vec::new());
     let meanwhile = async {
@@ -94,7 +97,13 @@ pub(super) async fn run(
         None if needs_dns && resolves_to_endpoints(view, drill) => DnsObservation::NotMeasured,
         None => DnsObservation::NotNeeded,
     };
-    Ok(Observations { report, killed, dns })
+    let real_calls = real_calls::gather(connector, view, drill).await;
+    Ok(Observations {
+        report,
+        killed,
+        dns,
+        real_calls,
+    })
 }
 
 async fn progress(drill: &Drill, started: Instant) {
@@ -121,6 +130,7 @@ pub(super) fn what_fails(drill: &Drill) -> String {
     match (drill.kind, drill.real) {
         (DrillKind::ClusterDown, false) => format!("{target} drops all packets; connections are not closed"),
         (DrillKind::ClusterDown, true) => format!("all processes of {target} are killed"),
+        (DrillKind::ServiceDown, _) => format!("the pods of {} in {target} get no calls", drill.service),
         (DrillKind::GatewayKill, false) => format!("the gateway of {target} drops all packets"),
         (DrillKind::GatewayKill, true) => format!("the gateway of {target} is killed"),
         (DrillKind::LinkCut, _) => format!("all packets between {from} and {target} are dropped"),

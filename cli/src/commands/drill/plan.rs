@@ -1,102 +1,30 @@
 //! Pure decisions around a drill: the calling cluster, the processes to kill, and the time of the failure.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tombolo_clusterset::drill::{Outcome, Sample};
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::select::{SHARE_ALL, Signals, plan};
 use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, LinkState, ServiceKey};
 use tombolo_wire::v1;
 
-use crate::operator::local::ObservedCluster;
+use crate::operator::MemberRecord;
 use crate::operator::view::View;
 use crate::up::control::Request;
 
-/// The default calling cluster. Prefers a cluster with a link to the target, then a live lease, then one
-/// whose traffic is mostly served by the target, because other callers show little effect. None if there is
-/// no other member.
+/// The default calling cluster. Prefers a cluster with a link to the target, then a live lease, then one that may import `service`
+/// from the target. None if there is no other member.
 pub(super) fn default_from(view: &View, target: &ClusterId, service: &ServiceKey) -> Option<ClusterId> {
-    let order = |id: &&ClusterId| {
-        let alive = view
-            .records
-            .members
-            .get(*id)
-            .is_some_and(|member| member.view.lease == Lease::Alive);
+    let order = |(id, member): &(&ClusterId, &MemberRecord)| {
         let observed = view.observed.iter().find(|one| one.cluster == **id);
-        let share = observed.map_or(0, |one| share_of(one, target, service));
         let up = |report: &tombolo_wire::convert::LinkReport| report.state == LinkState::Up;
         let linked = observed.is_some_and(|one| one.links.get(target).is_some_and(up));
         let healthy = observed.is_some_and(|one| one.links.values().all(up));
-        (!linked, !alive, Reverse(share), !healthy, (*id).clone())
+        let may_import = view.records.grants.may_import(service, target, id);
+        (!linked, member.view.lease != Lease::Alive, !may_import, !healthy)
     };
-    view.records
-        .members
-        .keys()
-        .filter(|id| *id != target)
-        .min_by_key(order)
-        .cloned()
-}
 
-/// The share of flows from `from` to `service` that `target` serves, out of [`SHARE_ALL`]. Endpoints of
-/// `from` itself are not counted.
-fn share_of(from: &ObservedCluster, target: &ClusterId, service: &ServiceKey) -> u32 {
-    let snapshot = &from.snapshot;
-    let Some(import) = snapshot.imports.get(service) else {
-        return 0;
-    };
-    let Some(port) = import
-        .spec
-        .ports
-        .iter()
-        .find(|port| port.protocol == Protocol::Tcp)
-    else {
-        return 0;
-    };
-    let here = snapshot
-        .clusters
-        .get(&from.cluster)
-        .map(|view| view.locality.clone())
-        .unwrap_or_default();
-    let signals = Signals {
-        hidden: BTreeSet::from([from.cluster.clone()]),
-        ..from.signals()
-    };
-    let plan = plan(snapshot, import, port, None, &here, &signals);
-    let of_tier = |tier: &tombolo_clusterset::select::Tier| {
-        let all = u32::try_from(tier.candidates.len()).unwrap_or(u32::MAX).max(1);
-        let own = tier
-            .candidates
-            .iter()
-            .filter(|candidate| &candidate.cluster == target)
-            .count();
-        tier.share.saturating_mul(u32::try_from(own).unwrap_or(0)) / all
-    };
-    plan.tiers.iter().map(of_tier).sum::<u32>().min(SHARE_ALL)
-}
-
-/// A warning if the target serves less than half of the caller's traffic, so that the failure would show
-/// little effect. None if this is unknown.
-pub(super) fn low_share_warning(view: &View, drill: &Drill) -> Option<String> {
-    if matches!(drill.kind, DrillKind::HttpFault(_)) {
-        return None;
-    }
-    let observed = view.observed.iter().find(|one| one.cluster == drill.from)?;
-    let share = share_of(observed, &drill.target, &drill.service);
-    let Drill {
-        target,
-        from,
-        service,
-        ..
-    } = drill;
-    (share < SHARE_ALL / 2).then(|| {
-        format!(
-            "{target} serves only {} % of the traffic from {from} to {service}, so this drill may be inconclusive; see `tombolo explain`",
-            share * 100 / SHARE_ALL
-        )
-    })
+    let others = view.records.members.iter().filter(|(id, _)| *id != target);
+    others.min_by_key(order).map(|(id, _)| id.clone())
 }
 
 /// The request for `up` to kill processes and to keep them stopped for the duration of the failure.
@@ -110,7 +38,7 @@ pub(super) fn kill(drill: &Drill, leader: Option<u64>) -> Result<Request> {
             let leader = leader.context("the brokers have no leader to kill; see `tombolo status`")?;
             (format!("broker-{leader}"), Some("broker"))
         }
-        DrillKind::LinkCut | DrillKind::HttpFault(_) => {
+        DrillKind::ServiceDown | DrillKind::LinkCut | DrillKind::HttpFault(_) => {
             bail!("{} does not kill a process", drill.kind.as_str())
         }
     };
@@ -232,17 +160,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn default_caller_is_served_by_the_target() {
-        // North is nearer to west than to east. West can only use east.
+    fn default_caller_may_import_from_the_target() {
         let west = fixtures::west();
         let mut north = west.clone();
         north.cluster = fixtures::id("north");
         let mut link = north.links[&fixtures::id("east")].clone();
         link.cluster = fixtures::id("west");
         north.links.insert(link.cluster.clone(), link);
-        if let Some(link) = north.links.get_mut(&fixtures::id("east")) {
-            link.rtt = Some(Duration::from_millis(80));
-        }
         let mut snapshot = (*west.snapshot).clone();
         snapshot.cluster = north.cluster.clone();
         let mut view = snapshot.clusters[&fixtures::id("west")].clone();
@@ -265,17 +189,12 @@ pub(super) mod tests {
             addresses: Default::default(),
         };
         let (east, key) = (fixtures::id("east"), fixtures::key());
+        assert_eq!(default_from(&view, &east, &key), Some(fixtures::id("north")));
+
+        let grants = &mut view.records.grants.by_export;
+        grants.insert((key.clone(), east.clone()), [fixtures::id("west")].into());
         assert_eq!(default_from(&view, &east, &key), Some(fixtures::id("west")));
-        assert_eq!(low_share_warning(&view, &drill(DrillKind::ClusterDown)), None);
-        let from_north = Drill {
-            from: fixtures::id("north"),
-            ..drill(DrillKind::DnsKill)
-        };
-        let warning = low_share_warning(&view, &from_north).expect("west serves north");
-        assert!(
-            warning.starts_with("east serves only 0 % of the traffic from north"),
-            "{warning}"
-        );
+
         view.records.members.retain(|id, _| id == &east);
         assert_eq!(default_from(&view, &east, &key), None, "the target is alone");
     }

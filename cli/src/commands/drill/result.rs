@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tombolo_clusterset::drill::{BUCKET, DrillVerdict, Outcome, Sample, judge, judge_http_fault};
+use tombolo_clusterset::drill::{
+    BUCKET, DrillVerdict, Outcome, Sample, judge, judge_http_fault, judge_real_calls,
+};
 use tombolo_clusterset::{Drill, DrillKind};
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
@@ -12,6 +14,7 @@ use super::dns_watch::{DnsObservation, relative_to_report};
 use super::fault_result::FaultResult;
 use super::observe::{Observations, what_fails};
 use super::plan;
+use super::real_calls::RealCallsResult;
 use crate::output::{Tone, paint};
 
 /// The result. JSON kind `drill`. Times are relative to the start of the traffic.
@@ -67,6 +70,8 @@ pub(super) struct DrillResult {
     pub(super) steps: Vec<Step>,
     /// Null for other kinds than `http-fault`.
     pub(super) http_fault: Option<FaultResult>,
+    /// The calls of real clients; null for `http-fault`. All other figures are about the drill's own calls.
+    pub(super) real_calls: Option<RealCallsResult>,
 }
 
 /// The requests that ended within one bar of the timeline.
@@ -86,7 +91,12 @@ pub(super) struct Step {
 
 impl DrillResult {
     pub(super) fn of(drill: &Drill, observations: &Observations) -> Self {
-        let Observations { report, killed, dns } = observations;
+        let Observations {
+            report,
+            killed,
+            dns,
+            real_calls,
+        } = observations;
         let drill = match killed {
             Some(killed) => plan::with_failure_at_kill(drill, report.received_unix_us, killed.at_unix_us),
             None => drill.clone(),
@@ -111,14 +121,16 @@ impl DrillResult {
             _ => judge(&drill, &samples, answers.as_deref().unwrap_or_default()),
         };
         let budget_ended_ms = http_fault.as_ref().and_then(|fault| fault.ended_ms);
-        let (verdict, why) = if report.error.is_empty() {
-            verdict_and_reason(&result.verdict)
-        } else {
-            (
-                "inconclusive",
-                format!("{} could not send requests: {}", drill.from, report.error),
-            )
+        let own = match report.error.as_str() {
+            "" => result.verdict.clone(),
+            error => DrillVerdict::Inconclusive {
+                why: format!("{} could not send requests: {error}", drill.from),
+            },
         };
+        let (verdict, why) = verdict_and_reason(&match real_calls {
+            Some(real) => judge_real_calls(own, &real.calls),
+            None => own,
+        });
         let conclusive = verdict != "inconclusive";
         let ms = |duration: std::time::Duration| duration.as_secs_f64() * 1000.0;
         let bucket_ms = u64::try_from(BUCKET.as_millis()).unwrap_or(u64::MAX);
@@ -162,6 +174,7 @@ impl DrillResult {
             failures: failures(&samples),
             steps: steps(&drill, observations, result.cut_short_ms, budget_ended_ms),
             http_fault,
+            real_calls: real_calls.as_ref().map(|real| real.result(&drill)),
         }
     }
 
@@ -176,16 +189,23 @@ impl DrillResult {
             "" => paint(tone, self.verdict),
             why => format!("{}: {why}", paint(tone, self.verdict)),
         }];
-        lines.extend(
-            self.figures()
-                .into_iter()
-                .map(|(name, value)| format!("  {name:24}{value}")),
-        );
+        let row = |(name, value): &(&str, String)| format!("  {name:24}{value}");
+
+        if self.real_calls.is_some() {
+            lines.push(format!("the drill's own calls ({}):", self.request));
+        }
+        lines.extend(self.figures().iter().map(row));
         lines.extend(
             self.failures
                 .iter()
                 .map(|(reason, count)| format!("  {count} failed: {reason}")),
         );
+
+        if let Some(real) = &self.real_calls {
+            lines.push("real calls:".to_owned());
+            lines.extend(real.figures.iter().map(row));
+            lines.extend(real.notes.iter().cloned());
+        }
         lines.join("\n")
     }
 
@@ -356,6 +376,7 @@ pub(super) mod tests {
             report,
             killed,
             dns: DnsObservation::NotNeeded,
+            real_calls: None,
         }
     }
 
@@ -369,6 +390,37 @@ pub(super) mod tests {
              served by target before 100%\n  \
              stale DNS answers       0 (clusterset IP; does not change during a failure)"
         );
+    }
+
+    #[test]
+    fn real_calls_can_fail_a_drill_whose_own_calls_succeed() {
+        use tombolo_clusterset::evidence::Outcome::{NotFound, Success};
+
+        for (outcome, verdict, line) in [
+            (
+                Success,
+                "passed",
+                "50 calls, 0 failed; served by east 0 %, west 100 %",
+            ),
+            (
+                NotFound,
+                "failed",
+                "50 calls, 0 failed, 50 got 404; served by east 0 %, west 100 %",
+            ),
+        ] {
+            let observations = Observations {
+                real_calls: Some(super::super::real_calls::tests::real_calls(
+                    DrillKind::ClusterDown,
+                    &["west"],
+                    outcome,
+                )),
+                ..observations(None)
+            };
+            let result = DrillResult::of(&plan::tests::drill(DrillKind::ClusterDown), &observations);
+
+            assert_eq!((result.verdict, result.requests_failed), (verdict, 0));
+            assert!(result.text().contains(line), "{}", result.text());
+        }
     }
 
     #[test]

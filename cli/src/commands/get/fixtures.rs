@@ -232,6 +232,8 @@ pub(crate) fn west() -> ObservedCluster {
         addresses: Some(addresses),
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
+        refusing_ports: Default::default(),
+        pods: Vec::new(),
     }
 }
 
@@ -248,5 +250,7 @@ pub(crate) fn east_without_gateway() -> ObservedCluster {
         addresses: None,
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
+        refusing_ports: Default::default(),
+        pods: Vec::new(),
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tombolo_clusterset::{ClusterId, Lease, LinkState, shortened_list};
+use tombolo_clusterset::{ClusterId, Lease, shortened_list};
 use tombolo_wire::v1;
 
-use super::{Broker, Group, ProcessInfo, services};
+use super::{Broker, Group, ProcessInfo, pods, services};
 use crate::operator::view::{From, View, now_unix_ms};
 use crate::output::{Tone, format_duration, paint};
 
@@ -232,14 +232,16 @@ fn member_findings(view: &View) -> Vec<Finding> {
             "make at least one gateway reachable: in Kubernetes check the Service tombolo-gateway, elsewhere set `gateway.advertise`",
         ));
     }
-    for (name, reason) in &view.unreachable {
-        findings.push(Finding::problem(
-            name.as_str(),
-            reason.as_str(),
-            "check that its agent runs and can be reached",
-        ));
-    }
+    findings.extend(unreachable(&view.unreachable));
     findings
+}
+
+/// Clusters in which no agent answers, each with the reason.
+pub(super) fn unreachable(clusters: &[(String, String)]) -> Vec<Finding> {
+    let finding = |(name, reason): &(String, String)| {
+        Finding::problem(name, reason, "check that its agent runs and can be reached")
+    };
+    clusters.iter().map(finding).collect()
 }
 
 fn link_findings(view: &View) -> Vec<Finding> {
@@ -253,25 +255,8 @@ fn link_findings(view: &View) -> Vec<Finding> {
                 advice,
             ));
         }
-        for report in observed
-            .links
-            .values()
-            .filter(|report| report.state != LinkState::Up)
-        {
-            if !observed.snapshot.clusters.contains_key(&report.cluster) {
-                continue;
-            }
-            let about = format!("{} → {}", observed.cluster, report.cluster);
-            let reason = if report.reason.is_empty() {
-                "no reason given"
-            } else {
-                report.reason.as_str()
-            };
-            let message = format!("the link is {}: {reason}", report.state.as_str());
-            let advice =
-                "check the other cluster's gateway and the network between both clusters (UDP and TCP)";
-            findings.push(Finding::problem(about, message, advice));
-        }
+        findings.extend(pods::failing(observed));
+        findings.extend(pods::links(observed));
     }
     findings
 }
@@ -317,6 +302,7 @@ fn service_findings(view: &View) -> Vec<Finding> {
         let cluster = observed.cluster.as_str();
         findings.extend(services::conditions(observed, None));
         findings.extend(services::failed_listeners(cluster, &observed.failed_listeners));
+        findings.extend(services::refusing_ports(&view.records, observed, None));
         for (role, reason) in &observed.unknown_listeners {
             let message = format!("does not say which ports it serves: {reason}");
             findings.push(Finding::warning(

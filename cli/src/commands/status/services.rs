@@ -103,6 +103,48 @@ pub(crate) fn failed_listeners(cluster: &str, listeners: &[FailedListener]) -> V
     )
 }
 
+/// Exported ports of `observed` whose endpoints accept no connection. It is a problem unless another cluster exports the service.
+pub(crate) fn refusing_ports(
+    records: &BrokerRecords,
+    observed: &ObservedCluster,
+    only: Option<&ServiceKey>,
+) -> Vec<Finding> {
+    let findings = observed
+        .refusing_ports
+        .iter()
+        .filter_map(|((service, port), reason)| {
+            let finding = match records.exports_of(service).len() {
+                _ if only.is_some_and(|only| only != service) => return None,
+                0 => return None,
+                1 => Finding::problem,
+                _ => Finding::warning,
+            };
+            Some(finding(
+                format!("export {service} in {}", observed.cluster),
+                format!("the last connections to its port {port} have all failed: {reason}"),
+                "check the targetPort of the Service, and that its pods listen there",
+            ))
+        });
+    limited(
+        findings.collect(),
+        "see `refusing_ports` in the `/state` of the gateway",
+    )
+}
+
+/// Why the agent of `observed` has not set up the import `key`.
+pub(crate) fn import_obstacle<'o>(observed: &'o ObservedCluster, key: &ServiceKey) -> Option<&'o str> {
+    let wanted = Some(key.into());
+    let status = observed
+        .inspect
+        .imports
+        .iter()
+        .find(|status| status.key == wanted)?;
+
+    let mut conditions = status.conditions.iter();
+    let unready = conditions.find(|condition| condition.r#type == "Ready" && condition.status == "False")?;
+    Some(&unready.message)
+}
+
 /// Exports and imports that the agent of `observed` reports as not ready, or as ready in part.
 pub(crate) fn conditions(observed: &ObservedCluster, only: Option<&ServiceKey>) -> Vec<Finding> {
     let inspect = &observed.inspect;

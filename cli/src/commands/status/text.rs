@@ -3,9 +3,11 @@
 use tombolo_clusterset::shortened_list;
 use tombolo_clusterset::steering::ALL_PERCENT;
 
+use super::drains::DrainedItem;
 use super::findings::Finding;
 use super::{ClusterStatus, Status};
 use crate::commands::get::{ClusterItem, lease_cell, state_cell, text_or_dash};
+use crate::commands::remainder::Remainder;
 use crate::operator::view::{From, Source};
 use crate::output::{Tone, format_duration, paint, table};
 
@@ -76,10 +78,12 @@ pub(super) fn text(status: &Status) -> String {
         clusters_table(&status.clusters)
     ));
     blocks.extend(unchecked_links(&status.clusters));
+    let drained = &status.drains.drained;
     let drains: Vec<String> = status
         .clusters
         .iter()
-        .filter_map(|status| drain_line(&status.cluster))
+        .filter_map(|status| drain_line(&status.cluster, drained))
+        .chain(status.drains.roll_back_line())
         .collect();
     blocks.extend((!drains.is_empty()).then(|| drains.join("\n")));
     if let Some(drill) = &status.drill {
@@ -105,18 +109,25 @@ pub(super) fn text(status: &Status) -> String {
     blocks.join("\n\n")
 }
 
-fn drain_line(cluster: &ClusterItem) -> Option<String> {
+fn drain_line(cluster: &ClusterItem, drained: &[DrainedItem]) -> Option<String> {
     let (id, percent) = (&cluster.id, cluster.accepted_percent);
-    let state = match (cluster.drain_running, percent) {
-        (true, _) => format!("{id} accepts {percent} % of its calls, and more steps follow"),
-        (false, 0) => format!("{id} is drained"),
-        (false, ALL_PERCENT) => return None,
-        (false, _) => format!("{id} accepts {percent} % of its calls"),
+    let remainder = drained
+        .iter()
+        .find(|item| item.cluster == *id)
+        .map(|item| &item.remainder);
+    let state = match (cluster.drain_running, remainder, percent) {
+        (true, ..) => format!("{id} accepts {percent} % of its calls, and more steps follow"),
+        (false, Some(remainder), _) => remainder.headline(id),
+        (false, None, ALL_PERCENT) => return None,
+        (false, None, _) => format!("{id} accepts {percent} % of its calls"),
     };
-    Some(format!(
+
+    let head = format!(
         "{}: {state}; `tombolo undrain {id}` brings the calls back",
         paint(Tone::Warn, "DRAIN")
-    ))
+    );
+    let rows = remainder.into_iter().flat_map(Remainder::lines);
+    Some([head].into_iter().chain(rows).collect::<Vec<_>>().join("\n"))
 }
 
 fn unchecked_links(clusters: &[ClusterStatus]) -> Option<String> {

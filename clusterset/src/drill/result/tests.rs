@@ -327,3 +327,19 @@ proptest! {
         prop_assert_eq!(without_text(again), without_text(result));
     }
 }
+
+#[test]
+fn statuses_fail_a_drill_only_if_they_get_worse() {
+    let with_errors = |every: usize, from: usize| {
+        let mut samples = survived();
+        for sample in samples.iter_mut().skip(from).step_by(every) {
+            sample.outcome = Outcome::Failed {
+                reason: "HTTP status 503".to_owned(),
+            };
+        }
+        samples
+    };
+
+    check(with_errors(50, 0), DrillKind::ServiceDown, passed);
+    check(with_errors(3, 110), DrillKind::ServiceDown, failed);
+}

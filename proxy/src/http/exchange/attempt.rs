@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::Outcome;
 
@@ -21,6 +22,7 @@ use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
 use crate::http::target::Target;
 use crate::telemetry::Record;
+use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
 use crate::upstream::endpoints::Endpoint;
 
@@ -98,7 +100,12 @@ impl<'t> Try<'t> {
         match (transfer, lease.connection) {
             (Transfer::Upgrade, Connection::Http1(backend)) => {
                 let is_connect = exchange.head.is("CONNECT");
-                return Ok(NextStep::Tunnel { backend, is_connect });
+                let placement = self.placement(&endpoint).map(Box::new);
+                return Ok(NextStep::Tunnel {
+                    backend,
+                    is_connect,
+                    placement,
+                });
             }
             (Transfer::Complete, Connection::Http1(connection)) if connection.can_serve_another() => {
                 let downstream = &self.session.downstream;
@@ -150,6 +157,11 @@ impl<'t> Try<'t> {
         let sent = lease.connection.send(head).await;
         let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
         let mut uploading = pin!(upload.run(replay, body, sink, retries.running));
+        let mut closure = pin!(
+            self.session
+                .upstream
+                .until_closure(|| self.placement(endpoint), || None)
+        );
         let mut response = loop {
             tokio::select! {
                 error = &mut uploading => return Err(TryError::of_request_body(error)),
@@ -159,6 +171,10 @@ impl<'t> Try<'t> {
                     Ok(response) => break response,
                     Err(error) => return Err(lost(&mut feedback, error)),
                 },
+                closure = &mut closure => {
+                    let error = SendError::Lost(aborted(closure));
+                    return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
+                }
                 () = at(self.until.map(Into::into)) => {
                     feedback.report(Outcome::TimedOut);
                     return Err(self.timed_out(retries));
@@ -204,6 +220,7 @@ impl<'t> Try<'t> {
         let copied = tokio::select! {
             copied = downloading => copied,
             error = &mut uploading => Err(CopyError::To(error)),
+            closure = &mut closure => Err(CopyError::From(aborted(closure))),
             () = at(body_until.map(Into::into)) => Err(CopyError::From(io::ErrorKind::TimedOut.into())),
         };
         if let Err(error) = copied {
@@ -237,12 +254,25 @@ impl<'t> Try<'t> {
         })
     }
 
+    /// Where the request goes. None at the sidecar of the server.
+    fn placement(&self, endpoint: &Endpoint) -> Option<Placement> {
+        self.target.dedicated.is_none().then(|| Placement {
+            port: self.target.port.id.clone(),
+            subset: self.target.subset().cloned(),
+            cluster: endpoint.labels.cluster.clone(),
+        })
+    }
+
     /// The time of the whole request, or only of this try, is over.
     fn timed_out(&self, retries: &Retries<'_>) -> TryError {
         let now = self.session.upstream.process.now();
         let is_last = self.deadline.is_some_and(|deadline| now >= deadline);
         Failure::timed_out().retried(retries.again(Outcome::TimedOut).filter(|_| !is_last))
     }
+}
+
+fn aborted(closure: Closure) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, closure)
 }
 
 fn outcome(response: &ResponseHead) -> Outcome {

@@ -142,9 +142,16 @@ async fn dedicated(
         };
         let callee = Callee::Application(endpoint.address);
         let route = Route::new(callee, session.client, vec![endpoint.attempt.clone()]);
-        let connected = session.upstream.connect(&route).await;
+        let connected = match downstream.take_offer(session.upstream.process.now()) {
+            Some(backend) => Ok(backend),
+            None => session
+                .upstream
+                .connect(&route)
+                .await
+                .map(|connected| connected.backend),
+        };
         downstream.has_dialled();
-        let backend = connected.map_err(|error| refused(error.detail))?.backend;
+        let backend = connected.map_err(|error| refused(error.detail))?;
         let going_away = Some(Arc::clone(&downstream.going_away));
         let connection = Connection::new(backend, version, None, going_away).await;
         let connection = connection.map_err(|error| refused(error.to_string()))?;

@@ -12,13 +12,12 @@ use tombolo_clusterset::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::export::SessionAffinity;
 use tombolo_clusterset::{ClusterId, LinkState, Snapshot};
 
-use super::endpoint::to_sidecar;
+use super::endpoint::{preferred_content, to_sidecar};
 use super::error::CONNECT_TIMEOUT;
 use super::shared::Key;
 use super::{Backend, link};
 use crate::callee::PortId;
-use crate::codec::Version;
-use crate::mtls;
+use crate::mtls::{self, Content};
 use crate::upstream::Upstream;
 use crate::upstream::route::Route;
 
@@ -66,17 +65,20 @@ pub(super) async fn connect(
         remote_port: Some(port.clone()),
     };
     let is_near = link.rtt.is_some_and(|rtt| rtt <= SHARED_RTT_MAX);
-    let may_share = is_near && route.version == Some(Version::Http1);
+    let content = match preferred_content(route) {
+        Content::Streams if !is_near => Content::Connection,
+        content => content,
+    };
     let (upstream, port) = (Arc::clone(upstream), port.clone());
     // The task continues when another attempt wins, because a silent pod must be recognised as silent.
-    let connecting = tokio::spawn(async move { dial(&upstream, port, &key, may_share).await });
+    let connecting = tokio::spawn(async move { dial(&upstream, port, &key, content).await });
     let connected = connecting.await;
     connected
         .inspect_err(|error| tracing::error!(%error, "connecting failed; this is a bug"))
         .ok()?
 }
 
-async fn dial(upstream: &Upstream, port: PortId, key: &Key, may_share: bool) -> Option<Backend> {
+async fn dial(upstream: &Upstream, port: PortId, key: &Key, content: Content) -> Option<Backend> {
     let (process, Key { address, cluster, .. }) = (&upstream.process, key);
     let (detours, detour) = (&upstream.connector.detours.0, (cluster.clone(), port));
     let _turn = upstream.connector.handshakes.acquire(*address).await;
@@ -85,7 +87,7 @@ async fn dial(upstream: &Upstream, port: PortId, key: &Key, may_share: bool) -> 
     }
     match timeout(
         DIRECT_TIMEOUT,
-        to_sidecar(upstream, key, may_share, CONNECT_TIMEOUT),
+        to_sidecar(upstream, key, content, CONNECT_TIMEOUT),
     )
     .await
     {

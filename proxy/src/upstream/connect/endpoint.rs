@@ -18,7 +18,7 @@ use super::silence::until_cluster_is_lost;
 use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
-use crate::mtls::{Options, Origin};
+use crate::mtls::{Content, Options, Origin};
 use crate::upstream::route::{Peer, Route};
 use crate::upstream::{Upstream, egress_gateway};
 use crate::{foreign, mtls};
@@ -63,7 +63,10 @@ pub(super) async fn tcp(
         None => None,
     };
     let (own, callee, source) = (Arc::clone(upstream), route.callee.clone(), route.source.clone());
-    let may_share = route.version == Some(Version::Http1) && !matches!(peer, Peer::Gateway(_));
+    let content = match peer {
+        Peer::Gateway(_) => Content::Connection,
+        _ => preferred_content(route),
+    };
     let pod = route.pod.account().cloned();
     let may_nest = route.client_hello.is_some();
     let connecting = tokio::spawn(async move {
@@ -84,7 +87,7 @@ pub(super) async fn tcp(
                         may_nest,
                         remote_port: None,
                     };
-                    to_sidecar(&upstream, &key, may_share, limit).await
+                    to_sidecar(&upstream, &key, content, limit).await
                 }
                 None => {
                     let (stream, own) = dial(&upstream, address, limit).await?;
@@ -148,11 +151,20 @@ pub(super) async fn tcp(
     Ok((Backend::Connection(stream, own), is_nested))
 }
 
-/// With `may_share`, the result can be a stream in a shared connection.
+/// The best content for a connection of `route` to a sidecar. A refused request has an answer of its own, and can be repeated.
+pub(super) fn preferred_content(route: &Route) -> Content {
+    match (route.version, &route.callee) {
+        (Some(Version::Http1), _) => Content::Streams,
+        (None, Callee::Service(_)) => Content::ConfirmedConnection,
+        _ => Content::Connection,
+    }
+}
+
+/// With [`Content::Streams`], the result can be a stream in a shared connection.
 pub(super) async fn to_sidecar(
     upstream: &Upstream,
     key: &Key,
-    may_share: bool,
+    content: Content,
     limit: Duration,
 ) -> Result<EndpointConnection, ConnectError> {
     let (shared, process, address) = (&upstream.connector.shared, &upstream.process, key.address);
@@ -161,14 +173,16 @@ pub(super) async fn to_sidecar(
         own: None,
         is_nested,
     };
-    if may_share && let Some(opened) = shared.open(key).await {
+    if content == Content::Streams
+        && let Some(opened) = shared.open(key).await
+    {
         return Ok(in_shared(opened));
     }
     let server = (address.ip(), &key.cluster, &key.namespace);
     let options = Options {
         caller: key.caller.as_deref(),
         pod: key.pod.as_deref(),
-        may_share,
+        content,
         may_nest: key.may_nest,
     };
     let mut handshakes = 0;
@@ -181,7 +195,7 @@ pub(super) async fn to_sidecar(
         match mtls::to_workload(&process.identity, stream, server, options).await {
             Ok((stream, mode)) => {
                 let is_nested = mode.origin == Origin::Nested;
-                if !mode.is_shared {
+                if mode.content != Content::Streams {
                     return Ok(EndpointConnection {
                         stream,
                         own,

@@ -1,9 +1,9 @@
 //! Operator calls that move traffic: drains, the settings of clusters, and confinements.
 
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::drain::{Drain, Schedule};
+use tombolo_clusterset::drain::{Drain, End, Schedule};
 use tombolo_trust::OperatorName;
-use tombolo_wire::convert::label_text;
+use tombolo_wire::convert::{close_after, label_text};
 use tombolo_wire::v1;
 use tonic::Status;
 
@@ -18,7 +18,10 @@ impl OperatorService {
         request: v1::StartDrainRequest,
     ) -> Result<v1::Committed, Status> {
         let cluster = cluster_id("cluster", &request.cluster)?;
-        let schedule = Schedule::try_from(&request.schedule.unwrap_or_default()).map_err(invalid)?;
+        let schedule = Schedule {
+            judges_all_answers: true,
+            ..Schedule::try_from(&request.schedule.unwrap_or_default()).map_err(invalid)?
+        };
         let steps = schedule.steps.clone();
         let command = Command::StartDrain {
             cluster,
@@ -45,6 +48,41 @@ impl OperatorService {
             drain: state.drains.get(&cluster).map(without_services),
             unix_ms: state.clock_ms.max(self.broker.unix_ms()),
         }))
+    }
+
+    pub(super) async fn begin_closing(
+        &self,
+        by: &OperatorName,
+        request: &v1::CloseConnectionsRequest,
+    ) -> Result<v1::Committed, Status> {
+        let cluster = cluster_id("cluster", &request.cluster)?;
+        let after = close_after(request.after_ms).map_err(invalid)?;
+
+        let committed = self
+            .broker
+            .commit(Command::CloseConnections { cluster, after })
+            .await?;
+        tracing::warn!(operator = %by, cluster = request.cluster, ?after, "connections to a drained cluster will end");
+        Ok(committed)
+    }
+
+    /// The reports of agents with the calls of `drill`, and the drains that were rolled back.
+    pub(super) fn reported_callers(&self, drill: u64) -> v1::CallersReply {
+        let now = self.broker.seams.clock.now().into_std();
+        let without_counts = |drain: &Drain| v1::Drain {
+            tallies: Vec::new(),
+            ..drain.into()
+        };
+        let rolled_back = self.broker.read(|state| {
+            let drains = state.drains.values();
+            let rolled_back = drains.filter(|drain| matches!(drain.end, Some(End::RolledBack(_))));
+            rolled_back.map(without_counts).collect()
+        });
+
+        v1::CallersReply {
+            reports: self.broker.callers.lock().all(drill, now),
+            rolled_back,
+        }
     }
 
     pub(super) async fn change_cluster(

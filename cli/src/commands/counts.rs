@@ -1,0 +1,112 @@
+//! Counted calls as text and JSON, for drains and drills.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tombolo_clusterset::evidence::{Outcome, Tally};
+use tombolo_clusterset::{ClusterId, shortened_list};
+
+/// Most clusters in one line.
+const NAMED_MAX: usize = 10;
+
+/// The calls of one step of a drain, or of one phase of a drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Counts {
+    pub(super) requests: u64,
+    /// Tombolo has not read their content.
+    pub(super) connections: u64,
+    /// Those with the outcome `failed`.
+    failures: u64,
+    /// The calls with each outcome.
+    outcomes: BTreeMap<&'static str, u64>,
+    /// The calls that each cluster has served.
+    served: BTreeMap<String, u64>,
+}
+
+impl Counts {
+    pub(super) fn of(tally: &Tally) -> Self {
+        let outcomes = Outcome::UNSUCCESSFUL.into_iter().chain([Outcome::Success]);
+        let served = tally.served.iter();
+
+        Self {
+            requests: tally.requests,
+            connections: tally.total.calls.saturating_sub(tally.requests),
+            failures: tally.total.failures,
+            outcomes: outcomes
+                .map(|outcome| (outcome.as_str(), tally.total.of(outcome)))
+                .collect(),
+            served: served.map(|(id, calls)| (id.to_string(), *calls)).collect(),
+        }
+    }
+
+    pub(super) fn calls(&self) -> u64 {
+        self.requests.saturating_add(self.connections)
+    }
+
+    /// The share of `first` comes first, also if it has served nothing.
+    pub(super) fn line(&self, first: &ClusterId) -> String {
+        if self.calls() == 0 {
+            return "no calls".to_owned();
+        }
+
+        let outcomes = Outcome::UNSUCCESSFUL.into_iter().filter_map(|outcome| {
+            let calls = self.outcomes.get(outcome.as_str()).copied().unwrap_or(0);
+            (calls > 0 || outcome == Outcome::Failure).then(|| format!("{calls} {}", outcome.predicate()))
+        });
+
+        let mut served = self.served.clone();
+        let all = served.values().map(|calls| *calls as f64).sum::<f64>().max(1.0);
+        let own = (first.to_string(), served.remove(first.as_str()).unwrap_or(0));
+        let share =
+            |(cluster, calls): (String, u64)| format!("{cluster} {:.0} %", calls as f64 * 100.0 / all);
+        let shares: Vec<String> = [own].into_iter().chain(served).map(share).collect();
+
+        format!(
+            "{} calls, {}; served by {}",
+            self.calls(),
+            outcomes.collect::<Vec<_>>().join(", "),
+            shortened_list(&shares, NAMED_MAX)
+        )
+    }
+}
+
+/// What a verdict about the calls in `judged` rests on.
+pub(super) fn evidence<'c>(judged: impl Iterator<Item = &'c Counts> + Clone) -> String {
+    let requests: u64 = judged.clone().map(|counts| counts.requests).sum();
+    let connections: u64 = judged.map(|counts| counts.connections).sum();
+    let blind = match connections {
+        0 => "",
+        _ => "; Tombolo cannot see errors inside these connections",
+    };
+
+    format!(
+        "evidence: the status of {requests} HTTP requests, and whether {connections} connections were accepted{blind}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use tombolo_clusterset::evidence::Count;
+
+    use super::*;
+
+    #[test]
+    fn a_line_names_each_outcome_that_occurred() {
+        let [west, east] = ["west", "east"].map(|name| ClusterId::parse(name).expect("valid"));
+        let tally = Tally {
+            total: Count {
+                calls: 10,
+                not_found: 4,
+                ..Count::default()
+            },
+            served: [(east, 10)].into(),
+            ..Tally::default()
+        };
+
+        assert_eq!(
+            Counts::of(&tally).line(&west),
+            "10 calls, 0 failed, 4 got 404; served by west 0 %, east 100 %"
+        );
+        assert_eq!(Counts::of(&Tally::default()).line(&west), "no calls");
+    }
+}

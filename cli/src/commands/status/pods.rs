@@ -1,0 +1,112 @@
+//! Findings about single pods of Tombolo. Pure.
+
+use std::collections::BTreeMap;
+
+use tombolo_clusterset::{LinkState, shortened_list};
+use tombolo_wire::convert::LinkReport;
+
+use super::findings::Finding;
+use crate::operator::local::ObservedCluster;
+
+/// Most pods in one finding.
+const NAMED_MAX: usize = 5;
+
+const LINK_ADVICE: &str =
+    "check the other cluster's gateway and the network between both clusters (UDP and TCP)";
+
+/// Pods that do not answer, or are not ready.
+pub(super) fn failing(observed: &ObservedCluster) -> impl Iterator<Item = Finding> {
+    observed.pods.iter().filter_map(|pod| {
+        Some(Finding::problem(
+            format!("pod {} of {}", pod.name, observed.cluster),
+            pod.failure.as_ref()?,
+            "see `kubectl describe pod`, its log and its node",
+        ))
+    })
+}
+
+/// Links that are not up. It is only a warning while another pod has the link.
+pub(super) fn links(observed: &ObservedCluster) -> Vec<Finding> {
+    let answering = observed
+        .pods
+        .iter()
+        .filter_map(|pod| Some((pod.name.as_str(), pod.links.as_ref()?)));
+    let mut gateways: Vec<_> = answering.collect();
+    if gateways.is_empty() {
+        gateways.push(("", &observed.links));
+    }
+
+    let mut broken: BTreeMap<_, (&LinkReport, Vec<&str>)> = BTreeMap::new();
+    for (pod, links) in &gateways {
+        let of_members = links
+            .values()
+            .filter(|link| observed.snapshot.clusters.contains_key(&link.cluster));
+        for link in of_members.filter(|link| link.state != LinkState::Up) {
+            broken
+                .entry(&link.cluster)
+                .or_insert((link, Vec::new()))
+                .1
+                .push(pod);
+        }
+    }
+
+    let finding = |(link, pods): (&LinkReport, Vec<&str>)| {
+        let about = format!("{} → {}", observed.cluster, link.cluster);
+        let reason = Some(link.reason.as_str()).filter(|reason| !reason.is_empty());
+        let state = format!("{}: {}", link.state.as_str(), reason.unwrap_or("no reason given"));
+
+        if pods.len() == gateways.len() {
+            return Finding::problem(about, format!("the link is {state}"), LINK_ADVICE);
+        }
+        let pods = shortened_list(&pods, NAMED_MAX);
+        Finding::warning(
+            about,
+            format!("the link of the pod {pods} is {state}"),
+            LINK_ADVICE,
+        )
+    };
+    broken.into_values().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::get::fixtures;
+    use crate::operator::local::ObservedPod;
+
+    fn lines(states: [Option<LinkState>; 2]) -> Vec<String> {
+        let mut west = fixtures::west();
+        for (name, state) in ["a", "b"].into_iter().zip(states) {
+            let links = state.map(|state| {
+                let mut links = west.links.clone();
+                links.values_mut().for_each(|link| link.state = state);
+                links
+            });
+            west.pods.push(ObservedPod {
+                name: name.to_owned(),
+                failure: links.is_none().then(|| "it is away".to_owned()),
+                links,
+            });
+        }
+
+        failing(&west)
+            .chain(links(&west))
+            .map(|finding| finding.line())
+            .collect()
+    }
+
+    #[test]
+    fn a_finding_names_the_pod_unless_all_have_it() {
+        let [up, down] = [LinkState::Up, LinkState::Down].map(Some);
+        assert_eq!(lines([up, up]), [""; 0]);
+
+        for (states, expected) in [
+            ([up, down], "warning: west → east: the link of the pod b is down"),
+            ([down, down], "problem: west → east: the link is down"),
+            ([None, up], "problem: pod a of west: it is away"),
+        ] {
+            let lines = lines(states);
+            assert!(lines.len() == 1 && lines[0].starts_with(expected), "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The judge of release 0.3. It applies to drains that began in a group with such a broker, so that all brokers agree.
+
+use crate::drill::Share;
+use crate::evidence::{CALLS_MIN, Count, Tally};
+use crate::name::ServiceKey;
+use crate::select::SHARE_ALL;
+
+/// A count may differ from its expected value by this many standard deviations.
+const DEVIATIONS: u128 = 3;
+
+/// Why the calls to `service` are worse than before, by their failures alone.
+pub(super) fn harm(service: &ServiceKey, before: &Tally, now: &Tally, budget: Share) -> Option<String> {
+    let now = now.services.get(service)?;
+    let before = before.services.get(service).copied().unwrap_or_default();
+
+    let calls = u128::from(now.calls);
+    let baseline_calls = u128::from(before.calls.max(1));
+    let expected = calls * u128::from(before.failures) / baseline_calls;
+    // Both the baseline and this step are samples.
+    let variance = expected.saturating_add(expected.saturating_mul(calls) / baseline_calls);
+    let budgeted = calls * u128::from(budget.steps()) / u128::from(SHARE_ALL);
+    let allowed = expected.saturating_add(DEVIATIONS * variance.isqrt() + budgeted);
+
+    (now.failures >= CALLS_MIN && u128::from(now.failures) > allowed).then(|| {
+        format!(
+            "{} of {} calls to {service} failed, against {} of {} before; the error budget is {budget}",
+            now.failures, now.calls, before.failures, before.calls
+        )
+    })
+}
+
+/// Removes the counts that release 0.3 does not know.
+pub fn reduce(tally: &mut Tally) {
+    tally.servers.clear();
+
+    for count in tally.services.values_mut().chain([&mut tally.total]) {
+        *count = Count {
+            calls: count.calls,
+            failures: count.failures,
+            kept: count.kept,
+            ..Count::default()
+        };
+    }
+}

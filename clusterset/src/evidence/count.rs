@@ -1,0 +1,179 @@
+//! Calls by their outcome.
+
+/// How a call has ended for its caller, after retries and failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    /// A status below 400, or a connection that works.
+    Success,
+    /// A status from 500, or a connection that was refused, or reset before its first answer.
+    Failure,
+    /// 401 or 403.
+    Denial,
+    /// 404.
+    NotFound,
+    /// 429.
+    RateLimit,
+    /// Another status from 400.
+    Rejection,
+    /// The client has sent something, and the answer is overdue.
+    Silence,
+}
+
+impl Outcome {
+    /// All but [`Outcome::Success`].
+    pub const UNSUCCESSFUL: [Self; 6] = [
+        Self::Failure,
+        Self::Denial,
+        Self::NotFound,
+        Self::RateLimit,
+        Self::Rejection,
+        Self::Silence,
+    ];
+
+    /// The outcome of a response. The codes of gRPC count like their usual HTTP status.
+    #[must_use]
+    pub fn of_response(status: u16, grpc_status: Option<u8>) -> Self {
+        match (status, grpc_status) {
+            (500.., _) | (_, Some(2 | 4 | 12..=15)) => Self::Failure,
+            (401 | 403, _) | (_, Some(7 | 16)) => Self::Denial,
+            (404, _) | (_, Some(5)) => Self::NotFound,
+            (429, _) | (_, Some(8)) => Self::RateLimit,
+            (400.., _) | (_, Some(1..)) => Self::Rejection,
+            _ => Self::Success,
+        }
+    }
+
+    /// The key in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Success => "succeeded",
+            Self::Failure => "failed",
+            Self::Denial => "denied",
+            Self::NotFound => "not_found",
+            Self::RateLimit => "rate_limited",
+            Self::Rejection => "rejected",
+            Self::Silence => "unanswered",
+        }
+    }
+
+    /// The end of a sentence about several calls.
+    #[must_use]
+    pub fn predicate(self) -> &'static str {
+        match self {
+            Self::Success => "succeeded",
+            Self::Failure => "failed",
+            Self::Denial => "were denied (401, 403)",
+            Self::NotFound => "got 404",
+            Self::RateLimit => "got 429",
+            Self::Rejection => "got another status from 400",
+            Self::Silence => "got no answer in time",
+        }
+    }
+}
+
+/// Some calls. Releases before 0.4 count only `calls`, `failures` and `kept`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Count {
+    /// Requests and connections.
+    pub calls: u64,
+    /// See [`Outcome::Failure`].
+    pub failures: u64,
+    /// See [`Outcome::Denial`].
+    pub denied: u64,
+    /// See [`Outcome::NotFound`].
+    pub not_found: u64,
+    /// See [`Outcome::RateLimit`].
+    pub limited: u64,
+    /// See [`Outcome::Rejection`].
+    pub rejected: u64,
+    /// See [`Outcome::Silence`].
+    pub unanswered: u64,
+    /// Those that were answered at the beginning of the baseline, when no call could be overdue yet.
+    pub early: u64,
+    /// Those that the drained cluster has served, although its share applied to them.
+    pub kept: u64,
+    /// How many it should have served if all its endpoints worked, in parts per 10,000.
+    pub due: u64,
+}
+
+impl Count {
+    /// One call.
+    #[must_use]
+    pub fn one(outcome: Outcome) -> Self {
+        let is = |other| u64::from(outcome == other);
+
+        Self {
+            calls: 1,
+            failures: is(Outcome::Failure),
+            denied: is(Outcome::Denial),
+            not_found: is(Outcome::NotFound),
+            limited: is(Outcome::RateLimit),
+            rejected: is(Outcome::Rejection),
+            unanswered: is(Outcome::Silence),
+            ..Self::default()
+        }
+    }
+
+    /// The calls with this outcome.
+    #[must_use]
+    pub fn of(&self, outcome: Outcome) -> u64 {
+        match outcome {
+            Outcome::Success => self.calls - self.unsuccessful(),
+            Outcome::Failure => self.failures,
+            Outcome::Denial => self.denied,
+            Outcome::NotFound => self.not_found,
+            Outcome::RateLimit => self.limited,
+            Outcome::Rejection => self.rejected,
+            Outcome::Silence => self.unanswered,
+        }
+    }
+
+    /// The calls with any other outcome than success.
+    #[must_use]
+    pub fn unsuccessful(&self) -> u64 {
+        let counts = Outcome::UNSUCCESSFUL.map(|outcome| self.of(outcome));
+        counts.into_iter().fold(0, u64::saturating_add).min(self.calls)
+    }
+
+    /// Adds `other`.
+    pub fn add(&mut self, other: Self) {
+        *self = Self {
+            calls: self.calls.saturating_add(other.calls),
+            failures: self.failures.saturating_add(other.failures),
+            denied: self.denied.saturating_add(other.denied),
+            not_found: self.not_found.saturating_add(other.not_found),
+            limited: self.limited.saturating_add(other.limited),
+            rejected: self.rejected.saturating_add(other.rejected),
+            unanswered: self.unanswered.saturating_add(other.unanswered),
+            early: self.early.saturating_add(other.early),
+            kept: self.kept.saturating_add(other.kept),
+            due: self.due.saturating_add(other.due),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_answer_has_a_class() {
+        for (status, grpc, expected) in [
+            (200, None, Outcome::Success),
+            (304, None, Outcome::Success),
+            (200, Some(0), Outcome::Success),
+            (503, None, Outcome::Failure),
+            (200, Some(14), Outcome::Failure),
+            (403, None, Outcome::Denial),
+            (200, Some(16), Outcome::Denial),
+            (404, None, Outcome::NotFound),
+            (200, Some(8), Outcome::RateLimit),
+            (409, None, Outcome::Rejection),
+            (200, Some(3), Outcome::Rejection),
+        ] {
+            assert_eq!(Outcome::of_response(status, grpc), expected, "{status} {grpc:?}");
+            assert_eq!(Count::one(expected).of(expected), 1);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Tells open calls when they must be checked again: after a change of policies, grants, drains, drills or failback.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use imbl::ordmap::DiffItem;
+use tokio::sync::watch;
+use tombolo_clusterset::policy::failback_after;
+use tombolo_clusterset::{ClusterId, Drill, ServiceKey, Snapshot, Steering};
+use tombolo_wire::local::SnapshotFeed;
+
+/// The source of the signal.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    unrest: watch::Sender<Unrest>,
+    drill: ArcSwapOption<ActiveDrill>,
+}
+
+/// Why calls need more attention than usual.
+#[derive(Debug, Clone, Copy, Default)]
+struct Unrest {
+    /// A cluster is drained, or a service asks for failback.
+    of_snapshot: bool,
+    of_drill: bool,
+}
+
+/// The running drill. It is replaced when the service goes down or returns.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ActiveDrill {
+    pub(crate) drill: Drill,
+    pub(crate) stops_service: bool,
+}
+
+/// Receives the signal.
+#[derive(Debug, Clone)]
+pub(crate) struct Subscription(watch::Receiver<Unrest>);
+
+impl Changes {
+    pub(crate) fn subscribe(&self) -> Subscription {
+        Subscription(self.unrest.subscribe())
+    }
+
+    pub(crate) fn drill(&self) -> Option<Arc<ActiveDrill>> {
+        self.drill.load_full()
+    }
+
+    /// The cluster in which a drill has taken `service` down.
+    pub(crate) fn down_in(&self, service: &ServiceKey) -> Option<ClusterId> {
+        let active = self.drill.load();
+        let stopping = active
+            .as_ref()
+            .filter(|one| one.stops_service && one.drill.service == *service);
+        stopping.map(|one| one.drill.target.clone())
+    }
+
+    pub(crate) fn set_drill(&self, new: Option<ActiveDrill>) {
+        if self.drill.load().as_deref() != new.as_ref() {
+            let is_running = new.is_some();
+            self.drill.store(new.map(Arc::new));
+            self.unrest.send_modify(|unrest| unrest.of_drill = is_running);
+        }
+    }
+
+    /// Follows the snapshots for as long as the process runs.
+    pub(crate) async fn run(&self, snapshots: &SnapshotFeed) {
+        let mut snapshots = snapshots.receiver();
+        let mut seen = Seen::default();
+
+        loop {
+            let snapshot = snapshots.borrow_and_update().clone();
+            if snapshot.is_some_and(|snapshot| seen.update(snapshot)) {
+                self.unrest
+                    .send_modify(|unrest| unrest.of_snapshot = seen.has_unrest());
+            }
+            if snapshots.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+impl Subscription {
+    /// Resolves after a change that this subscription has not seen.
+    pub(crate) async fn next(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Whether no call can be unwanted, and no drill runs.
+    pub(crate) fn is_calm(&mut self) -> bool {
+        let unrest = *self.0.borrow_and_update();
+        !unrest.of_snapshot && !unrest.of_drill
+    }
+
+    pub(crate) async fn until_unrest(&mut self) {
+        while self.is_calm() {
+            self.next().await;
+        }
+    }
+}
+
+/// The last snapshot.
+#[derive(Debug, Default)]
+struct Seen {
+    snapshot: Option<Arc<Snapshot>>,
+    with_failback: BTreeSet<ServiceKey>,
+}
+
+impl Seen {
+    /// Returns whether open calls must be checked.
+    fn update(&mut self, new: Arc<Snapshot>) -> bool {
+        let old = self.snapshot.replace(Arc::clone(&new));
+        let old_imports = old.as_ref().map(|old| old.imports.clone()).unwrap_or_default();
+
+        let mut has_changed = false;
+        for change in old_imports.diff(&new.imports) {
+            let (DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. }) =
+                change;
+            has_changed |= match new
+                .imports
+                .get(key)
+                .and_then(|import| failback_after(&import.spec))
+            {
+                Some(_) => self.with_failback.insert(key.clone()),
+                None => self.with_failback.remove(key),
+            };
+        }
+
+        has_changed
+            || old.is_none_or(|old| {
+                !old.policies.ptr_eq(&new.policies)
+                    || !steering(&old).eq(steering(&new))
+                    || has_other_grants(&old, &new)
+            })
+    }
+
+    fn has_unrest(&self) -> bool {
+        let mut settings = self.snapshot.iter().flat_map(|snapshot| steering(snapshot));
+        !self.with_failback.is_empty() || settings.any(|(_, steering)| steering.is_drained())
+    }
+}
+
+fn steering(snapshot: &Snapshot) -> impl Iterator<Item = (&ClusterId, Steering)> {
+    snapshot.clusters.iter().map(|(id, view)| (id, view.steering))
+}
+
+/// An export that is deleted keeps its connections, as a Service does.
+fn has_other_grants(old: &Snapshot, new: &Snapshot) -> bool {
+    old.exports.diff(&new.exports).any(|change| match change {
+        DiffItem::Update { old, new } => old.1.granted != new.1.granted,
+        DiffItem::Add(_, export) => export.granted.is_some(),
+        DiffItem::Remove(..) => false,
+    })
+}

@@ -1,0 +1,153 @@
+//! Reports to the agent what drains and drills need to know about the calls of this process.
+
+use std::time::Duration;
+
+use rand::Rng;
+use tokio::time::{sleep, timeout};
+use tombolo_clusterset::evidence::CallerReport;
+use tombolo_clusterset::steering::DrainStep;
+use tombolo_wire::local::AgentConnection;
+use tombolo_wire::v1;
+use tonic::{Code, Status};
+
+use super::Telemetry;
+use super::ledger::{JudgedCall, RunningCall, Ticket};
+
+/// Most counts of one report about a step. With the longest names they fit into the request of a pod.
+const ROWS_PER_REPORT: usize = 200;
+
+/// The interval of the other reports.
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+
+/// Time limit of a report. The agent only adds numbers.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Telemetry {
+    /// Begins to count `call`.
+    pub(super) fn begin_judged(&self, call: JudgedCall, is_request: bool) -> Ticket {
+        self.ledger.lock().begin(call, is_request, self.process.now())
+    }
+
+    /// Notes something about a call, unless it is counted already.
+    pub(super) fn note_judged(&self, ticket: Ticket, note: impl FnOnce(&mut RunningCall)) {
+        if let Some(running) = self.ledger.lock().running(ticket) {
+            note(running);
+        }
+    }
+
+    /// The same, and the call is counted.
+    pub(super) fn end_judged(&self, ticket: Ticket, note: impl FnOnce(&mut RunningCall)) {
+        self.note_judged(ticket, note);
+        self.ledger.lock().end(ticket, self.process.now());
+    }
+
+    /// Real calls count for `drill` from now on.
+    pub(crate) fn enter_drill(&self, drill: &tombolo_wire::local::RunningDrill) {
+        self.ledger
+            .lock()
+            .enter_drill(&drill.drill, drill.began.into_std());
+    }
+
+    /// Reports for as long as the process runs.
+    pub(crate) async fn report_calls(&self, agent: &AgentConnection) {
+        tokio::join!(self.report_steps(agent), self.report_callers(agent));
+    }
+
+    async fn report_steps(&self, agent: &AgentConnection) {
+        let mut changes = self.process.changes.subscribe();
+
+        loop {
+            let Some(step) = self.running_step() else {
+                self.ledger.lock().leave_step();
+                changes.next().await;
+                continue;
+            };
+            self.ledger.lock().enter_step(step, self.process.now());
+            sleep(step.report_every).await;
+
+            let counted = {
+                let mut ledger = self.ledger.lock();
+                ledger.sweep(self.process.now());
+                ledger.take_step()
+            };
+            for part in counted.into_iter().flat_map(|all| all.split(ROWS_PER_REPORT)) {
+                if let Err(status) = in_time(agent.drain_client().report(v1::DrainReport::from(&part))).await
+                {
+                    tracing::warn!(
+                        error = status.message(),
+                        "calls during a drain were not reported; the brokers judge the step without them"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Reports the arrivals at drained clusters while there are any, and the calls of a drill when they have changed.
+    async fn report_callers(&self, agent: &AgentConnection) {
+        let mut changes = self.process.changes.subscribe();
+        let mut report = CallerReport {
+            sender: self.process.rng().random(),
+            ..CallerReport::default()
+        };
+        let mut is_due = false;
+
+        loop {
+            let was_calm = changes.is_calm();
+            sleep(REPORT_EVERY).await;
+
+            let now = self.process.now();
+            let (drill, has_running_calls) = {
+                let mut ledger = self.ledger.lock();
+                ledger.sweep(now);
+                (ledger.drill_news(), ledger.has_running_calls())
+            };
+            is_due |= drill.is_some() || !report.arrivals.is_empty();
+            report.drill = drill.or(report.drill);
+            report.arrivals = self.arrivals.lock().current(now);
+
+            if is_due || !report.arrivals.is_empty() {
+                is_due = !self.send_callers(agent, &report).await;
+            }
+            if was_calm && !is_due && !has_running_calls && report.arrivals.is_empty() {
+                report.drill = None;
+                changes.until_unrest().await;
+            }
+        }
+    }
+
+    /// Returns false if it is worth another try.
+    async fn send_callers(&self, agent: &AgentConnection, report: &CallerReport) -> bool {
+        let Err(status) = in_time(
+            agent
+                .drain_client()
+                .report_callers(v1::CallerReport::from(report)),
+        )
+        .await
+        else {
+            return true;
+        };
+
+        // Commands name the clusters with an older agent.
+        let is_outdated = status.code() == Code::Unimplemented;
+        if !is_outdated {
+            self.process.warn(|suppressed| {
+                tracing::warn!(
+                    error = status.message(),
+                    suppressed,
+                    "cannot report the calls to a drained or drilled cluster"
+                );
+            });
+        }
+        is_outdated
+    }
+
+    fn running_step(&self) -> Option<DrainStep> {
+        let snapshot = self.process.snapshots.current()?;
+        snapshot.clusters.values().find_map(|view| view.steering.step)
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = timeout(REPORT_TIMEOUT, call).await;
+    answer.map_err(|_| Status::deadline_exceeded("the agent does not answer"))?
+}

@@ -1,0 +1,209 @@
+//! Watches the open calls of this process's clients. It counts those to drained clusters, and ends those that must end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::Rng;
+use tokio::time::{sleep, timeout};
+use tombolo_clusterset::drain::{Arrival, Reason};
+use tombolo_clusterset::open_call::{Closure, OpenCall, Standing};
+use tombolo_clusterset::policy::failback_after;
+use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::{ServiceType, Snapshot};
+use tombolo_daemon::seam::clock::at;
+use tombolo_wire::local::Need;
+
+use super::backends::Side;
+use super::port::Port;
+use super::{Placement, Upstream, View};
+use crate::callee::PortId;
+use crate::changes::Subscription;
+use crate::telemetry::Telemetry;
+
+/// How long a call that must end may wait for a pause, so that no answer is cut off.
+const PAUSE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A connection pauses if it carries nothing for so long after an answer.
+const PAUSE: Duration = Duration::from_millis(10);
+
+impl Upstream {
+    /// Resolves when the call must end. `placement` says where it goes. `progress` changes with each transfer, and is None while the client
+    /// waits for an answer.
+    pub(crate) async fn until_closure(
+        &self,
+        placement: impl FnOnce() -> Option<Placement>,
+        progress: impl Fn() -> Option<u64>,
+    ) -> Closure {
+        let mut changes = self.process.changes.subscribe();
+        let is_new = !changes.is_calm();
+        changes.until_unrest().await;
+
+        match placement() {
+            Some(placement) => Box::pin(self.watch(placement, changes, is_new, progress)).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn watch(
+        &self,
+        placement: Placement,
+        mut changes: Subscription,
+        is_new: bool,
+        progress: impl Fn() -> Option<u64>,
+    ) -> Closure {
+        let mut call = OpenCall::new(is_new, self.process.rng().random());
+        let mut open = OpenCount {
+            telemetry: &self.telemetry,
+            arrival: None,
+        };
+        let arrival = |reason| Arrival {
+            reason,
+            cluster: placement.cluster.clone(),
+            service: placement.port.service.clone(),
+        };
+
+        loop {
+            let now = self.process.now();
+            let review = call.review(self.standing(&placement).await, now);
+            if let Some(reason) = review.new {
+                self.telemetry.arrivals.lock().add_call(arrival(reason), now);
+            }
+            open.set(review.open.map(arrival));
+
+            match review.closure {
+                Some(Closure::Drill) => return Closure::Drill,
+                Some(closure) => {
+                    if timeout(PAUSE_WAIT_MAX, pause(progress)).await.is_err() {
+                        tracing::debug!(?placement, "a call ends although it has not paused");
+                    }
+                    return closure;
+                }
+                None => {}
+            }
+            tokio::select! {
+                () = changes.next() => {}
+                () = at(review.next.map(Into::into)) => {}
+            }
+        }
+    }
+
+    async fn standing(&self, placement: &Placement) -> Standing {
+        let process = &self.process;
+        let Some(snapshot) = process.snapshots.current() else {
+            return Standing::Wanted;
+        };
+        let Placement { port, cluster, .. } = placement;
+        let is_here = *cluster == snapshot.cluster;
+
+        if self.down_in(&snapshot, port).as_ref() == Some(cluster) {
+            return Standing::Down;
+        }
+        // The own name of a Service follows no drain of its cluster.
+        if is_here && port.scope == Scope::Cluster {
+            return Standing::Wanted;
+        }
+
+        let steering = snapshot.clusters.get(cluster).map(|view| view.steering);
+        if let Some(steering) = steering.filter(|steering| steering.is_drained()) {
+            // A sidecar forgets the services that it has not called for a while.
+            process.snapshots.know(&Need::Service(port.service.clone())).await;
+            return Standing::Drained {
+                reason: self.reason(placement),
+                closing: steering.closing,
+            };
+        }
+
+        let import = snapshot.imports.get(&port.service).filter(|_| !is_here);
+        match import.and_then(|import| failback_after(&import.spec)) {
+            Some(after) => {
+                let current = self.current_port(&snapshot, port);
+                let endpoints = current
+                    .as_ref()
+                    .and_then(|port| port.endpoints(placement.subset.as_deref()));
+                Standing::Abroad {
+                    after,
+                    is_home_ready: endpoints.is_some_and(|endpoints| endpoints.stay_home()),
+                }
+            }
+            None => Standing::Wanted,
+        }
+    }
+
+    /// Why a new call would go to the drained cluster of `placement`.
+    fn reason(&self, placement: &Placement) -> Reason {
+        let Placement {
+            port,
+            subset,
+            cluster,
+        } = placement;
+        let Some(snapshot) = self.process.snapshots.current() else {
+            return Reason::NoOtherPlace;
+        };
+        let import = snapshot.service(port.scope, &port.service);
+        let imported = import.and_then(|import| import.clusters.get(cluster));
+        if imported.is_some_and(|imported| !imported.steering.is_drained()) {
+            return Reason::Annotation;
+        }
+
+        let is_headless = import.is_some_and(|import| import.spec.service_type == ServiceType::Headless);
+        let current = self.current_port(&snapshot, port);
+        match current
+            .as_ref()
+            .and_then(|port| port.endpoints(subset.as_deref()))
+        {
+            Some(endpoints) if endpoints.serve_without(cluster) && is_headless => Reason::NamedPod,
+            Some(endpoints) if endpoints.serve_without(cluster) => Reason::Fallback,
+            Some(endpoints) if endpoints.are_held_in(cluster) => Reason::Route,
+            _ => Reason::NoOtherPlace,
+        }
+    }
+
+    fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
+        let policies = self.is_sidecar.then(|| self.process.compiler.of(snapshot));
+        let view = View {
+            snapshot,
+            side: Side::Import,
+            policies: policies.as_ref(),
+        };
+        self.port(view, id).ok()
+    }
+}
+
+/// Resolves when the client has its answer, and nothing more passes.
+async fn pause(progress: impl Fn() -> Option<u64>) {
+    loop {
+        let before = progress();
+        sleep(PAUSE).await;
+        if before.is_some() && before == progress() {
+            return;
+        }
+    }
+}
+
+/// Counts one open call until it is dropped.
+struct OpenCount<'t> {
+    telemetry: &'t Telemetry,
+    arrival: Option<Arrival>,
+}
+
+impl OpenCount<'_> {
+    fn set(&mut self, arrival: Option<Arrival>) {
+        if self.arrival == arrival {
+            return;
+        }
+
+        let mut counts = self.telemetry.arrivals.lock();
+        if let Some(old) = std::mem::replace(&mut self.arrival, arrival.clone()) {
+            counts.remove_open(&old);
+        }
+        if let Some(new) = arrival {
+            counts.add_open(new);
+        }
+    }
+}
+
+impl Drop for OpenCount<'_> {
+    fn drop(&mut self) {
+        self.set(None);
+    }
+}
