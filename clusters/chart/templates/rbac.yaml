@@ -236,6 +236,12 @@ rules:
   - watch
 - apiGroups:
   - ""
+  resources:
+  - pods/status
+  verbs:
+  - patch
+- apiGroups:
+  - ""
   resourceNames:
   - tombolo-join
   resources:

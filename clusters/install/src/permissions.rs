@@ -237,6 +237,14 @@ pub const AGENT: &[Permission] = &[
     Permission {
         scope: Scope::Own,
         group: "",
+        resources: &["pods/status"],
+        names: &[],
+        verbs: &["patch"],
+        why: "marks a pod of Tombolo as not ready when its node has died",
+    },
+    Permission {
+        scope: Scope::Own,
+        group: "",
         resources: &["secrets"],
         names: &["tombolo-join"],
         verbs: READ_VERBS,

@@ -3,7 +3,7 @@
 //! - Pure: [`api`] (resource types, names, labels), [`observe`] (Kubernetes objects → the agent's manifests), [`objects`]
 //!   (Tombolo's own objects), [`cache`] (objects that the watches delivered), [`desired`] (objects that should exist),
 //!   [`plan`] (writes that turn observed into desired), [`queue`] (work queue), [`reconciler`] (the state of one replica),
-//!   [`notices`] (nodes that end soon), [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
+//!   [`notices`] (nodes that end soon), [`peers`] (nodes that have died), [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
 //!   [`stored_state`] (what new replicas start from without a broker).
 //! - I/O: [`shell`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -24,6 +24,7 @@ pub mod name_check;
 pub mod notices;
 pub mod objects;
 pub mod observe;
+pub mod peers;
 pub mod plan;
 pub mod pod_tokens;
 pub mod ports;

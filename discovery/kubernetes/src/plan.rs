@@ -198,6 +198,8 @@ pub struct PlanInput<'a> {
     pub served_ports: &'a ServedPorts,
     /// Gateway pods that slices may list.
     pub available_pods: &'a BTreeSet<String>,
+    /// Gateway pods that another one has marked.
+    pub silent_pods: &'a BTreeSet<String>,
     /// Wall clock time.
     pub now: jiff::Timestamp,
 }

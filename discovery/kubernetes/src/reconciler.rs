@@ -39,6 +39,7 @@ use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
 use crate::cache::{Cache, Effects, WorkItem};
 use crate::desired::{ClusterSettings, OwnPod};
 use crate::failure::Failure;
+use crate::peers::Peer;
 use crate::plan::Action;
 use crate::ports::{PortAllocator, PortGuard, RANGE};
 use crate::queue::{Priority, WorkQueue};
@@ -329,7 +330,10 @@ impl Reconciler {
     fn refresh_gateway_pods(&mut self, now: Instant) -> bool {
         let serving = self.cache.serving_pods().map(|(name, _)| name);
         let (starting, unready) = (self.cache.starting_pods(), self.cache.unready_pods());
-        self.pod_tracker.update(serving, &starting, &unready, now)
+        let has_dropped = self
+            .pod_tracker
+            .set_silent(self.cache.silent_pods().map(|(pod, _)| pod));
+        self.pod_tracker.update(serving, &starting, &unready, now) || has_dropped
     }
 
     /// Every service that is known from the API server or from the agent.
@@ -381,6 +385,12 @@ impl Reconciler {
     #[must_use]
     pub fn hostnames(&self) -> &[String] {
         self.cache.gateway_hostnames()
+    }
+
+    /// The pods of Tombolo that probe each other.
+    #[must_use]
+    pub fn peers(&self) -> Vec<Peer> {
+        self.cache.peers()
     }
 
     fn mark_services_dirty(&mut self, keys: BTreeSet<ServiceKey>, now: Instant) {

@@ -11,6 +11,7 @@ mod limiter;
 mod metrics;
 pub mod name_check;
 mod own_problems;
+mod peers;
 pub mod platform;
 mod pod_addresses;
 mod port_records;

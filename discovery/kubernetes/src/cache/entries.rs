@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Namespace as ApiNamespace, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{
+    ContainerStatus, Namespace as ApiNamespace, Node, Pod, PodCondition, Service,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice as ApiSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
@@ -16,6 +18,7 @@ use crate::objects::{
     ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, SelectedPods,
 };
 use crate::observe::{self, InvalidObject, annotation, is_own_service, is_own_slice, label};
+use crate::peers::SILENT_REASON;
 
 /// A cached Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -268,6 +271,15 @@ pub struct CachedPod {
     pub ready: bool,
     /// Whether it is terminating.
     pub terminating: bool,
+    /// Whether another pod of Tombolo has marked it as not ready.
+    pub silent: bool,
+}
+
+/// The condition of `pod` with this type.
+#[must_use]
+pub fn pod_condition<'p>(pod: &'p Pod, wanted: &str) -> Option<&'p PodCondition> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == wanted)
 }
 
 impl CachedPod {
@@ -289,9 +301,7 @@ impl CachedPod {
                 .as_ref()
                 .is_some_and(|state| state.running.is_some())
         };
-        let mut conditions = status
-            .into_iter()
-            .flat_map(|status| status.conditions.iter().flatten());
+        let ready = pod_condition(pod, "Ready");
         let ips = status
             .into_iter()
             .flat_map(|status| status.pod_ips.iter().flatten());
@@ -301,7 +311,10 @@ impl CachedPod {
             gateway_ready: gateway.is_some_and(|gateway| gateway.ready),
             gateway_starting: gateway
                 .is_some_and(|gateway| !gateway.ready && gateway.restart_count == 0 && is_running(gateway)),
-            ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+            ready: ready.is_some_and(|ready| ready.status == "True"),
+            silent: ready.is_some_and(|ready| {
+                ready.status != "True" && ready.reason.as_deref() == Some(SILENT_REASON)
+            }),
             terminating: pod.metadata.deletion_timestamp.is_some(),
         })
     }

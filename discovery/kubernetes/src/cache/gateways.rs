@@ -11,6 +11,7 @@ use super::Cache;
 use super::entries::CachedPod;
 use super::store::ObjectId;
 use crate::desired::OwnPod;
+use crate::peers::Peer;
 
 /// Number of IP families: a pod has at most one address of each.
 const ADDRESSES_PER_POD: usize = 2;
@@ -87,8 +88,29 @@ impl Cache {
     fn pods_on_ready_nodes(&self) -> impl Iterator<Item = (&ObjectId, &CachedPod)> {
         self.pods.iter().filter(|(_, pod)| {
             let node = self.nodes.get(&ObjectId::new("", pod.node.as_str()));
-            !pod.terminating && node.is_some_and(|node| node.ready)
+            !pod.terminating && !pod.silent && node.is_some_and(|node| node.ready)
         })
+    }
+
+    /// The gateway pods that another one has marked, each with its node.
+    pub fn silent_pods(&self) -> impl Iterator<Item = (&str, &str)> {
+        let silent = self.pods.iter().filter(|(_, pod)| pod.silent && !pod.terminating);
+        silent.map(|(id, pod)| (id.name.as_str(), pod.node.as_str()))
+    }
+
+    /// The gateway pods that probe each other.
+    #[must_use]
+    pub fn peers(&self) -> Vec<Peer> {
+        let staying = self.pods.iter().filter(|(_, pod)| !pod.terminating);
+        let peers = staying.filter_map(|(id, pod)| {
+            Some(Peer {
+                name: id.name.clone(),
+                ip: *pod.ips.first()?,
+                is_ready: pod.ready,
+                is_silent: pod.silent,
+            })
+        });
+        peers.collect()
     }
 
     /// The first address of each gateway pod on a ready node.

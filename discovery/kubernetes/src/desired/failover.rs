@@ -1,7 +1,7 @@
 //! The slices that let the name of a user's Service fail over to other clusters. The Service itself is never changed.
 
 use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::{Import, Readiness, ServicePort};
+use tombolo_clusterset::{ClusterId, Import, Readiness, ServicePort};
 
 use super::port_names::PortNames;
 use crate::api::well_known::failover_slice;
@@ -16,6 +16,25 @@ pub struct FailoverService<'a> {
     pub families: &'a [IpFamily],
     /// Whether one of its own endpoints is ready.
     pub has_ready_endpoint: bool,
+}
+
+/// What to do if [`lacks_ports`] holds.
+pub const UNMATCHED_ADVICE: &str = "ports match by protocol and number; see `tombolo get imports`";
+
+/// Whether other clusters than `own` have endpoints for `import`, but none for a port of `service`.
+#[must_use]
+pub fn lacks_ports(service: FailoverService<'_>, import: &Import, own: &ClusterId) -> bool {
+    let others = import.clusters.iter().filter(|(cluster, _)| *cluster != own);
+    let mut slices = others.flat_map(|(_, imported)| &imported.slices).peekable();
+    let wanted = || {
+        service
+            .ports
+            .iter()
+            .filter_map(|port| import.port(port.protocol, port.port))
+    };
+
+    slices.peek().is_some()
+        && slices.all(|slice| wanted().all(|port| slice.port(&port.name, port.protocol).is_none()))
 }
 
 /// The copy of `remote` for the user's Service. `remote` is a slice of the derived Service with endpoints for another cluster.

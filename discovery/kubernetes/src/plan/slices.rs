@@ -35,6 +35,8 @@ enum Writer {
     OwnPod,
     /// Another replica. If its pod is `missing`, the leader deletes the slice.
     OtherPod { missing: bool },
+    /// A replica that does not answer. It may hold the Lease for seconds, so any other one deletes the slice.
+    SilentPod,
 }
 
 pub(super) fn plan(input: &PlanInput<'_>, state: &ImportState, replica_role: &ReplicaRole<'_>) -> SlicePlan {
@@ -179,7 +181,8 @@ fn plan_withdrawals_only(
 ) -> SlicePlan {
     let missing = input.owned.slices.values().filter(|observed| {
         let writer = writer(input, state, &observed.object);
-        writer == Writer::OtherPod { missing: true } && may_write(writer, replica_role)
+        matches!(writer, Writer::OtherPod { missing: true } | Writer::SilentPod)
+            && may_write(writer, replica_role)
     });
     SlicePlan {
         withdrawals: missing
@@ -195,6 +198,7 @@ fn writer(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> Write
             local: slice.source.as_ref() == Some(&input.view.snapshot.cluster),
         },
         Some(pod) if *pod == input.pod.name => Writer::OwnPod,
+        Some(pod) if input.silent_pods.contains(pod) && !is_available(input, pod) => Writer::SilentPod,
         Some(pod) => Writer::OtherPod {
             missing: !is_available(input, pod) || !is_needed(input, state, slice),
         },
@@ -227,7 +231,7 @@ fn is_needed(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> bo
 
 fn may_write(writer: Writer, replica_role: &ReplicaRole<'_>) -> bool {
     match (writer, replica_role) {
-        (Writer::OwnPod, _) | (Writer::Leader { .. }, ReplicaRole::Leader { .. }) => true,
+        (Writer::OwnPod | Writer::SilentPod, _) | (Writer::Leader { .. }, ReplicaRole::Leader { .. }) => true,
         (Writer::OtherPod { missing }, ReplicaRole::Leader { .. }) => missing,
         (Writer::Leader { local }, ReplicaRole::Standby { leader_overdue }) => local && *leader_overdue,
         (Writer::OtherPod { .. }, ReplicaRole::Standby { .. }) => false,

@@ -37,6 +37,7 @@ impl Replica {
         let key = key("shop/web");
         let settings = settings();
         let input = PlanInput {
+            silent_pods: &std::collections::BTreeSet::new(),
             key: &key,
             owned: server.cache.owned_objects(&key),
             export: server.cache.cached_export(&key),

@@ -1,11 +1,12 @@
 //! Problems of the whole cluster, for operators.
 
 use tombolo_clusterset::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
-use tombolo_clusterset::shortened_list;
+use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_discovery::platform::ClusterProblem;
 
 use super::Reconciler;
 use crate::api::well_known::{CLUSTER_PROPERTY, CLUSTERSET_PROPERTY};
+use crate::desired::failover::{UNMATCHED_ADVICE, lacks_ports};
 
 /// Most pods or Services that a problem names.
 const PODS_NAMED: usize = 5;
@@ -17,7 +18,7 @@ impl Reconciler {
         &self.cluster_problems
     }
 
-    /// Call it after a change of nodes, pods, annotations for failover, ClusterProperties or confirmations.
+    /// Call it after a change of nodes, pods, Services or imports with failover, ClusterProperties or confirmations.
     pub(super) fn refresh_cluster_problems(&mut self) {
         let system = &self.config.system;
         let on_one_node = self.cache.node_of_all_gateways().map(|node| ClusterProblem {
@@ -65,12 +66,47 @@ impl Reconciler {
             advice: format!("its only value is {FAILOVER_CLUSTERSET}, and the Service needs a ClusterIP"),
             is_warning: true,
         });
+        let silent = self.cache.silent_pods().map(|(pod, node)| ClusterProblem {
+            message: format!("the pod {pod} does not answer the other pods of Tombolo, so it gets no calls"),
+            advice: format!("check its node {node}"),
+            is_warning: false,
+        });
         self.cluster_problems = on_one_node
             .into_iter()
+            .chain(silent)
+            .chain(self.unmatched_failover_problem())
             .chain(properties)
             .chain(lagging)
             .chain(failover)
             .collect();
+    }
+
+    fn unmatched_failover_problem(&self) -> Option<ClusterProblem> {
+        let imports = self.view.as_ref()?.imports.keys();
+        let unmatched: Vec<_> = imports.filter(|key| self.has_unmatched_failover(key)).collect();
+
+        (!unmatched.is_empty()).then(|| ClusterProblem {
+            message: format!(
+                "{} cannot fail over, because no other cluster exports one of its ports",
+                shortened_list(&unmatched, PODS_NAMED)
+            ),
+            advice: UNMATCHED_ADVICE.to_owned(),
+            is_warning: false,
+        })
+    }
+
+    /// Whether the Service `key` asks for failover, and the other clusters serve only other ports.
+    pub(super) fn has_unmatched_failover(&self, key: &ServiceKey) -> bool {
+        let is_unmatched = || {
+            let service = self.cache.failover_service(key)?;
+            let view = self.view.as_ref()?;
+            Some(lacks_ports(
+                service,
+                &view.imports.get(key)?.import,
+                &view.snapshot.cluster,
+            ))
+        };
+        is_unmatched().unwrap_or(false)
     }
 
     /// The value that the ClusterProperty `name` should have. None if it is not known yet.

@@ -239,6 +239,7 @@ impl Reconciler {
             pod: &self.pod,
             served_ports: self.port_tracker.served_ports(),
             available_pods: self.pod_tracker.pods(),
+            silent_pods: self.pod_tracker.silent(),
             now: wall,
         };
         let mut replica_role = match &mut self.allocator {

@@ -22,6 +22,7 @@ pub struct PodTracker {
     served: BTreeSet<String>,
     /// Listed pods that are not fully ready, with the end of their grace period.
     unready_until: BTreeMap<String, Instant>,
+    silent: BTreeSet<String>,
 }
 
 impl PodTracker {
@@ -29,6 +30,19 @@ impl PodTracker {
     #[must_use]
     pub fn pods(&self) -> &BTreeSet<String> {
         &self.pods
+    }
+
+    /// Pods that another one has marked.
+    #[must_use]
+    pub fn silent(&self) -> &BTreeSet<String> {
+        &self.silent
+    }
+
+    /// Removes the marked pods without a grace period. Returns whether they have changed.
+    pub fn set_silent<'a>(&mut self, pods: impl Iterator<Item = &'a str>) -> bool {
+        let before = std::mem::replace(&mut self.silent, pods.map(str::to_owned).collect());
+        self.pods.retain(|pod| !self.silent.contains(pod));
+        before != self.silent
     }
 
     /// Updates the pods at `now`: `serving` have a ready gateway, `starting` have a gateway that starts for the first time,
@@ -107,6 +121,17 @@ mod tests {
         assert_eq!(tracker.next_expiry(begin), None);
         tracker.update(["a"], &none, &none, deadline);
         assert!(tracker.update(["a"], &none, &none, deadline + GATEWAY_GRACE));
+        assert_eq!(pods(&tracker), ["a"]);
+    }
+
+    #[test]
+    fn silent_pod_has_no_grace_period() {
+        let mut tracker = PodTracker::default();
+        let none = BTreeSet::new();
+        tracker.update(["a", "b"], &none, &none, Instant::now());
+
+        assert!(tracker.set_silent(["b"].into_iter()));
+        tracker.update(["a"], &none, &BTreeSet::from(["b"]), Instant::now());
         assert_eq!(pods(&tracker), ["a"]);
     }
 

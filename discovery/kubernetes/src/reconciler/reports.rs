@@ -11,6 +11,7 @@ use tombolo_discovery::platform::{
 };
 
 use super::Reconciler;
+use crate::desired::failover::UNMATCHED_ADVICE;
 use crate::desired::import::ignored_entries;
 
 /// The `internalTrafficPolicy` with which clients use only endpoints on their own node.
@@ -155,6 +156,12 @@ impl Reconciler {
             note,
         };
         let mut notices = Vec::new();
+        if self.has_unmatched_failover(key) {
+            let note = format!(
+                "the Service cannot fail over, because no other cluster exports one of its ports; {UNMATCHED_ADVICE}"
+            );
+            notices.push(notice("NoPortForFailover", note));
+        }
         match self.problems.get(key) {
             Some(AssignmentProblem::Pending(why)) => notices.push(notice("NoAddress", why.clone())),
             Some(AssignmentProblem::Refused(why)) => notices.push(notice("NotUpdated", why.clone())),

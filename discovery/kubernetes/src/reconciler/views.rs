@@ -18,6 +18,7 @@ impl Reconciler {
     pub fn apply_view(&mut self, view: Arc<View>, now: Instant) {
         let Some(before) = self.view.replace(Arc::clone(&view)) else {
             self.mark_all_dirty(now);
+            self.refresh_cluster_problems();
             return;
         };
         let verdicts_changed = !Arc::ptr_eq(&before.verdicts, &view.verdicts)
@@ -61,6 +62,7 @@ impl Reconciler {
             Some(state.import.spec.ports.clone())
         };
         let keys: BTreeSet<&ServiceKey> = before.imports.keys().chain(view.imports.keys()).collect();
+        let mut affects_failover = false;
         for key in keys {
             let priority = match (before.imports.get(key), view.imports.get(key)) {
                 (Some(old), Some(new)) if Arc::ptr_eq(old, new) => continue,
@@ -70,11 +72,15 @@ impl Reconciler {
             };
             self.queue
                 .mark_dirty(WorkItem::Service(key.clone()), priority, now);
+            affects_failover |= self.cache.failover_service(key).is_some();
             if ports(&before, key) != ports(&view, key) {
                 for item in self.cache.policy_statuses_of_service(key) {
                     self.queue.mark_dirty(item, Priority::Normal, now);
                 }
             }
+        }
+        if affects_failover {
+            self.refresh_cluster_problems();
         }
         for (key, export) in &view.exports {
             if before

@@ -36,7 +36,8 @@ use super::port_records::read_port_records;
 use super::watches::WatchMessage;
 use super::withdrawal;
 use crate::limit::ConcurrencyLimit;
-use crate::reconciler::{Notice, Outcome, PortRecords, Reconciler};
+use crate::peers::Peer;
+use crate::reconciler::{Notice, Observation, Outcome, PortRecords, Reconciler};
 
 /// Watch messages per iteration. A burst of events leads to one plan, and timers are not delayed for long.
 const WATCH_BATCH: usize = 512;
@@ -79,6 +80,7 @@ pub(super) struct Controller {
     pub(super) updates: mpsc::Sender<PlatformEvent>,
     pub(super) notices: mpsc::Sender<Notice>,
     pub(super) hostnames: watch::Sender<Vec<String>>,
+    pub(super) peers: watch::Sender<Vec<Peer>>,
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
     pub(super) secret_sync: SecretSync,
     pub(super) synced: Blocker,
@@ -297,7 +299,11 @@ impl Controller {
         match message {
             WatchMessage::Event(observation) => {
                 let was_synced = self.reconciler.unsynced_kinds().is_empty();
+                let is_about_pod = matches!(observation, Observation::Pod(_));
                 self.reconciler.observe(observation, self.now().into_std());
+                if is_about_pod {
+                    self.peers.send_replace(self.reconciler.peers());
+                }
                 if !was_synced && self.reconciler.unsynced_kinds().is_empty() {
                     tracing::info!("the initial lists of all watches are complete");
                     self.synced.mark_ready();

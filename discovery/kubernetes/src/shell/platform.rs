@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kube::Client;
+use kube::{Api, Client};
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -29,6 +29,7 @@ use super::limiter::Limiter;
 use super::metrics::Metrics;
 use super::name_check::{self, Resolver};
 use super::own_problems::OwnProblems;
+use super::peers::Prober;
 use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
 use super::{events, hostnames, pod_addresses, watches};
@@ -285,6 +286,14 @@ impl Platform for Kubernetes {
             ));
             tasks.spawn(pod_addresses::follow(client.clone(), pods, seams.clone()));
             tasks.spawn(hostnames::resolve(hostnames_watch, resolved_sender));
+            let (peers, peers_watch) = watch::channel(Vec::new());
+            let prober = Prober {
+                pods: Api::namespaced(client.clone(), system.as_str()),
+                own_name: pod.name.clone(),
+                peers: peers_watch,
+                seams: seams.clone(),
+            };
+            tasks.spawn(prober.run());
             let (own_problems_sender, own_problems) = watch::channel(OwnProblems::default());
             tasks.spawn(expiry_check.run(own_problems_sender.clone()));
             if let Some(resolver) = resolver {
@@ -331,6 +340,7 @@ impl Platform for Kubernetes {
                 updates,
                 notices,
                 hostnames,
+                peers,
                 problems,
                 synced,
                 informed: Some(informed),

@@ -147,6 +147,7 @@ impl Sim {
         let (key, view, settings) = (service(at), self.view(), settings());
         let replica = &mut self.replicas[replica_index];
         let input = PlanInput {
+            silent_pods: &std::collections::BTreeSet::new(),
             key: &key,
             owned: self.server.cache.owned_objects(&key),
             export: None,
