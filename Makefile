@@ -30,6 +30,8 @@ NETWORK_TEST := $(TARGET)/debug/tombolo-chaos network
 NETWORK_SEEDS ?= 0 1 2
 DISCOVERY_TEST := $(TARGET)/debug/tombolo-chaos discovery
 DISCOVERY_SEEDS ?= 0 1 2
+VERDICTS_TEST := $(TARGET)/debug/tombolo-chaos verdicts
+VERDICTS_SEEDS ?= 0 1 2 3 4
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 ORACLE_ENV := $(CACHE)/istio-oracle
 ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
@@ -72,7 +74,7 @@ local+control-planes api-servers+programs:
 
 .PHONY: local
 local: ## The tests that need no Kubernetes
-	$(call timed,unit sim e2e istio-replay chaos network discovery,exit 1)
+	$(call timed,unit sim e2e istio-replay chaos network discovery verdicts,exit 1)
 
 .PHONY: tools
 tools: ## Install what the tests need, from Debian
@@ -176,6 +178,10 @@ network: build ## Tombolo beside plain TCP on imperfect links, for NETWORK_SEEDS
 discovery: build ## Brokers and agents on slow links and with failures, for DISCOVERY_SEEDS; see docs/chaos.md; needs root
 	$(DISCOVERY_TEST) $(DISCOVERY_SEEDS) restart
 
+.PHONY: verdicts
+verdicts: build ## The reports of drains and drills beside the counts of clients, for VERDICTS_SEEDS; see docs/chaos.md
+	$(VERDICTS_TEST) $(VERDICTS_SEEDS)
+
 .PHONY: release
 release: ## The binaries as users run them
 	cargo build --release --locked -p tombolo -p tombolo-bench
@@ -190,7 +196,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
+NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains real-verdicts production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; } | sha256sum | cut -c1-16)
@@ -221,6 +227,12 @@ discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## 100 seeds of the same t
 discovery-seeds-0 discovery-seeds-50: discovery-seeds-%: build release
 	seq $* $$(($* + 49)) | $(RELEASED) xargs -P 2 -n 25 $(DISCOVERY_TEST)
 	$(if $(filter 0,$*),$(RELEASED) $(DISCOVERY_TEST) new-broker)
+
+.PHONY: verdicts-seeds verdicts-seeds-0 verdicts-seeds-100
+verdicts-seeds: verdicts-seeds-0 verdicts-seeds-100 ## 200 seeds of the same test as `verdicts`, and 50 drains with background errors
+verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
+	seq $* $$(($* + 99)) | $(RELEASED) xargs -P 2 -n 50 $(VERDICTS_TEST)
+	$(if $(filter 0,$*),$(RELEASED) $(VERDICTS_TEST) healthy)
 
 .PHONY: crowd
 crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others
@@ -314,7 +326,7 @@ edge-scale: programs release ## The edge with 5,000 routes: the time until a new
 .PHONY: sidecars
 sidecars: programs release $(EARLIER_SIDECARS) ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production:: --skip verdicts::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -331,6 +343,10 @@ outage: programs release ## Pods with sidecars work for ten minutes without agen
 .PHONY: drains
 drains: programs release ## A drain, the end of a spot node, and the failover of a Service's own name, under traffic in real clusters; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::
+
+.PHONY: real-verdicts
+real-verdicts: programs release ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture verdicts::
 
 .PHONY: production
 production: programs release $(EARLIER_MESH) ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root

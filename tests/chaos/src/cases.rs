@@ -1,4 +1,5 @@
-//! The commands for the tests of [`tombolo_chaos::network`] and [`tombolo_chaos::discovery`]. Each case has its own sandbox.
+//! The commands for the tests of [`tombolo_chaos::network`], [`tombolo_chaos::discovery`] and [`tombolo_chaos::verdicts`].
+//! Each case has its own sandbox.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::binaries::Binaries;
 use tombolo_chaos::discovery::{self, generated, operations};
 use tombolo_chaos::network::{self, crowd, differential};
-use tombolo_chaos::{report, sandbox};
+use tombolo_chaos::{report, sandbox, verdicts};
 use tombolo_test_support::repository;
 
 /// Time limit of one case. Its parts have shorter limits, with better messages.
@@ -32,6 +33,7 @@ pub(crate) struct Args {
 pub(crate) enum Subject {
     Network { is_calm: bool },
     Discovery,
+    Verdicts,
 }
 
 impl Subject {
@@ -39,6 +41,7 @@ impl Subject {
         match self {
             Self::Network { .. } => "network",
             Self::Discovery => "discovery",
+            Self::Verdicts => "verdicts",
         }
     }
 }
@@ -84,6 +87,7 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
     let result = match subject {
         Subject::Network { is_calm } => network_case(case, is_calm, folder.path(), &binaries).await,
         Subject::Discovery => discovery_case(case, folder.path(), &binaries).await,
+        Subject::Verdicts => verdicts_case(case, folder.path(), &binaries).await,
     };
 
     let command = subject.command();
@@ -132,6 +136,21 @@ async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Resul
         }
     };
     println!("{case}: {measured}");
+    Ok(())
+}
+
+async fn verdicts_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
+    let lab = verdicts::lab::Lab::new(folder, binaries)?;
+
+    let summary = match case {
+        "healthy" => verdicts::generated::healthy_drains(&lab).await?,
+        _ => {
+            let plan = verdicts::plan::Plan::of(seed(case)?);
+            let result = verdicts::generated::run(&lab, &plan).await;
+            result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
+        }
+    };
+    println!("{case}: {summary}");
     Ok(())
 }
 

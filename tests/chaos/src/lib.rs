@@ -9,6 +9,7 @@
 //!   [`cluster_observer`], [`resources`].
 //! - [`stories`] has the steps of each story. [`harness`] runs them.
 //! - [`network`] compares Tombolo with plain TCP on generated links. [`discovery`] runs brokers and agents on such links.
+//! - [`verdicts`] compares the reports of drains and drills with what clients count.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -38,4 +39,5 @@ pub mod stories;
 pub mod story;
 pub mod testbed;
 pub mod trend;
+pub mod verdicts;
 pub mod wide_area;

@@ -59,6 +59,8 @@ enum Command {
     },
     /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
     Discovery(cases::Args),
+    /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
+    Verdicts(cases::Args),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -109,6 +111,7 @@ fn main() -> Result<ExitCode> {
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
         Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
         Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
+        Command::Verdicts(cases) => cases::run(Subject::Verdicts, cases),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }

@@ -125,6 +125,12 @@ impl Installation {
         self.broker.restart()
     }
 
+    /// The address of the broker's API.
+    #[must_use]
+    pub fn api(&self) -> SocketAddr {
+        self.api
+    }
+
     /// A `tombolo` command for the operator of this clusterset.
     #[must_use]
     pub fn tombolo(&self) -> Command {

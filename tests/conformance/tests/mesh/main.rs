@@ -19,9 +19,11 @@ mod ingress;
 mod istio;
 mod node_agent;
 mod outage;
+mod pools;
 mod production;
 mod rotation;
 mod startup;
+mod verdicts;
 mod zones;
 
 use std::time::Duration;

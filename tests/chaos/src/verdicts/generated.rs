@@ -1,0 +1,188 @@
+//! Runs a [`Plan`], and many drains between clusters that work.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::clients::{Client, Outcome, call_once};
+use super::lab::{Lab, Report, server_address, until};
+use super::plan::{Breakage, Caller, Operation, Place, Plan};
+use super::servers::{SILENT, Server};
+use super::truth::{Observation, judge};
+
+/// How long the calls are counted before a command, and after it.
+const WINDOW: Duration = Duration::from_secs(1);
+
+const STEPS: &str = "--step-duration 1500ms";
+
+const PHASES: &str = "--service shop/web --baseline 1500ms --duration 3s --recovery 500ms --rate 30";
+
+/// The part of a drill after its failover time. The command announces a drill a moment after its start.
+const FAILURE: Range<Duration> = Duration::from_millis(2_800)..Duration::from_millis(4_100);
+
+/// How many drains [`healthy_drains`] runs, and the share of the requests that always fail there.
+const HEALTHY_DRAINS: usize = 50;
+const BACKGROUND_ERRORS: f64 = 0.02;
+
+/// A running clusterset with its servers.
+struct Stage<'a> {
+    lab: &'a Lab,
+    plan: &'a Plan,
+    /// Those of west and east.
+    servers: [Server; 2],
+}
+
+/// Runs `plan` in `lab`, which is not started yet. Returns a summary.
+///
+/// # Errors
+/// Says how the report differs from the counts.
+pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
+    let stage = Stage::start(lab, plan, 0.0).await?;
+    if plan.operation == Operation::Undrain {
+        lab.must("drain west --steps 0 --step-duration 1s").await?;
+    }
+    if let Some(breakage) = plan.breakage {
+        stage.break_receiver(breakage)?;
+    }
+
+    let clients = stage.start_clients().await?;
+    let started = Instant::now();
+    sleep(WINDOW).await;
+
+    let (report, after, in_west) = stage.operate().await?;
+    let seen = Observation {
+        calls: try_join_all(clients.into_iter().map(Client::stop))
+            .await?
+            .concat(),
+        before: started..started + WINDOW,
+        after,
+        in_west,
+    };
+
+    judge(plan, &report, &seen).map_err(|error| anyhow!("{error}\n{}", report.text))?;
+    Ok(format!(
+        "{:?} with {:?}: exit code {}",
+        plan.operation, plan.breakage, report.code
+    ))
+}
+
+/// Chance alone must hardly ever roll a drain back.
+///
+/// # Errors
+/// If more than one drain does.
+pub async fn healthy_drains(lab: &Lab) -> Result<String> {
+    let plan = Plan::healthy();
+    let stage = Stage::start(lab, &plan, BACKGROUND_ERRORS).await?;
+    let _clients = stage.start_clients().await?;
+    let mut rolled_back = Vec::new();
+
+    for _ in 0..HEALTHY_DRAINS {
+        let report = lab.run(&format!("drain west --steps 50,0 {STEPS}")).await?;
+        rolled_back.extend((report.code != 0).then_some(report.text));
+        lab.must("undrain west --now").await?;
+    }
+
+    ensure!(rolled_back.len() <= 1, "{}", rolled_back.join("\n"));
+    Ok(format!(
+        "{} of {HEALTHY_DRAINS} drains rolled back",
+        rolled_back.len()
+    ))
+}
+
+impl<'a> Stage<'a> {
+    /// Returns when the calls of all clusters go to west.
+    async fn start(lab: &'a Lab, plan: &'a Plan, error_share: f64) -> Result<Self> {
+        let start = |place| Server::start(server_address(place), error_share);
+        let servers = [start(Place::West).await?, start(Place::East).await?];
+        lab.start(plan).await?;
+
+        let stage = Self { lab, plan, servers };
+        for caller in &plan.callers {
+            let address = lab.address(*caller).await?;
+            until("the calls go to west", async || {
+                let in_east = stage.server(Place::East).requests();
+                for _ in 0..5 {
+                    ensure!(
+                        call_once(address).await == Outcome::Status(200),
+                        "a call has failed"
+                    );
+                }
+                ensure!(
+                    stage.server(Place::East).requests() == in_east,
+                    "east has got a call"
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(stage)
+    }
+
+    fn server(&self, place: Place) -> &Server {
+        &self.servers[place as usize]
+    }
+
+    async fn start_clients(&self) -> Result<Vec<Client>> {
+        let start = async |caller: &Caller| Ok(Client::start(*caller, self.lab.address(*caller).await?));
+        try_join_all(self.plan.callers.iter().map(start)).await
+    }
+
+    fn break_receiver(&self, breakage: Breakage) -> Result<()> {
+        let receiver = self.plan.receiver();
+
+        match breakage {
+            Breakage::Status(status) => self.server(receiver).answer_with(status),
+            Breakage::Silence => self.server(receiver).answer_with(SILENT),
+            Breakage::Stop => self.server(receiver).stop(),
+            Breakage::Denial | Breakage::Limit => self.lab.apply_policy(receiver, breakage)?,
+        }
+        Ok(())
+    }
+
+    /// The report, the time in which its promise must hold, and the requests that west got then.
+    async fn operate(&self) -> Result<(Report, Range<Instant>, u64)> {
+        let words = match self.plan.operation {
+            Operation::Drain => format!("drain west --steps 50,0 {STEPS}"),
+            Operation::DrainAndClose => format!("drain west --steps 50,0 {STEPS} --close-after 1s"),
+            Operation::Undrain => format!("undrain west --steps 50,100 {STEPS}"),
+            Operation::Drill(kind) => return self.drill(kind).await,
+        };
+        let report = self.lab.run(&words).await?;
+
+        let ended = Instant::now();
+        let before = self.server(Place::West).requests();
+        sleep(WINDOW).await;
+        Ok((
+            report,
+            ended..ended + WINDOW,
+            self.server(Place::West).requests() - before,
+        ))
+    }
+
+    async fn drill(&self, kind: &str) -> Result<(Report, Range<Instant>, u64)> {
+        let mut samples = Vec::new();
+        let sampling = async {
+            loop {
+                samples.push((Instant::now(), self.server(Place::West).requests()));
+                sleep(WINDOW / 50).await;
+            }
+        };
+        let words = format!("drill run --kind {kind} --target west {PHASES}");
+        let report = tokio::select! {
+            report = self.lab.run(&words) => report?,
+            never = sampling => never,
+        };
+
+        let began = report.announced.context("the drill has printed no progress")?;
+        let failure = began + FAILURE.start..began + FAILURE.end;
+        samples.retain(|(at, _)| failure.contains(at));
+        let in_west = samples
+            .last()
+            .zip(samples.first())
+            .map_or(0, |(last, first)| last.1 - first.1);
+        Ok((report, failure, in_west))
+    }
+}
