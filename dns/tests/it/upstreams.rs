@@ -168,6 +168,34 @@ async fn an_answer_counts_after_the_next_attempt_has_begun() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn a_dead_name_does_not_change_the_order_when_it_is_asked_again() {
+    let first =
+        delaying(|number| Duration::from_secs(if [1, 3].contains(&number) { 3_600 } else { 0 })).await;
+    let upstreams = vec![first, on_udp(ResponseCode::NXDomain, 0, false).await];
+    let server = Server::ready(|section| section.upstreams = upstreams).await;
+
+    let mut addresses = Vec::new();
+    for name in ["corp.example.", "dead.example.", "dead.example.", "corp.example."] {
+        addresses = server.lookup(name, RecordType::A).await.answers;
+    }
+    assert_eq!(addresses, ["192.0.2.0"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_slow_answer_is_preferred_to_a_refusal() {
+    let slow = delaying(|_| Duration::from_secs(2)).await;
+    let upstreams = vec![slow, on_udp(ResponseCode::Refused, 0, false).await];
+    let server = Server::ready(|section| section.upstreams = upstreams).await;
+
+    assert_eq!(
+        server.lookup("example.com.", RecordType::A).await.answers,
+        ["192.0.2.0"]
+    );
+    server.stop().await;
+}
+
 /// An upstream on UDP only. Its answers have the given response code, number of addresses and TC flag.
 async fn on_udp(rcode: ResponseCode, addresses: u8, truncated: bool) -> SocketAddr {
     let socket = UdpSocket::bind((own_address(), 5353)).await.unwrap();

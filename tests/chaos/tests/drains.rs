@@ -3,15 +3,15 @@
 mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, within};
+use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, throughout, within};
 
-use self::stage::{Call, Stage, Stoppable, call};
+use self::stage::{Call, IN_AKS, Stage, Stoppable, ask, call, export};
 use crate::brokers::leader;
 use crate::client::{LIMIT, curl};
 use crate::{AKS, EKS, GKE};
@@ -210,6 +210,35 @@ fn calls_prefer_the_cheapest_cluster_within_their_jurisdiction() {
 
     stage.run("grant unconfine shop");
     stage.await_answers(GKE, Some(AKS));
+}
+
+#[test]
+fn open_connections_end_after_a_failback_or_a_withdrawn_grant_and_not_before() {
+    const FAILBACK: &str = "{tombolo.io/failback: 1s}";
+    let stage = Stage::start("{}");
+    let [address, _] = stage.addresses(AKS);
+    let in_eks = |annotations| {
+        export(&stage.clusterset, AKS, annotations, &[]);
+        stage.await_answers(AKS, Some(EKS));
+        let stream = TcpStream::connect(address).expect("it connects");
+        assert_eq!(ask(&stream).expect("an answer"), EKS);
+
+        export(&stage.clusterset, AKS, annotations, &[(IN_AKS, "v1")]);
+        stage.await_answers(AKS, Some(AKS));
+        stream
+    };
+
+    let stream = in_eks("{}");
+    throughout(4 * SPREAD, "the connection stays", || ask(&stream).map(drop));
+    stage.run(&format!("grant set shop/basket --exporter {EKS} --nobody"));
+    eventually(LIMIT, "the forbidden connection ends", || ask(&stream).is_err());
+
+    stage.run(&format!("grant clear shop/basket --exporter {EKS}"));
+    export(&stage.clusterset, EKS, FAILBACK, &[("127.12.1.40", "v1")]);
+    let stream = in_eks(FAILBACK);
+    eventually(LIMIT, "the connection to the other cluster ends", || {
+        ask(&stream).is_err()
+    });
 }
 
 mod earlier {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::{Client, Outcome, call_once};
 use super::lab::{Lab, Report, server_address, until};
-use super::plan::{Breakage, Caller, Operation, Place, Plan};
+use super::plan::{Breakage, Caller, Operation, Place, Plan, Restriction};
 use super::servers::{SILENT, Server};
 use super::truth::{Observation, judge};
 
@@ -41,6 +41,13 @@ struct Stage<'a> {
 /// Says how the report differs from the counts.
 pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
     let stage = Stage::start(lab, plan, 0.0).await?;
+    if plan.restriction == Some(Restriction::Canary) {
+        let preview = lab.must("drain west --dry-run").await?;
+        ensure!(
+            preview.contains("(subset west)") && !preview.contains("(subset any)"),
+            "the preview misses the route:\n{preview}"
+        );
+    }
     if plan.operation == Operation::Undrain {
         lab.must("drain west --steps 0 --step-duration 1s").await?;
     }

@@ -1,6 +1,6 @@
 //! The demo with the service `shop/basket`, whose servers and callers belong to the test.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -16,6 +16,8 @@ use crate::{AKS, EKS, GKE};
 
 const PORT: u16 = 8096;
 
+pub(super) const IN_AKS: &str = "127.11.1.40";
+
 /// The pause between the calls of a caller. It leaves the processors to the brokers.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -30,10 +32,8 @@ impl Stage {
     /// Both exports have `annotations`, a YAML map.
     pub(super) fn start(annotations: &str) -> Self {
         let mut clusterset = Clusterset::prepared();
-        let [in_aks, in_eks] = [(AKS, "127.11.1.40"), (EKS, "127.12.1.40")].map(|(cluster, ip)| {
-            let spec = format!("kind: ServiceExport\nspec: {{exportedAnnotations: {annotations}}}\n");
-            let manifests = exported("basket", PORT, &[(ip, "v1")]).replace("kind: ServiceExport\n", &spec);
-            apply(&clusterset, cluster, "basket", &manifests);
+        let [in_aks, in_eks] = [(AKS, IN_AKS), (EKS, "127.12.1.40")].map(|(cluster, ip)| {
+            export(&clusterset, cluster, annotations, &[(ip, "v1")]);
             Server::start(format!("{ip}:{PORT}").parse().expect("an address"), cluster)
         });
         clusterset.up();
@@ -82,6 +82,27 @@ impl Stage {
             .find(|item| item["id"] == AKS)?;
         aks["accepted_percent"].as_u64()
     }
+}
+
+/// Exports `basket` with these endpoints, each an address and a version.
+pub(super) fn export(clusterset: &Clusterset, cluster: &str, annotations: &str, endpoints: &[(&str, &str)]) {
+    let spec = format!("kind: ServiceExport\nspec: {{exportedAnnotations: {annotations}}}\n");
+    let manifests = exported("basket", PORT, endpoints).replace("kind: ServiceExport\n", &spec);
+    apply(clusterset, cluster, "basket", &manifests);
+}
+
+/// Sends a request on an open connection, and returns the cluster that has answered.
+pub(super) fn ask(mut stream: &TcpStream) -> io::Result<String> {
+    stream.set_read_timeout(Some(LIMIT))?;
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: basket\r\n\r\n")?;
+
+    let mut answer = [0; 128];
+    let length = stream.read(&mut answer)?;
+    let answer = String::from_utf8_lossy(&answer[..length]);
+    let (_, cluster) = answer
+        .split_once("\r\n\r\n")
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(cluster.to_owned())
 }
 
 /// An HTTP server that answers with the name of its cluster.
