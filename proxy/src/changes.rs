@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
@@ -9,6 +10,9 @@ use tokio::sync::watch;
 use tombolo_clusterset::policy::failback_after;
 use tombolo_clusterset::{ClusterId, Drill, ServiceKey, Snapshot, Steering};
 use tombolo_wire::local::SnapshotFeed;
+
+/// A call that connects so soon after the last step of a drain has chosen its endpoint before that step.
+const CONNECTING_MAX: Duration = Duration::from_millis(250);
 
 /// The source of the signal.
 #[derive(Debug, Default)]
@@ -23,6 +27,8 @@ struct Unrest {
     /// A cluster is drained, or a service asks for failback.
     of_snapshot: bool,
     of_drill: bool,
+    /// When a cluster last became drained.
+    drained_at: Option<Instant>,
 }
 
 /// The running drill. It is replaced when the service goes down or returns.
@@ -63,15 +69,18 @@ impl Changes {
     }
 
     /// Follows the snapshots for as long as the process runs.
-    pub(crate) async fn run(&self, snapshots: &SnapshotFeed) {
+    pub(crate) async fn run(&self, snapshots: &SnapshotFeed, now: impl Fn() -> Instant) {
         let mut snapshots = snapshots.receiver();
         let mut seen = Seen::default();
 
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
+            let drained = seen.drained();
             if snapshot.is_some_and(|snapshot| seen.update(snapshot)) {
-                self.unrest
-                    .send_modify(|unrest| unrest.of_snapshot = seen.has_unrest());
+                self.unrest.send_modify(|unrest| {
+                    unrest.of_snapshot = seen.has_unrest();
+                    unrest.drained_at = (seen.drained() > drained).then(&now).or(unrest.drained_at);
+                });
             }
             if snapshots.changed().await.is_err() {
                 return std::future::pending().await;
@@ -92,6 +101,14 @@ impl Subscription {
     pub(crate) fn is_calm(&mut self) -> bool {
         let unrest = *self.0.borrow_and_update();
         !unrest.of_snapshot && !unrest.of_drill
+    }
+
+    /// Whether a call that has connected at `now` may be older than a drain.
+    pub(crate) fn has_just_drained(&self, now: Instant) -> bool {
+        self.0
+            .borrow()
+            .drained_at
+            .is_some_and(|at| now < at + CONNECTING_MAX)
     }
 
     pub(crate) async fn until_unrest(&mut self) {
@@ -137,8 +154,13 @@ impl Seen {
     }
 
     fn has_unrest(&self) -> bool {
-        let mut settings = self.snapshot.iter().flat_map(|snapshot| steering(snapshot));
-        !self.with_failback.is_empty() || settings.any(|(_, steering)| steering.is_drained())
+        !self.with_failback.is_empty() || self.drained() > 0
+    }
+
+    /// How many clusters are drained.
+    fn drained(&self) -> usize {
+        let settings = self.snapshot.iter().flat_map(|snapshot| steering(snapshot));
+        settings.filter(|(_, steering)| steering.is_drained()).count()
     }
 }
 

@@ -198,7 +198,7 @@ impl Upstream {
         let policies = process.compiler.run(&process.snapshots);
         tokio::join!(
             policies,
-            process.changes.run(&process.snapshots),
+            process.changes.run(&process.snapshots, || process.now()),
             self.health.run(&self.telemetry),
             sweep,
             self.telemetry.run()

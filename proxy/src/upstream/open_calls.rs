@@ -35,7 +35,7 @@ impl Upstream {
         progress: impl Fn() -> Option<u64>,
     ) -> Closure {
         let mut changes = self.process.changes.subscribe();
-        let is_new = !changes.is_calm();
+        let is_new = !changes.is_calm() && !changes.has_just_drained(self.process.now());
         changes.until_unrest().await;
 
         match placement() {

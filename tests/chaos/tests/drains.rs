@@ -68,8 +68,10 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
     let stage = Stage::start("{}");
     let [local, remote] = [AKS, GKE].map(|cluster| stage.addresses(cluster).map(call));
     let down = shares_during(&stage, || drain(&stage, "8s"));
-    let status = stage.clusterset.tombolo(&["status"]).stdout;
-    assert!(status.contains("drained"), "{status}");
+    within(3 * LIMIT, "nothing arrives any more", || {
+        let status = stage.clusterset.tombolo(&["status"]).stdout;
+        status.contains("is drained").then_some(()).ok_or(status)
+    });
     let for_the_live_page = curl(SocketAddr::from(([127, 13, 0, 2], 7422)), "/traffic", &[]);
     assert_eq!(for_the_live_page.json()["drained"], json!({ AKS: 0 }));
     let up = shares_during(&stage, || {

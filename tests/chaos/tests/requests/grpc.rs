@@ -55,6 +55,12 @@ pub(super) fn interoperability_survives_a_cluster(
         }
     };
     pass("all clusters run");
+
+    // The first case then meets the open connection to AKS. Only its request is small enough to be sent again.
+    let preferred = clusterset.tombolo(&["cluster", "set", AKS, "--weight=10000"]);
+    assert_eq!(preferred.code, 0, "{preferred:?}");
+    pass("a cluster is preferred");
+
     clusterset.kill(AKS, None, Duration::from_secs(20));
     pass("a cluster is down");
 }
