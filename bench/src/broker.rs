@@ -71,7 +71,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             Goal::at_most(0.8, "etcd"),
             |turn| turn.alone_p50_us,
         )
-        .because("openraft 0.9 syncs the leader's log before it sends to the others; etcd does both at once"),
+        .because("the cause has not been measured"),
         row(
             "64 writers: writes a second",
             "",
@@ -90,7 +90,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             Goal::at_most(0.5, "etcd"),
             |turn| turn.watch_p99_ms,
         )
-        .because("the write itself takes twice etcd's, and events to watchers are encrypted, which etcd's are not here"),
+        .because("the write itself takes longer than etcd's, and events to watchers are encrypted, which etcd's are not here"),
         row(
             "leader killed: until the next write",
             "ms",

@@ -25,7 +25,7 @@ pub(crate) fn load_images(testbed: &Testbed) {
     };
     let pools = source
         .binary()
-        .and_then(|program| program_image("pools:test", &program, &[]));
+        .and_then(|program| program_image("docker.io/library/pools:test", &program, &[]));
 
     for image in [
         pools,
