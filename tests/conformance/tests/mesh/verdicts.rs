@@ -259,6 +259,13 @@ fn status_and_check_name_each_cause() {
     apply(one, &coredns.to_string());
     stage.await_finding("its pods cannot resolve clusterset.local");
 
+    // A running agent would write its identity again.
+    kubectl(two, &format!("scale deployment tombolo {SYSTEM} --replicas=0"));
+    kubectl(
+        two,
+        &format!("wait pods --all {SYSTEM} --for=delete --timeout=120s"),
+    );
+
     let token = stage
         .installation
         .run(&["token", "create", "--cluster", "other"])
@@ -275,10 +282,7 @@ fn status_and_check_name_each_cause() {
             token.trim()
         ),
     );
-    kubectl(
-        two,
-        &format!("delete pods --all {SYSTEM} --force --grace-period=0"),
-    );
+    kubectl(two, &format!("scale deployment tombolo {SYSTEM} --replicas=2"));
     stage.await_finding("was made for cluster other");
 
     kubectl(two, "delete namespace tombolo-system --wait=false");
