@@ -283,7 +283,7 @@ fn status_and_check_name_each_cause() {
         ),
     );
     kubectl(two, &format!("scale deployment tombolo {SYSTEM} --replicas=2"));
-    stage.await_finding("was made for cluster other");
+    stage.await_finding("the token is for cluster other");
 
     kubectl(two, "delete namespace tombolo-system --wait=false");
     stage.await_finding("no pod of Tombolo runs in tombolo-system of c2");
