@@ -71,7 +71,7 @@ impl Changes {
     /// Follows the snapshots for as long as the process runs.
     pub(crate) async fn run(&self, snapshots: &SnapshotFeed, now: impl Fn() -> Instant) {
         let mut snapshots = snapshots.receiver();
-        let mut seen = Seen::default();
+        let mut seen = LastSnapshot::default();
 
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
@@ -120,12 +120,12 @@ impl Subscription {
 
 /// The last snapshot.
 #[derive(Debug, Default)]
-struct Seen {
+struct LastSnapshot {
     snapshot: Option<Arc<Snapshot>>,
     with_failback: BTreeSet<ServiceKey>,
 }
 
-impl Seen {
+impl LastSnapshot {
     /// Returns whether open calls must be checked.
     fn update(&mut self, new: Arc<Snapshot>) -> bool {
         let old = self.snapshot.replace(Arc::clone(&new));

@@ -112,7 +112,8 @@ impl Inbound {
         mut stream: Stream,
         record: &mut FlowRecord<'s>,
     ) -> Result<End, FlowError> {
-        let (process, client) = (&self.upstream().process, record.info.client);
+        let process = &self.upstream().process;
+        let client = record.info.client;
         let _permit = Permit::new(process, &self.connections, client.ip())?;
         let mut caller = Caller::default();
         let mut early = None;

@@ -57,7 +57,7 @@ struct Removal {
     since: u64,
 }
 
-/// A recent index of the log. A learner that has it is close enough to vote, whatever the size of the entries.
+/// A recent index of the log. A learner becomes a voter when it has replicated this index.
 #[derive(Debug, Default)]
 struct Checkpoint(Option<(u64, Instant)>);
 

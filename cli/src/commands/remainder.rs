@@ -9,7 +9,7 @@ use tombolo_clusterset::{ClusterId, ServiceKey, shortened_list};
 
 use crate::operator::callers::{AgentReport, Callers};
 
-/// An older report says nothing about the present. Agents report twice a second.
+/// Reports above this age are ignored. Agents report twice a second.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
 
 /// Most rows and names in the text. JSON has all of them.

@@ -1,4 +1,4 @@
-//! What the agents have told the brokers about their callers. Each broker knows only the agents that are connected to it.
+//! Fetches the reports of the agents about their callers. It asks all brokers, because each has only the reports of its own agents.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

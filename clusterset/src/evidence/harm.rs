@@ -16,7 +16,7 @@ const DEVIATION_TENTHS: u128 = 35;
 /// One cluster may be this much worse than the whole service was, in 0.01 %. Its callers may ask for other things than the rest.
 const SERVER_TOLERANCE: u32 = 5_000;
 
-/// The number that stands for a share of 1.
+/// A share of 100 % in fixed-point arithmetic.
 const ONE: u128 = 1_000_000_000_000;
 
 /// Why the calls to `service` in `now` are worse than those in `before`. None if they are not, as far as the counts show.
@@ -127,7 +127,7 @@ fn is_higher(was: Sample, is: Sample, tolerance: u32) -> bool {
         return false;
     }
 
-    // The distance between the square roots of two shares varies by 1/(4n), whatever the shares are (Anscombe, 1948).
+    // The square root stabilises the variance: it is 1/(4n) for a sample of n calls (Anscombe, 1948).
     let [from, to] = [was, is].map(Sample::smoothed_share);
     let squared = |from: u128, to: u128| from.isqrt().abs_diff(to.isqrt()).pow(2);
     let distance = squared(from, to) + squared(ONE - from, ONE - to);

@@ -12,7 +12,7 @@ pub const SERVICES_MAX: usize = 10_000;
 /// Most clusters of one tally: all members, and room for some that have left.
 const CLUSTERS_MAX: usize = 300;
 
-/// Most serving clusters that are told apart for one service. Further ones count only for the service.
+/// Most clusters with their own count for one service. Calls to further ones count only in the service's sum.
 const SERVERS_MAX: usize = 32;
 
 /// Calls to the services of one cluster.
@@ -20,7 +20,7 @@ const SERVERS_MAX: usize = 32;
 pub struct Tally {
     /// All calls.
     pub total: Count,
-    /// How many of them were HTTP requests. The others were connections, whose content nobody has read.
+    /// How many of them were HTTP requests. The others were connections, which Tombolo does not parse.
     pub requests: u64,
     /// The calls that each cluster has served.
     pub served: BTreeMap<ClusterId, u64>,

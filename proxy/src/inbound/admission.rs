@@ -69,7 +69,7 @@ impl<'a> Admitter<'a> {
             .map(drop)
     }
 
-    /// Whether a connection is certainly allowed, whatever it will carry.
+    /// Whether a connection is allowed before its content is known.
     pub(super) fn allows_any_connection(&self) -> bool {
         self.policy_of_connection().is_ok_and(|policy| {
             let authorizers = policy

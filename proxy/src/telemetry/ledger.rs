@@ -77,7 +77,7 @@ pub(super) struct Ledger {
     running: BTreeMap<Ticket, RunningCall>,
     step: Option<Step>,
     drill: Option<DrillCounts>,
-    /// Most services whose calls are told apart in a drill.
+    /// Most services with their own count in a drill.
     drill_services_max: usize,
 }
 

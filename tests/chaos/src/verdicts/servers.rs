@@ -25,7 +25,7 @@ pub(super) struct Server {
 struct State {
     status: AtomicU16,
     requests: AtomicU64,
-    /// The share of the requests that get 500 whatever the status is.
+    /// The share of the requests that get 500 instead of `status`.
     error_share: f64,
 }
 
