@@ -5,11 +5,13 @@
 //!   one remote endpoint of a headless import an address in this cluster.
 //! - [`import`]: the ServiceImport and its status.
 //! - [`slices`]: the EndpointSlices.
+//! - [`gateway_union`]: the one slice in which a Service finds a gateway.
 //! - [`failover`]: copies of them for a user's Service.
 //! - [`locality`]: whether local endpoints are preferred.
 //! - [`port_names`]: the names of ports on Services and slices.
 
 pub mod failover;
+pub mod gateway_union;
 pub mod import;
 pub mod locality;
 pub mod policy_status;

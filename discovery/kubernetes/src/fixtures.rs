@@ -358,7 +358,7 @@ impl Server {
                 let object = self.object(object);
                 self.cache.import_written(&object, &mut effects);
             }
-            Action::ApplySlice(slice) => {
+            Action::ApplySlice(slice) | Action::RewriteSlice { slice, .. } => {
                 let mut object = slice.manifest();
                 if let Some(observed) = self
                     .cache

@@ -4,7 +4,8 @@
 //! new observed state, until a plan is empty. So a step that needs the result of another step comes in a later plan. For
 //! example, a slice needs the UID of its ServiceImport, and a ServiceImport needs its cluster IPs. These rules always hold:
 //!
-//! - Withdrawals come first. An endpoint that moves to another slice is written there before its old slice is deleted.
+//! - Withdrawals come first. An endpoint that moves to another slice is written there before its old slice is deleted,
+//!   and once more afterwards.
 //! - A gateway port is removed from its Service only when no slice lists it and its quarantine is recorded.
 //! - A Service with a clusterset IP is deleted last. If another client deletes it, it is created again with the addresses in
 //!   the ServiceImport.
@@ -76,6 +77,14 @@ pub enum Action {
     },
     /// Create or update an EndpointSlice.
     ApplySlice(Box<OwnSlice>),
+    /// Write an EndpointSlice again, after another one has lost an endpoint that this one lists. Cilium has then removed the
+    /// endpoint from the Service, and adds it again only when this slice changes.
+    RewriteSlice {
+        /// The desired slice.
+        slice: Box<OwnSlice>,
+        /// The resourceVersion that the other slice had.
+        moved_after: String,
+    },
     /// Delete an EndpointSlice. The UID must match.
     DeleteSlice {
         /// Namespace and name.
@@ -135,7 +144,7 @@ impl Action {
             Self::ApplyImport(_) => "apply_import",
             Self::ApplyImportStatus { .. } => "apply_import_status",
             Self::DeleteImport { .. } => "delete_import",
-            Self::ApplySlice(_) => "apply_slice",
+            Self::ApplySlice(_) | Self::RewriteSlice { .. } => "apply_slice",
             Self::DeleteSlice { .. } => "delete_slice",
             Self::DeleteInvalidSlice { .. } => "clear_stray",
             Self::ApplyExportStatus { .. } => "apply_export_status",

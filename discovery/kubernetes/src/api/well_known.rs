@@ -31,6 +31,8 @@ pub const ENDPOINT_ADDRESS: &str = "tombolo.io/endpoint-address";
 pub const GATEWAY_PORTS: &str = "tombolo.io/gateway-ports";
 /// Label of a gateway slice: the gateway pod that is its endpoint.
 pub const GATEWAY_POD: &str = "tombolo.io/gateway-pod";
+/// Annotation of a slice that has taken over an endpoint: the last resourceVersion at which the previous slice listed it.
+pub const MOVED_AFTER: &str = "tombolo.io/moved-after";
 
 /// Label that no pod has. A derived Service selects it when this cluster stops exporting the service.
 pub const NO_POD_LABEL: &str = "tombolo.io/nobody";
@@ -142,10 +144,10 @@ pub fn failover_slice(slice: &str) -> String {
     shorten(format!("{slice}-failover"))
 }
 
-/// Name of the slice in which the gateway pod `pod` forwards to one remote endpoint.
+/// Name of the slice in which a derived Service or a stand-in finds the gateway pod `pod`.
 #[must_use]
-pub fn stand_in_slice(stand_in: &str, family: IpFamily, pod: &str) -> String {
-    shorten(format!("{stand_in}-{}-{pod}", family_suffix(family)))
+pub fn pod_slice(service: &str, family: IpFamily, pod: &str) -> String {
+    shorten(format!("{service}-{}-{pod}", family_suffix(family)))
 }
 
 fn family_suffix(family: IpFamily) -> &'static str {

@@ -5,6 +5,7 @@
 //!   and, for headless imports, the stand-ins of all other endpoints.
 //! - A *gateway* slice holds the gateway of one pod with the ports at which it forwards to clusters on other networks. Each
 //!   replica writes its own. During a [detour](tombolo_discovery::detour), one more leads to all clusters.
+//!   They are [united](super::gateway_union) before they are written.
 //!
 //! kube-proxy matches slices and Services by port name and protocol. So a slice lists a port only if the cluster serves it.
 //! SCTP ports have no endpoints, because Tombolo does not carry SCTP.
@@ -23,7 +24,7 @@ use super::import::app_protocol;
 use super::locality::{PortName, ready_ports};
 use super::port_names::PortNames;
 use super::{OwnPod, ServedPorts, is_directly_reachable};
-use crate::api::well_known::{derived_service, gateway_slice, mirrored_slice, stand_in_slice};
+use crate::api::well_known::{derived_service, gateway_slice, mirrored_slice, pod_slice};
 use crate::objects::{Consumer, OwnEndpoint, OwnPort, OwnService, OwnSlice};
 
 /// Maximum number of endpoints in a slice: the default of the EndpointSlice controller. Every change sends the whole slice
@@ -302,7 +303,7 @@ fn stand_in_gateway_slices(
         let name = service.name();
         for (family, endpoint) in pod_endpoints(pod, &service.families, Readiness::Ready) {
             slices.push(OwnSlice {
-                name: stand_in_slice(&name, family, &pod.name),
+                name: pod_slice(&name, family, &pod.name),
                 import: inputs.import.key.clone(),
                 source: None,
                 consumer: Consumer::Service(name.clone()),

@@ -116,10 +116,11 @@ impl SliceFixture {
             zone: String::new(),
         };
         self.with(|inputs| {
-            gateway_slices(inputs, stand_ins, &pod, served_ports)
-                .iter()
-                .map(describe)
-                .collect()
+            let mut slices = gateway_slices(inputs, stand_ins, &pod, served_ports);
+            if self.import.spec.service_type != ServiceType::Headless {
+                slices = gateway_union::unite(slices, &pod.name, &id(HERE));
+            }
+            slices.iter().map(describe).collect()
         })
     }
 }
@@ -224,6 +225,23 @@ fn gateway_slice_lists_only_served_ports_with_ready_endpoints() {
     assert_eq!(
         SliceFixture::new(import, &[("far", "wan")]).gateway(),
         [] as [&str; 0]
+    );
+}
+
+#[test]
+fn one_gateway_slice_has_the_ports_of_all_clusters() {
+    let ports = [port("http", Tcp, 80), port("admin", Tcp, 81)];
+    let mut import = import(&ports);
+    serve(&mut import, "north", vec![slice("a", &ports[..1], &["10.2.0.1"])]);
+    serve(&mut import, "west", vec![slice("a", &ports, &["10.3.0.1"])]);
+    let fixture = SliceFixture::new(import, &[("north", "wan"), ("west", "wan")]);
+
+    assert_eq!(
+        fixture.gateway(),
+        [
+            "service http/TCP>20080,admin/TCP>20081 10.9.9.9",
+            "informational http/TCP>20080,admin/TCP>20081 10.9.9.9"
+        ]
     );
 }
 

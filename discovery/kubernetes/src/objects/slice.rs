@@ -10,8 +10,8 @@ use tombolo_clusterset::{ClusterId, Namespace, Readiness, ServiceKey, SlicePort}
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice as ApiSlice};
 
 use crate::api::well_known::{
-    GATEWAY_POD, HEADLESS, IMPORT, MCS_SERVICE_NAME, MCS_SOURCE_CLUSTER, SERVICE_NAME, SLICE_MANAGED_BY,
-    SLICE_MANAGER,
+    GATEWAY_POD, HEADLESS, IMPORT, MCS_SERVICE_NAME, MCS_SOURCE_CLUSTER, MOVED_AFTER, SERVICE_NAME,
+    SLICE_MANAGED_BY, SLICE_MANAGER,
 };
 use crate::observe::{self, label};
 
@@ -26,8 +26,8 @@ pub enum Consumer {
     Service(String),
     /// A headless import. Its names resolve to the endpoints, and kube-proxy ignores the slice.
     Headless,
-    /// None. The slice only shows which endpoints this cluster exports. kube-proxy uses the slices of the EndpointSlice
-    /// controller.
+    /// None. The slice only shows the endpoints of its cluster. kube-proxy finds them in another slice: local pods in those of the
+    /// EndpointSlice controller, and a gateway in its [union](crate::desired::gateway_union).
     Informational,
 }
 
@@ -159,6 +159,14 @@ impl OwnSlice {
             },
             "addressType": self.family.as_str(), "ports": ports, "endpoints": endpoints,
         })
+    }
+
+    /// The manifest with a mark that changes the stored object, so that its watchers read it again.
+    #[must_use]
+    pub fn marked_manifest(&self, moved_after: &str) -> Value {
+        let mut manifest = self.manifest();
+        manifest["metadata"]["annotations"] = json!({ MOVED_AFTER: moved_after });
+        manifest
     }
 }
 

@@ -10,6 +10,7 @@ use tombolo_discovery::platform::ImportState;
 
 use super::{Action, PlanInput, ReplicaRole, delete_slice, is_headless, port_names};
 use crate::desired::failover::copy_for;
+use crate::desired::gateway_union::{is_union, unite};
 use crate::desired::is_directly_reachable;
 use crate::desired::locality::remote_is_fallback;
 use crate::desired::slices::{SliceInputs, gateway_slices, mirrored_slices};
@@ -20,7 +21,7 @@ use crate::objects::{Consumer, Observed, OwnService, OwnSlice, SelectedPods};
 pub(super) struct SlicePlan {
     /// Writes that remove an endpoint from use. They come first.
     pub(super) withdrawals: Vec<Action>,
-    /// New and updated slices, then deletions of slices whose endpoints moved.
+    /// New and updated slices, then deletions of slices whose endpoints moved, then the slices to which they moved.
     pub(super) moves: Vec<Action>,
     /// Whether slices with local endpoints differ from the desired ones.
     pub(super) local_slices_differ: bool,
@@ -54,6 +55,7 @@ pub(super) fn plan(input: &PlanInput<'_>, state: &ImportState, replica_role: &Re
         .collect();
     let mut applies = Vec::new();
     let mut deletes = Vec::new();
+    let mut lost: BTreeMap<Route, &str> = BTreeMap::new();
     for name in names {
         let observed = input.owned.slices.get(name);
         let desired_slice = desired.get(name);
@@ -73,6 +75,10 @@ pub(super) fn plan(input: &PlanInput<'_>, state: &ImportState, replica_role: &Re
                 desired_routes.get_or_insert_with(|| desired.values().flat_map(routes).collect());
             routes(&observed.object).any(|place| !desired_routes.contains(&place))
         });
+        if let Some(observed) = observed {
+            let version = observed.identity.resource_version.as_str();
+            lost.extend(lost_routes(&observed.object, desired_slice).map(|route| (route, version)));
+        }
         let (action, moves) = match (desired_slice, observed) {
             (Some(slice), _) => (Action::ApplySlice(Box::new(slice.clone())), &mut applies),
             (None, Some(observed)) => (
@@ -89,7 +95,28 @@ pub(super) fn plan(input: &PlanInput<'_>, state: &ImportState, replica_role: &Re
     }
     plan.moves.append(&mut applies);
     plan.moves.append(&mut deletes);
+
+    let writable = desired
+        .values()
+        .filter(|slice| !lost.is_empty() && may_write(writer(input, state, slice), replica_role));
+    plan.moves
+        .extend(writable.filter_map(|slice| rewrite(slice, &lost)));
     plan
+}
+
+/// The routes of a Service that `observed` has, and `desired` does not.
+fn lost_routes<'a>(observed: &'a OwnSlice, desired: Option<&OwnSlice>) -> impl Iterator<Item = Route> + 'a {
+    let kept: BTreeSet<Route> = desired.into_iter().flat_map(routes).collect();
+    routes(observed).filter(move |route| matches!(route.0, Consumer::Service(_)) && !kept.contains(route))
+}
+
+/// The second write of `slice`, if it has one of the routes that other slices have `lost`.
+fn rewrite(slice: &OwnSlice, lost: &BTreeMap<Route, &str>) -> Option<Action> {
+    let moved_after = routes(slice).find_map(|route| lost.get(&route))?;
+    Some(Action::RewriteSlice {
+        slice: Box::new(slice.clone()),
+        moved_after: (*moved_after).to_owned(),
+    })
 }
 
 /// All desired slices by name: the mirrored slices, the gateway slices of this pod, and the gateway slices of other pods as
@@ -141,12 +168,16 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
         (Some(clusters), Some(source)) => clusters.contains(source) || source == own,
         _ => true,
     };
-    let mut slices: Vec<OwnSlice> = mirrored.chain(of_pod.into_iter().filter(is_offered)).collect();
-    if let Some(service) = input.failover.filter(|_| !is_headless(state)) {
-        let remote = slices.iter().filter(|slice| slice.source.as_ref() != Some(own));
-        let copies = remote.filter_map(|slice| copy_for(service, (inputs.import, inputs.port_names), slice));
-        slices.extend(copies.collect::<Vec<_>>());
+    let of_pod: Vec<OwnSlice> = of_pod.into_iter().filter(is_offered).collect();
+
+    let mut slices: Vec<OwnSlice> = mirrored.collect();
+    if is_headless(state) {
+        slices.extend(of_pod);
+    } else {
+        slices.extend(failover_copies(input, inputs, &slices, &of_pod));
+        slices.extend(unite(of_pod, &input.pod.name, own));
     }
+
     let of_others = input
         .owned
         .slices
@@ -161,6 +192,29 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
             .map(|slice| (slice.name.clone(), slice))
             .collect(),
     )
+}
+
+/// The slices for a user's Service that asks for failover. They lead only to other clusters.
+fn failover_copies(
+    input: &PlanInput<'_>,
+    inputs: SliceInputs<'_>,
+    mirrored: &[OwnSlice],
+    of_pod: &[OwnSlice],
+) -> Vec<OwnSlice> {
+    let Some(service) = input.failover else {
+        return Vec::new();
+    };
+    let own = &input.view.snapshot.cluster;
+    let is_remote = |slice: &&OwnSlice| slice.source.as_ref() != Some(own);
+
+    let gateways = of_pod.iter().filter(is_remote).cloned().collect();
+    let gateways = unite(gateways, &input.pod.name, own);
+    let unions = gateways.iter().filter(|slice| is_union(slice));
+
+    let remote = mirrored.iter().filter(is_remote).chain(unions);
+    remote
+        .filter_map(|slice| copy_for(service, (inputs.import, inputs.port_names), slice))
+        .collect()
 }
 
 /// Whether the direct ways to the endpoints may be closed: the import needs a detour, and a gateway is listed for it.
@@ -213,15 +267,18 @@ fn is_available(input: &PlanInput<'_>, pod: &str) -> bool {
 
 /// Whether `slice` is still needed by the import, regardless of its pod.
 fn is_needed(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> bool {
+    let is_behind_gateways =
+        |cluster: &ClusterId| !is_headless(state) && !is_directly_reachable(&input.view.snapshot, cluster);
+
     match (&slice.source, &slice.consumer) {
+        // It serves all clusters. When the one in its label is lost, its own replica names another.
+        _ if is_union(slice) => {
+            state.detour != Detour::Off || state.import.clusters.keys().any(is_behind_gateways)
+        }
         // The replicas end a detour at slightly different times. Each removes its own slice.
         (Some(source), _) if *source == input.view.snapshot.cluster => state.detour != Detour::Off,
         (None, Consumer::Service(service)) if service == input.key.name.as_str() => input.failover.is_some(),
-        (Some(source), _) => {
-            !is_headless(state)
-                && state.import.clusters.contains_key(source)
-                && !is_directly_reachable(&input.view.snapshot, source)
-        }
+        (Some(source), _) => state.import.clusters.contains_key(source) && is_behind_gateways(source),
         (None, Consumer::Service(service)) => state.required.stand_ins.keys().any(|(cluster, endpoint)| {
             crate::api::well_known::stand_in(input.key, cluster, *endpoint) == *service
         }),

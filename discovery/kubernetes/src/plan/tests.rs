@@ -16,6 +16,8 @@ struct Replica {
     pod: OwnPod,
     served_ports: ServedPorts,
     leads: bool,
+    /// Whether the user's Service asks for failover.
+    fails_over: bool,
 }
 
 fn replica(pod: &str, leads: bool) -> Replica {
@@ -24,11 +26,12 @@ fn replica(pod: &str, leads: bool) -> Replica {
         guard: PortGuard::default(),
         pod: OwnPod {
             name: pod.into(),
-            ips: vec![ip("10.9.9.9")],
+            ips: vec![ip(&pod.replace("tombolo-", "10.9.9."))],
             ..OwnPod::default()
         },
         served_ports: ServedPorts::default(),
         leads,
+        fails_over: false,
     }
 }
 
@@ -36,6 +39,7 @@ impl Replica {
     fn plan(&mut self, server: &Server, view: &View, pods: &[&str], leader_overdue: bool) -> Plan {
         let key = key("shop/web");
         let settings = settings();
+        let ports = http();
         let input = PlanInput {
             silent_pods: &std::collections::BTreeSet::new(),
             key: &key,
@@ -54,7 +58,11 @@ impl Replica {
             served_ports: &self.served_ports,
             available_pods: &pods.iter().map(|pod| (*pod).to_owned()).collect(),
             now: jiff::Timestamp::UNIX_EPOCH,
-            failover: None,
+            failover: self.fails_over.then_some(FailoverService {
+                ports: &ports,
+                families: &[tombolo_clusterset::endpoint::IpFamily::V4],
+                has_ready_endpoint: false,
+            }),
         };
         let mut replica_role = match self.leads {
             true => ReplicaRole::Leader {
@@ -109,6 +117,7 @@ fn describe(action: &Action) -> String {
         Action::ApplyImportStatus { .. } => "+status".into(),
         Action::DeleteImport { .. } => "-import".into(),
         Action::ApplySlice(slice) => format!("+slice {}", origin(&short(&slice.name))),
+        Action::RewriteSlice { slice, .. } => format!("~slice {}", origin(&short(&slice.name))),
         Action::DeleteSlice { id, .. } => format!("-slice {}", origin(&short(&id.name))),
         Action::DeleteInvalidSlice { id, .. } => format!("-invalid {}", id.name),
         Action::ApplyExportStatus { .. } => "+export".into(),
@@ -123,6 +132,7 @@ fn describe(action: &Action) -> String {
 fn origin(name: &str) -> String {
     let parts: Vec<&str> = name.split('-').collect();
     match parts.as_slice() {
+        ["derived", "v4", pod @ ..] => format!("all by {}", pod.join("-")),
         ["derived", cluster, _, rest @ ..] if rest.first() == Some(&"tombolo") => {
             format!("{cluster} by {}", rest.join("-"))
         }
@@ -162,9 +172,9 @@ fn import_objects_are_created_in_dependency_order() {
         [
             "+service derived",
             "+import",
-            "+slice far by tombolo-1",
             "+slice here",
             "+slice near",
+            "+slice all by tombolo-1",
             "+status"
         ]
     );
@@ -194,8 +204,8 @@ fn import_removal_deletes_slices_first_and_services_last() {
     assert_eq!(
         done,
         [
-            "-slice far by tombolo-1",
             "-slice near",
+            "-slice all by tombolo-1",
             "-import",
             "-service derived"
         ]
@@ -242,7 +252,7 @@ fn standby_writes_its_gateway_slices_at_once_and_local_endpoints_when_leader_is_
     standby.bind(&server);
     let describe_all = |plan: &Plan| plan.actions.iter().map(describe).collect::<Vec<_>>();
     let plan = standby.plan(&server, &before, &["tombolo-1", "tombolo-2"], false);
-    assert_eq!(describe_all(&plan), ["+slice far by tombolo-2"]);
+    assert_eq!(describe_all(&plan), ["+slice all by tombolo-2"]);
     assert!(!plan.local_slices_differ);
 
     let mut moved = served_by(&[HERE, "near", "far"]);
@@ -252,11 +262,11 @@ fn standby_writes_its_gateway_slices_at_once_and_local_endpoints_when_leader_is_
     let after = view(members(), vec![moved]);
     let early = standby.plan(&server, &after, &["tombolo-1", "tombolo-2"], false);
     assert!(early.local_slices_differ);
-    assert_eq!(describe_all(&early), ["+slice far by tombolo-2"]);
+    assert_eq!(describe_all(&early), ["+slice all by tombolo-2"]);
     let late = standby.plan(&server, &after, &["tombolo-1", "tombolo-2"], true);
     assert_eq!(
         describe_all(&late),
-        ["+slice here", "+slice far by tombolo-2"],
+        ["+slice here", "+slice all by tombolo-2"],
         "slices of other clusters are left to the leader"
     );
 }
@@ -280,9 +290,9 @@ fn standby_without_broker_does_not_rewrite_slices_that_the_leader_deleted() {
         2,
         "slices are written without a broker"
     );
-    let withdrawn = leader.run_until_idle(&mut server, &view(members(true), vec![served_by(&["farther"])]));
+    let withdrawn = leader.run_until_idle(&mut server, &view(members(true), vec![served_by(&["far"])]));
     assert!(
-        withdrawn.contains(&"-slice far by tombolo-2".to_owned()),
+        withdrawn.contains(&"-slice farther by tombolo-2".to_owned()),
         "{withdrawn:?}"
     );
     assert_eq!(
@@ -293,7 +303,7 @@ fn standby_without_broker_does_not_rewrite_slices_that_the_leader_deleted() {
     let actions: Vec<String> = plan.actions.iter().map(describe).collect();
     assert_eq!(
         actions,
-        ["+slice far by tombolo-2"],
+        ["+slice farther by tombolo-2"],
         "with a broker, its snapshot may be newer than the leader's"
     );
 }
@@ -313,7 +323,7 @@ fn leader_deletes_slices_of_missing_gateway_pods() {
     let one = leader.plan(&server, &view, &["tombolo-1"], false);
     assert_eq!(
         one.actions.iter().map(describe).collect::<Vec<_>>(),
-        ["-slice far by tombolo-2"]
+        ["-slice all by tombolo-2"]
     );
     for action in &one.actions {
         server.execute(action);
@@ -452,3 +462,4 @@ fn directly_reached_clusters_include_those_of_headless_imports() {
 }
 
 mod churn;
+mod cilium;

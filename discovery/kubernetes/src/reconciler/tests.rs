@@ -118,7 +118,7 @@ impl Test {
                 }
                 WriteResult::Import(serde_json::from_value(object).unwrap())
             }
-            Action::ApplySlice(slice) => {
+            Action::ApplySlice(slice) | Action::RewriteSlice { slice, .. } => {
                 let uid = self.slices.get(&slice.name).map(|slice| identity(slice).uid);
                 let uid = uid.unwrap_or_else(|| format!("slice-{version}"));
                 let object = stored(slice.manifest(), uid);

@@ -97,6 +97,11 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             let written = apply(&api, &slice.name, &slice.manifest()).await?;
             Ok(WriteResult::Slice(Box::new(written)))
         }
+        Action::RewriteSlice { slice, moved_after } => {
+            let api = namespaced::<EndpointSlice>(client, slice.namespace().as_str());
+            let written = apply(&api, &slice.name, &slice.marked_manifest(moved_after)).await?;
+            Ok(WriteResult::Slice(Box::new(written)))
+        }
         Action::DeleteSlice { id, uid } => {
             delete::<EndpointSlice>(client, id, uid, None).await?;
             let (id, uid) = (id.clone(), uid.clone());
