@@ -18,8 +18,10 @@ imagePullPolicy: IfNotPresent
 # Names of Secrets of type kubernetes.io/dockerconfigjson in the namespace.
 imagePullSecrets: []
 
-# Pods, each with an agent, a gateway and a DNS server. Two: one may be lost or drained.
+# Pods, each with an agent, a gateway and a DNS server. Two: one may be lost or drained. null: an autoscaler sets the number.
 replicas: 2
+# How long a new pod must be ready before a rollout stops an old one: 0 to 300. For load balancers that find new pods late.
+minReadySeconds: 0
 # Families of the cluster, its primary one first: IPv4, IPv6.
 ipFamilies: [IPv4]
 # Keys given here come on top.
@@ -42,6 +44,8 @@ gateway:
   protocols: [UDP, TCP]
   # How often gateways ping. lan adapts to any network. wan sends fewer pings, and new flows fail over within 2 s, not 0.4 s.
   profile: lan
+  # How long a stopping gateway still accepts connections: 7 to 600. For load balancers that drop old pods late.
+  stopDelaySeconds: 7
   # How long the open connections of a stopping gateway may continue: 1 to 3600.
   drainSeconds: 25
   # The silence of a cluster after which its connections are reset, if another place serves: 1 to 120.
@@ -67,6 +71,8 @@ dns:
   hook: true
   # Fixed ClusterIP of the DNS Service, so that the stub in the cluster's DNS outlives it; empty: the cluster chooses.
   clusterIP: ""
+  # IP:PORT of servers for all other names, if pods ask this DNS server directly (EKS Auto Mode). Empty: such names are refused.
+  upstreams: []
   # Internal load balancers on one address, for a DNS that cannot reach ClusterIPs (Cloud DNS of GKE).
   internal:
     enabled: false

@@ -1,6 +1,10 @@
-# EKS: a Network Load Balancer by the AWS Load Balancer Controller, straight to the pods. One listener for TCP and UDP
-# needs the controller 2.13 or later; without it set gateway.protocols to [TCP].
+# EKS with the AWS Load Balancer Controller: a Network Load Balancer straight to the pods. One listener for TCP and UDP
+# needs the controller 2.13 or later. With an older one, set gateway.protocols to [TCP].
+
+# The load balancer needs minutes to register a new pod, and sends connections to a removed one for up to two minutes.
+minReadySeconds: 180
 gateway:
+  stopDelaySeconds: 120
   loadBalancerClass: "service.k8s.aws/nlb"
   annotations:
     service.beta.kubernetes.io/aws-load-balancer-scheme: "internet-facing"

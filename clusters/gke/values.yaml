@@ -1,4 +1,5 @@
-# GKE: a backend-service based external passthrough load balancer, one address for TCP and UDP. Mixed protocols need a
-# cluster that was created with 1.34.1-gke.2190000 or later; on older ones set gateway.protocols to [TCP].
+# GKE: an external passthrough load balancer with a backend service.
 gateway:
+  # When a gateway stops, the load balancer keeps its TCP connections, but moves its UDP flows to another node.
+  protocols: [TCP]
   loadBalancerClass: "networking.gke.io/l4-regional-external"

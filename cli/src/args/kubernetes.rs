@@ -46,7 +46,7 @@ pub(crate) struct InstallFlags {
     /// YAML file with options, in the format of clusters/chart/values.yaml; repeatable
     #[arg(long, value_name = "FILE")]
     pub(crate) values: Vec<PathBuf>,
-    /// aks, eks, gke or kind; default: detected from the nodes
+    /// aks, eks, gke or kind; default: detected from the cluster
     #[arg(long)]
     pub(crate) cloud: Option<Cloud>,
     /// Tombolo image, built with `make dist`
@@ -151,11 +151,11 @@ pub(crate) struct InstallBroker {
     /// Annotation for the load balancers; repeatable
     #[arg(long = "annotation", value_name = "KEY=VALUE", value_parser = parse_pair)]
     pub(crate) annotations: Vec<(String, String)>,
-    /// loadBalancerClass of the Services
+    /// loadBalancerClass of the Services; default: the one that the platform serves
     #[arg(long)]
     pub(crate) load_balancer_class: Option<String>,
-    /// Address range that may connect to the brokers; repeatable. Default: any; mutual TLS authenticates
-    /// clients
+    /// Address range that may connect to the brokers; repeatable. Include the pod range of this cluster if it is to
+    /// join. Default: any; mutual TLS authenticates clients
     #[arg(long = "source-range", value_name = "CIDR")]
     pub(crate) source_ranges: Vec<ipnet::IpNet>,
     /// Folder to write the operator's identity and the key-encryption key to

@@ -7,6 +7,7 @@ image: registry.example/tombolo@sha256:00000000000000000000000000000000000000000
 imagePullPolicy: Always
 imagePullSecrets: [registry, "007"]
 replicas: 3
+minReadySeconds: 30
 ipFamilies: [IPv6, IPv4]
 nodeSelector: { kubernetes.io/arch: arm64 }
 tolerations:
@@ -19,6 +20,7 @@ gateway:
   service: LoadBalancer
   protocols: [TCP]
   profile: wan
+  stopDelaySeconds: 600
   drainSeconds: 3600
   resetAfterSeconds: 30
   tunnelsMax: 4
@@ -29,6 +31,7 @@ gateway:
   advertise: ["192.0.2.7:7443", "[2001:db8::7]:7443"]
 dns:
   hook: false
+  upstreams: ["10.96.0.10:53"]
   clusterIP: fd00::53
   internal:
     enabled: true

@@ -48,7 +48,7 @@ mesh_socket = "/var/lib/tombolo-mesh/mesh.sock"
 
 [agent.kubernetes]
 system_namespace = {{ .Release.Namespace | quote }}
-denied_namespaces = {{ include "tombolo.tomlArray" (append .Values.deniedNamespaces .Release.Namespace) }}
+denied_namespaces = {{ include "tombolo.tomlArray" (append (default (list) .Values.deniedNamespaces) .Release.Namespace) }}
 local_first = {{ .Values.localFirst }}
 {{- with .Values.nodeNotices }}
 node_notices = {{ include "tombolo.tomlArray" . }}
@@ -93,6 +93,9 @@ buffer_mib = {{ . }}
 [dns]
 listen = "{{ $any }}:5353"
 admin = "{{ $any }}:7432"
+{{- with .Values.dns.upstreams }}
+upstreams = {{ include "tombolo.tomlArray" . }}
+{{- end }}
 # CoreDNS keeps its UDP sockets. kube-proxy moves them only after the readiness probe has failed, which takes up to 4 s.
 lameduck_seconds = 12
 {{- if .Values.mesh.enabled }}
@@ -166,10 +169,10 @@ node_agent = true
     failureThreshold: 2
   {{- if eq .name "gateway" }}
   # The gateway of a terminating pod leaves all slices after 2 s, and kube-proxy on other nodes takes a moment to notice.
-  lifecycle: { preStop: { sleep: { seconds: 7 } } }
+  lifecycle: { preStop: { sleep: { seconds: {{ default 7 .root.Values.gateway.stopDelaySeconds }} } } }
   {{- else }}
   # The pod stays ready until its gateway has drained. Otherwise kube-proxy would move the UDP packets of its tunnels to another pod.
-  lifecycle: { preStop: { exec: { command: [/usr/local/bin/tombolo, await-exit, "7422", --seconds, {{ add (default 25 .root.Values.gateway.drainSeconds) 10 | quote }}] } } }
+  lifecycle: { preStop: { exec: { command: [/usr/local/bin/tombolo, await-exit, "7422", --seconds, {{ add (add (default 7 .root.Values.gateway.stopDelaySeconds) (default 25 .root.Values.gateway.drainSeconds)) 3 | quote }}] } } }
   {{- end }}
   resources:
     requests:

@@ -22,7 +22,12 @@ metadata:
     {{- include "tombolo.labels" $ | nindent 4 }}
     app.kubernetes.io/component: cluster
 spec:
+  {{- if not (kindIs "invalid" .Values.replicas) }}
   replicas: {{ .Values.replicas }}
+  {{- end }}
+  {{- with .Values.minReadySeconds }}
+  minReadySeconds: {{ . }}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "tombolo.selector" . | nindent 6 }}
@@ -51,8 +56,8 @@ spec:
       {{- end }}
       securityContext:
         {{- include "tombolo.podSecurity" . | nindent 8 }}
-      # Covers the gateway's pre-stop delay (7 s), the drain of flows and then the DNS server's delay (12 s), with some reserve.
-      terminationGracePeriodSeconds: {{ add (default 25 .Values.gateway.drainSeconds) 35 }}
+      # Covers the gateway's pre-stop delay, the drain of flows and then the DNS server's delay (12 s), with some reserve.
+      terminationGracePeriodSeconds: {{ add (add (default 7 .Values.gateway.stopDelaySeconds) (default 25 .Values.gateway.drainSeconds)) 28 }}
       affinity:
         podAntiAffinity:
           # Only preferred, so that a cluster with one node can run both replicas.

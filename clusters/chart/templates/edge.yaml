@@ -79,7 +79,7 @@ metadata:
     {{- include "tombolo.labels" $ | nindent 4 }}
     app.kubernetes.io/component: edge-controller
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if kindIs "invalid" .Values.replicas }}2{{ else }}{{ .Values.replicas }}{{ end }}
   selector:
     matchLabels:
       app.kubernetes.io/name: tombolo

@@ -35,17 +35,10 @@ spec:
         - ipBlock: { cidr: {{ . | quote }} }
         {{- end }}
       {{- end }}
-    # This cluster: metrics, readiness and sidecars. The kubelet needs no rule, because a node always reaches its pods.
+    # Pods of this cluster: imports, metrics and sidecars. This rule has no ports, because some network plugins ignore `endPort`.
+    # The kubelet needs no rule, because a node always reaches its pods.
     - from:
         - namespaceSelector: {}
-      ports:
-        - { protocol: TCP, port: 7412 }
-        - { protocol: TCP, port: 7422 }
-        - { protocol: TCP, port: 7432 }
-        {{- if .Values.mesh.enabled }}
-        - { protocol: TCP, port: 7450 }
-        - { protocol: TCP, port: 7452 }
-        {{- end }}
 {{- else if .Values.gateway.clientRanges }}
 {{- fail "gateway.clientRanges: it goes with networkPolicy: true alone" }}
 {{- end }}

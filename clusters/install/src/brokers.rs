@@ -6,6 +6,9 @@
 //! broker. Certificates contain the broker's id (SPIFFE) and no host name, so the load balancers can have any
 //! address.
 
+pub mod checks;
+mod defaults;
+mod disks;
 mod installed;
 mod network;
 mod plan;
@@ -25,6 +28,7 @@ use tombolo_clusterset::Label;
 use crate::objects::{OPTIONS_KEY, Object, meta, restricted_namespace};
 use crate::probe_pod::PodSettings;
 use crate::values::Requests;
+pub use disks::Storage;
 pub use installed::Installed;
 use network::{disruption_budget, peer_service, policy, service};
 pub use plan::{BrokerPlan, GroupMembers};
@@ -183,13 +187,22 @@ pub fn configuration(options: &BrokerOptions, id: u64, addresses: Addresses, boo
 pub(crate) fn object_names(namespace: &str, id: u64) -> Vec<Object> {
     let named =
         |api_version: &str, kind: &str, name: &str| Object::named(api_version, kind, Some(namespace), name);
-    vec![
+    [
         named("v1", "Secret", &seed_name(id)),
         named("v1", "ConfigMap", &name(id)),
         named("v1", "Service", &peer_name(id)),
         named("v1", "Service", &name(id)),
-        named("apps/v1", "StatefulSet", &name(id)),
-        named("v1", "PersistentVolumeClaim", &disk_name(id)),
+    ]
+    .into_iter()
+    .chain(workload_names(namespace, id))
+    .collect()
+}
+
+/// The StatefulSet of broker `id` and the claim of its disk, by name, in the order of deletion.
+pub(crate) fn workload_names(namespace: &str, id: u64) -> [Object; 2] {
+    [
+        Object::named("apps/v1", "StatefulSet", Some(namespace), &name(id)),
+        Object::named("v1", "PersistentVolumeClaim", Some(namespace), &disk_name(id)),
     ]
 }
 
@@ -282,6 +295,13 @@ mod tests {
             storage: Some("1Gi".into()),
             ..BrokerValues::default()
         };
+        BrokerOptions::new(Label::parse(DEFAULT_NAMESPACE).unwrap(), values).unwrap()
+    }
+
+    /// The options of a group with these `values`, which are YAML.
+    pub(super) fn options_with(values: &str) -> BrokerOptions {
+        let least: BrokerValues = serde_saphyr::from_str("{clusterset: demo, image: a}").unwrap();
+        let values = least.over(serde_saphyr::from_str(values).unwrap());
         BrokerOptions::new(Label::parse(DEFAULT_NAMESPACE).unwrap(), values).unwrap()
     }
 

@@ -1,4 +1,4 @@
-//! Cloud providers: their default options, and how to detect them.
+//! Cloud providers, as `--cloud` names them, and how to detect them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,15 +20,13 @@ impl Cloud {
     /// All supported providers.
     pub const ALL: [Self; 4] = [Self::Aks, Self::Eks, Self::Gke, Self::Kind];
 
-    /// Default options for this provider, as YAML.
+    /// Detects the provider from the version of the API server, such as `v1.35.2-eks-f69f56f`. AKS and Kind add no suffix.
     #[must_use]
-    pub const fn values(self) -> &'static str {
-        match self {
-            Self::Aks => include_str!("../../aks/values.yaml"),
-            Self::Eks => include_str!("../../eks/values.yaml"),
-            Self::Gke => include_str!("../../gke/values.yaml"),
-            Self::Kind => include_str!("../../kind/values.yaml"),
-        }
+    pub fn of_release(release: &str) -> Option<Self> {
+        let suffixes = [("-eks-", Self::Eks), ("-gke.", Self::Gke)];
+        suffixes
+            .into_iter()
+            .find_map(|(suffix, cloud)| release.contains(suffix).then_some(cloud))
     }
 
     /// Detects the provider from the `spec.providerID` of a node. `None` if it is not a supported one.

@@ -12,19 +12,20 @@ use std::net::IpAddr;
 pub use corefile::{BLOCK_BEGIN, BLOCK_END};
 
 use crate::cloud::Cloud;
+use crate::platform::Platform;
 
 /// The domain of the clusterset.
 pub const DOMAIN: &str = "clusterset.local";
 /// Namespace of the cluster's DNS.
 pub const NAMESPACE: &str = "kube-system";
-/// Key in the AKS ConfigMap. Keys with the suffix `.server` are server blocks.
-pub const AKS_KEY: &str = "tombolo.server";
+/// Key in the ConfigMap `coredns-custom`. Keys with the suffix `.server` are server blocks.
+pub const CUSTOM_KEY: &str = "tombolo.server";
 
 /// The current DNS configuration in `kube-system`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DnsState {
-    /// The cloud provider.
-    pub cloud: Option<Cloud>,
+    /// The platform of the cluster.
+    pub platform: Platform,
     /// `Corefile` in ConfigMap `coredns`.
     pub corefile: Option<String>,
     /// Field managers of that ConfigMap.
@@ -46,8 +47,8 @@ pub struct DnsState {
 pub enum ClusterDns {
     /// CoreDNS with an editable ConfigMap: kubeadm, Kind and most others.
     CoreDns,
-    /// CoreDNS on AKS, with a separate ConfigMap for additions.
-    AksCoreDns,
+    /// CoreDNS with a separate ConfigMap for additions: AKS and k3s. They restore the Corefile itself.
+    CoreDnsCustom,
     /// kube-dns with stub domains: GKE without Cloud DNS.
     KubeDns,
     /// Cloud DNS on GKE.
@@ -116,14 +117,23 @@ pub enum HookError {
 /// Detects the kind of DNS server.
 #[must_use]
 pub fn detect(state: &DnsState) -> ClusterDns {
-    match state.cloud {
-        Some(Cloud::Aks) => ClusterDns::AksCoreDns,
+    match state.platform.cloud() {
+        Some(Cloud::Aks) => ClusterDns::CoreDnsCustom,
+        // Autopilot keeps a Deployment `kube-dns`, which answers nobody.
+        Some(Cloud::Gke) if state.platform == Platform::GkeAutopilot => ClusterDns::CloudDns,
         Some(Cloud::Gke) if state.has_kube_dns => ClusterDns::KubeDns,
         Some(Cloud::Gke) if !state.has_coredns => ClusterDns::CloudDns,
         Some(Cloud::Eks) if !state.has_coredns => ClusterDns::EksAuto,
         // The field manager of the managed add-on.
         Some(Cloud::Eks) if state.corefile_managers.iter().any(|manager| manager == "eks") => {
             ClusterDns::EksAddon
+        }
+        _ if state
+            .corefile
+            .as_deref()
+            .is_some_and(corefile::imports_custom_servers) =>
+        {
+            ClusterDns::CoreDnsCustom
         }
         _ if state.corefile.is_some() => ClusterDns::CoreDns,
         _ if state.has_kube_dns => ClusterDns::KubeDns,
@@ -148,14 +158,22 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
                 Some(edited("ConfigMap coredns", old)?),
             );
         }
-        ClusterDns::AksCoreDns => {
+        ClusterDns::CoreDnsCustom => {
             let block = corefile::block(dns, None);
             plan.change(
                 "coredns-custom",
-                AKS_KEY,
+                CUSTOM_KEY,
                 state.coredns_custom.as_deref(),
                 Some(block),
             );
+
+            // CoreDNS refuses a second block for the domain.
+            if let Some(old) = state.corefile.as_deref() {
+                let place = "ConfigMap coredns";
+                let new = corefile::without_block(place, old)?;
+                corefile::check_domain_is_free(place, &new)?;
+                plan.change("coredns", "Corefile", Some(old), Some(new));
+            }
         }
         ClusterDns::KubeDns => {
             let old = state.stub_domains.as_deref();
@@ -173,14 +191,26 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
             }
         }
         ClusterDns::CloudDns => plan.advice = Some(CLOUD_DNS.to_owned()),
-        ClusterDns::EksAuto => plan.advice = Some(EKS_AUTO.to_owned()),
+        ClusterDns::EksAuto => plan.advice = Some(eks_auto(dns.ready)),
         ClusterDns::Unknown => plan.advice = Some(unknown(dns.ready)),
+    }
+    // The Deployment of CoreDNS serves only the other nodes of such a cluster.
+    if matches!(
+        state.platform,
+        Platform::Eks {
+            has_auto_mode: true,
+            ..
+        }
+    ) && state.has_coredns
+    {
+        let all = plan.advice.take().into_iter().chain([eks_auto(dns.ready)]);
+        plan.advice = Some(all.collect::<Vec<_>>().join("\n"));
     }
     // On GKE, the node-local cache uses the stub domains of kube-dns automatically.
     let node_local = state
         .node_local
         .as_deref()
-        .filter(|_| state.cloud != Some(Cloud::Gke));
+        .filter(|_| state.platform.cloud() != Some(Cloud::Gke));
     if let Some(old) = node_local {
         let place = "ConfigMap node-local-dns";
         let block = corefile::block(dns, corefile::bind_of(old));
@@ -208,7 +238,12 @@ pub fn revert(state: &DnsState) -> Result<Plan, HookError> {
             plan.change("coredns", "Corefile", Some(old), Some(new));
         }
     }
-    plan.change("coredns-custom", AKS_KEY, state.coredns_custom.as_deref(), None);
+    plan.change(
+        "coredns-custom",
+        CUSTOM_KEY,
+        state.coredns_custom.as_deref(),
+        None,
+    );
     if let Some(old) = state.stub_domains.as_deref() {
         plan.change("kube-dns", "stubDomains", Some(old), kube_dns::without_stub(old)?);
     }
@@ -217,7 +252,7 @@ pub fn revert(state: &DnsState) -> Result<Plan, HookError> {
         plan.change("node-local-dns", "Corefile", Some(old), Some(new));
     }
     if detect(state) == ClusterDns::CloudDns {
-        plan.advice = Some("delete the forwarding zone for clusterset.local in Cloud DNS: gcloud dns managed-zones delete tombolo".to_owned());
+        plan.advice = Some("delete the forwarding zone for clusterset.local in Cloud DNS: gcloud dns managed-zones delete tombolo-CLUSTER".to_owned());
     }
     Ok(plan)
 }
@@ -240,6 +275,32 @@ impl Plan {
     }
 }
 
+/// Whether a pod on `platform` that asks `server` gets its answers from Cloud DNS, directly or through the cache of its node.
+#[must_use]
+pub fn may_be_cloud_dns(platform: Platform, server: &str) -> bool {
+    // Other platforms use the second address for a cache that Tombolo configures.
+    let is_node_cache = server.starts_with("169.254.20.10:") && platform.cloud() == Some(Cloud::Gke);
+    server.starts_with("169.254.169.254:") || is_node_cache
+}
+
+/// Instructions for a user who may not make the `edits`.
+#[must_use]
+pub fn manual_steps(edits: &[Edit]) -> String {
+    let command = |edit: &Edit| {
+        let patch = serde_json::json!({ "data": { edit.key: edit.value } }).to_string();
+        let patch = patch.replace('\'', r"'\''");
+        format!(
+            "\n  kubectl -n {NAMESPACE} patch configmap {} --type merge -p '{patch}'",
+            edit.config_map
+        )
+    };
+
+    format!(
+        "this account may not change the cluster's DNS. Ask an administrator to run this, after creating a ConfigMap that does not exist:{}",
+        edits.iter().map(command).collect::<String>()
+    )
+}
+
 fn eks_addon(corefile: &str) -> String {
     let ours = serde_json::json!({ "corefile": corefile }).to_string();
     let ours = ours.replace('\'', r"'\''");
@@ -259,7 +320,8 @@ This cluster uses Cloud DNS, which has no ConfigMap. Create a forwarding zone to
   1. reserve an address: gcloud compute addresses create tombolo-dns --region REGION --subnet SUBNET --purpose SHARED_LOADBALANCER_VIP
   2. run this command again with --values FILE, where FILE contains
        dns: { internal: { enabled: true, address: THE_ADDRESS, annotations: { networking.gke.io/load-balancer-type: Internal } } }
-  3. gcloud dns managed-zones create tombolo --dns-name clusterset.local. --visibility private --networks NETWORK \\
+  3. gcloud dns managed-zones create tombolo-CLUSTER --dns-name clusterset.local. --visibility private \\
+       --gkeclusters projects/PROJECT/locations/LOCATION/clusters/CLUSTER \\
        --description Tombolo --forwarding-targets THE_ADDRESS --private-forwarding-targets THE_ADDRESS";
 
 /// Instructions for clusters that use LocalDNS of AKS.
@@ -267,9 +329,21 @@ pub const LOCAL_DNS: &str = "\
 LocalDNS of AKS answers the pods of this cluster. Its default configuration keeps old answers for up to an hour. Give it the \
 server block for clusterset.local in clusters/aks/README.md, unless it has one";
 
-const EKS_AUTO: &str = "\
-EKS Auto Mode runs DNS on its nodes and does not allow configuring it. Install the CoreDNS add-on and forward \
-clusterset.local to it. Or set dnsPolicy: None in pods that need clusterset.local, with the ClusterIP of the Service tombolo-dns as the first name server";
+fn eks_auto(dns: IpAddr) -> String {
+    format!(
+        "\
+The nodes of EKS Auto Mode have their own DNS server, which cannot be configured. Pods that need {DOMAIN} must ask Tombolo instead:
+  1. let Tombolo forward other names, unless it does. SERVER is the nameserver in /etc/resolv.conf of any pod.
+     Run this command again with --values FILE, where FILE contains
+       dns: {{ upstreams: [\"SERVER:53\"] }}
+  2. add this to the spec of these pods, with their own namespace:
+       dnsPolicy: None
+       dnsConfig:
+         nameservers: [\"{dns}\"]
+         searches: [NAMESPACE.svc.cluster.local, svc.cluster.local, cluster.local]
+         options: [{{ name: ndots, value: \"5\" }}]"
+    )
+}
 
 fn unknown(dns: IpAddr) -> String {
     format!(

@@ -1,6 +1,6 @@
 //! Installs Tombolo into Kubernetes clusters.
 //!
-//! Pure modules: [`values`] and [`options`] (the requested installation), [`cloud`] (settings per cloud),
+//! Pure modules: [`values`] and [`options`] (the requested installation), [`platform`] (settings per platform),
 //! [`permissions`] (RBAC rules with reasons), [`objects`] (options → Kubernetes objects) and [`yaml`]
 //! (objects → text). [`shell`] holds all access to API servers.
 //!
@@ -19,10 +19,13 @@ pub mod definitions;
 pub mod dns_hook;
 pub mod istio;
 pub mod leave_plan;
+mod load_balancer;
 pub mod meshed;
 pub mod objects;
 pub mod options;
+pub mod ownership;
 pub mod permissions;
+pub mod platform;
 pub mod pod_state;
 pub mod preflight;
 pub mod probe_pod;

@@ -14,6 +14,7 @@ use crate::certificate::WebhookCertificate;
 use crate::values::{JoinValues, Layers, MeshValues, Resources, Values, ValuesError};
 use crate::versions;
 pub use families::Families;
+use gateway::within;
 pub use gateway::{Gateway, GatewayService, Profile, Protocols};
 
 /// Default namespace of the installation.
@@ -57,7 +58,7 @@ pub enum OptionError {
     #[error("a new clusterset needs a name; pass --clusterset")]
     NoClusterset,
     #[error(
-        "{option} is '{found}', but the existing brokers use '{known}', which cannot be changed. Omit the option, or create another group in another --namespace. If no broker has ever run, you can also delete the namespace and run the command again"
+        "{option} is '{found}', but the existing brokers use '{known}', which cannot be changed. Omit the option, or create another group in another --namespace"
     )]
     CannotChange {
         option: &'static str,
@@ -91,8 +92,10 @@ pub struct InstallOptions {
     pub image_pull_policy: String,
     /// Names of the Secrets for pulling the image.
     pub image_pull_secrets: Vec<String>,
-    /// Number of pods.
-    pub replicas: u8,
+    /// Number of pods. None: an autoscaler sets it.
+    pub replicas: Option<u8>,
+    /// How long a new pod must be ready before a rollout stops an old one.
+    pub min_ready_seconds: u32,
     /// IP families of the cluster, the primary one first.
     pub ip_families: Families,
     /// `nodeSelector` of the pods.
@@ -136,6 +139,8 @@ pub struct Dns {
     pub cluster_ip: Option<IpAddr>,
     /// Whether to forward clusterset.local from the cluster's DNS.
     pub hook: bool,
+    /// Servers for all other names. Empty: such names are refused.
+    pub upstreams: Vec<SocketAddr>,
     /// Internal load balancers for the DNS server.
     pub internal: Option<DnsInternal>,
 }
@@ -176,6 +181,7 @@ impl InstallOptions {
             image_pull_policy,
             image_pull_secrets,
             replicas,
+            min_ready_seconds,
             ip_families,
             node_selector,
             tolerations,
@@ -204,8 +210,9 @@ impl InstallOptions {
             &["Always", "IfNotPresent", "Never"],
             "use Always, IfNotPresent or Never",
         )?;
-        if !(1..=REPLICAS_MAX).contains(&replicas) {
-            return Err(invalid_choice("replicas", replicas.to_string(), "use 1 to 9"));
+        if let Some(replicas) = replicas.filter(|count| !(1..=REPLICAS_MAX).contains(count)) {
+            let hint = "use 1 to 9, or null for an autoscaler";
+            return Err(invalid_choice("replicas", replicas.to_string(), hint));
         }
         for namespace in &denied_namespaces {
             Label::parse(namespace).map_err(invalid_name("deniedNamespaces"))?;
@@ -242,6 +249,7 @@ impl InstallOptions {
             image_pull_policy,
             image_pull_secrets,
             replicas,
+            min_ready_seconds: within("minReadySeconds", min_ready_seconds, 0..=300, "use 0 to 300")?,
             ip_families: Families::from_names(&ip_families)?,
             node_selector,
             tolerations: tolerations
@@ -255,6 +263,9 @@ impl InstallOptions {
             gateway: gateway.try_into()?,
             dns: Dns {
                 hook: dns.hook,
+                upstreams: (dns.upstreams.into_iter())
+                    .map(|server| parse("dns.upstreams", server, "use IP:PORT, for example 172.20.0.10:53"))
+                    .collect::<Result<_, _>>()?,
                 cluster_ip: text(dns.cluster_ip)
                     .map(|ip| parse("dns.clusterIP", ip, "use an IP address in the Service range"))
                     .transpose()?,
@@ -416,7 +427,7 @@ pub(crate) mod tests {
     #[test]
     fn cluster_and_image_are_the_only_required_options() {
         let options = check("").unwrap();
-        assert_eq!((options.network_name(), options.replicas), ("east", 2));
+        assert_eq!((options.network_name(), options.replicas), ("east", Some(2)));
         assert_eq!(options.join, None);
     }
 
@@ -439,6 +450,12 @@ pub(crate) mod tests {
             ("imagePullPolicy: Sometimes", "imagePullPolicy is 'Sometimes'"),
             ("replicas: 0", "replicas is '0'"),
             ("replicas: 10", "replicas is '10'"),
+            ("minReadySeconds: 301", "minReadySeconds is '301'"),
+            (
+                "gateway: {stopDelaySeconds: 6}",
+                "gateway.stopDelaySeconds is '6'",
+            ),
+            ("dns: {upstreams: [10.0.0.10]}", "dns.upstreams is '10.0.0.10'"),
             ("ipFamilies: []", "ipFamilies"),
             ("ipFamilies: [IPv4, IPv4]", "ipFamilies is 'IPv4, IPv4'"),
             ("network: -", "network: "),

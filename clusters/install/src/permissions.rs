@@ -449,7 +449,7 @@ pub const INSTALLER: &[Permission] = &[
         // Only these names: other ConfigMaps, such as `aws-auth`, can grant administrator rights.
         names: &["coredns", "coredns-custom", "kube-dns", "node-local-dns"],
         verbs: &["get", "patch"],
-        why: "adds clusterset.local to the cluster's DNS configuration, and removes it again",
+        why: "optional: adds clusterset.local to the cluster's DNS configuration, and removes it again",
     },
     Permission {
         scope: Scope::KubeSystem,
@@ -457,7 +457,7 @@ pub const INSTALLER: &[Permission] = &[
         resources: &["configmaps"],
         names: &[],
         verbs: &["create"],
-        why: "creates `coredns-custom` on AKS and `kube-dns` on GKE if they do not exist; RBAC cannot restrict `create` by name",
+        why: "optional: creates `coredns-custom` on AKS and k3s, and `kube-dns` on GKE if they do not exist; RBAC cannot restrict `create` by name",
     },
 ];
 
@@ -607,11 +607,13 @@ impl AccessReview {
     }
 }
 
-/// All permissions needed to install Tombolo, including those granted to the agent.
+/// All permissions needed to install Tombolo, including those granted to the agent. Those for the cluster's DNS are optional:
+/// GKE Autopilot denies them to everybody, and `join` prints the manual steps without them.
 #[must_use]
 pub fn required_to_install() -> Vec<AccessReview> {
     let mut access_reviews: Vec<AccessReview> = Vec::new();
-    for review in INSTALLER.iter().chain(AGENT).flat_map(Permission::access_reviews) {
+    let all = INSTALLER.iter().chain(AGENT).flat_map(Permission::access_reviews);
+    for review in all.filter(|review| review.scope != Scope::KubeSystem) {
         let is_covered_by = |other: &AccessReview| {
             (other.scope, other.group, other.resource, other.verb)
                 == (review.scope, review.group, review.resource, review.verb)

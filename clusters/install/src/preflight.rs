@@ -4,6 +4,7 @@
 pub mod capture;
 mod istio_kinds;
 mod other_mcs;
+mod platform;
 mod properties;
 mod ranges;
 
@@ -14,6 +15,8 @@ use tombolo_trust::CLOCK_SKEW_MAX;
 
 pub use istio_kinds::istio_kinds;
 pub use other_mcs::{MCS_IMPLEMENTATIONS, Marker, McsImplementation, other_mcs};
+pub(crate) use platform::describe as describe_balancer;
+pub use platform::{gateway_service, platform};
 pub use properties::{ForeignProperty, properties};
 pub use ranges::{MemberRanges, Ranges, free_service_ips, overlap};
 
@@ -84,6 +87,17 @@ impl Finding {
             detail: detail.into(),
             remedy: remedy.into(),
         }
+    }
+
+    /// The finding for an installation that already `runs`. A failed check must not keep it from upgrades and repairs.
+    #[must_use]
+    pub(crate) fn tolerated_if(self, runs: bool) -> Self {
+        let verdict = if runs {
+            self.verdict.min(Verdict::Warn)
+        } else {
+            self.verdict
+        };
+        Self { verdict, ..self }
     }
 
     /// A check without data, because a request to the API server failed.
@@ -206,7 +220,7 @@ pub fn brokers(answers: &[BrokerResult]) -> Finding {
         .filter_map(|answer| Some(format!("\n    {}: {}", answer.broker, answer.error.as_ref()?)))
         .collect();
     let reached = answers.len() - failed.len();
-    let remedy = "allow connections from the cluster to the API port of the brokers (firewall, NAT, egress NetworkPolicy)";
+    let remedy = "allow connections from the cluster to the API port of the brokers (firewall, NAT, egress NetworkPolicy). If the brokers run in this cluster, their --source-range must include the range of its pods";
     let detail = format!(
         "{reached} of {} are reachable from the cluster{}",
         answers.len(),

@@ -7,10 +7,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::cloud::Cloud;
+use crate::platform::Platform;
 
 /// The default values. Lists every option.
 pub const DEFAULTS: &str = include_str!("../../chart/values.yaml");
+
+/// Options whose keys the user chooses. Every other mapping is a section of options.
+pub(crate) const FREE_MAPPINGS: [&str; 2] = ["annotations", "nodeSelector"];
+
+const NO_BREAK_SPACE: char = '\u{a0}';
 
 /// Why a layer of options is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +28,16 @@ pub enum ValuesError {
         /// The parser's error.
         reason: String,
     },
+    /// YAML takes this character for a letter.
+    #[error(
+        "{origin}:{line}: the line has a no-break space (U+00A0), as text from a web page does; write an ordinary space"
+    )]
+    NoBreakSpace {
+        /// File name or other origin of the text.
+        origin: String,
+        /// Number of the line, from 1.
+        line: usize,
+    },
     /// An unknown key, or a value of the wrong type.
     #[error("{0}; clusters/chart/values.yaml lists every option")]
     Shape(String),
@@ -33,14 +48,18 @@ pub enum ValuesError {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Values {
     pub(crate) cluster: String,
+    #[serde(default)]
     pub(crate) network: String,
+    #[serde(default)]
     pub(crate) region: String,
+    #[serde(default)]
     pub(crate) zone: String,
     pub(crate) create_namespace: bool,
     pub(crate) image: String,
     pub(crate) image_pull_policy: String,
     pub(crate) image_pull_secrets: Vec<String>,
-    pub(crate) replicas: u8,
+    pub(crate) replicas: Option<u8>,
+    pub(crate) min_ready_seconds: u32,
     pub(crate) ip_families: Vec<String>,
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Value>,
@@ -62,12 +81,14 @@ pub(crate) struct GatewayValues {
     pub(crate) service: String,
     pub(crate) protocols: Vec<String>,
     pub(crate) profile: String,
+    pub(crate) stop_delay_seconds: u32,
     pub(crate) drain_seconds: u32,
     pub(crate) reset_after_seconds: u32,
     pub(crate) tunnels_max: u32,
     #[serde(rename = "bufferMiB")]
     pub(crate) buffer_mib: u32,
     pub(crate) annotations: BTreeMap<String, String>,
+    #[serde(default)]
     pub(crate) load_balancer_class: String,
     pub(crate) source_ranges: Vec<String>,
     pub(crate) client_ranges: Vec<String>,
@@ -78,9 +99,10 @@ pub(crate) struct GatewayValues {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct DnsValues {
-    #[serde(rename = "clusterIP")]
+    #[serde(rename = "clusterIP", default)]
     pub(crate) cluster_ip: String,
     pub(crate) hook: bool,
+    pub(crate) upstreams: Vec<String>,
     pub(crate) internal: DnsInternalValues,
 }
 
@@ -159,27 +181,39 @@ pub(crate) struct JoinValues {
 pub struct Layers(Value);
 
 impl Layers {
-    /// The defaults, overridden by the settings for `cloud`.
+    /// The defaults, overridden by the values of `platform`.
     ///
     /// # Errors
     /// Never: the built-in files are valid.
-    pub fn new(cloud: Option<Cloud>) -> Result<Self, ValuesError> {
+    pub fn new(platform: Option<Platform>) -> Result<Self, ValuesError> {
         let defaults = Self(parse("clusters/chart/values.yaml", DEFAULTS)?);
-        match cloud {
-            Some(cloud) => defaults.over(&format!("clusters/{cloud}/values.yaml"), cloud.values()),
+        match platform.and_then(Platform::values) {
+            Some(file) => defaults.over(file.path, file.text),
             None => Ok(defaults),
         }
+    }
+
+    /// The options that `join` has stored. A `named` platform adds the annotations that they lack. Its other values are only for
+    /// new installations.
+    ///
+    /// # Errors
+    /// If the stored options are not valid YAML.
+    pub fn of_installation(stored_options: &str, named: Option<Platform>) -> Result<Self, ValuesError> {
+        let annotations = Self::new(named)?.0["gateway"]["annotations"].take();
+        Self::new(None)?
+            .over_value(serde_json::json!({ "gateway": { "annotations": annotations } }))
+            .over("ConfigMap tombolo-install", stored_options)
     }
 
     /// Adds a layer from YAML text. `origin` is used in error messages.
     ///
     /// # Errors
-    /// [`ValuesError::Syntax`].
+    /// [`ValuesError::Syntax`] or [`ValuesError::NoBreakSpace`].
     pub fn over(self, origin: &str, text: &str) -> Result<Self, ValuesError> {
         Ok(self.over_value(parse(origin, text)?))
     }
 
-    /// Adds a layer. Mappings are merged, other values are replaced, and `null` removes a key.
+    /// Adds a layer. Mappings are merged, and other values are replaced. `null`, or a key without entries, empties an option.
     #[must_use]
     pub fn over_value(mut self, value: Value) -> Self {
         merge(&mut self.0, value);
@@ -194,8 +228,14 @@ impl Layers {
         let mut value = self.0.clone();
         if let Some(fields) = value.as_object_mut() {
             fields.remove("join");
+            // Without the key, the next run would take the default.
+            fields.entry("replicas").or_insert(Value::Null);
         }
         serde_saphyr::to_string(&value)
+    }
+
+    pub(crate) fn merged(&self) -> &Value {
+        &self.0
     }
 
     pub(crate) fn values(self) -> Result<Values, ValuesError> {
@@ -215,7 +255,34 @@ pub(crate) fn stored_mesh(stored_options: &str) -> bool {
     mesh.unwrap_or_default()
 }
 
-fn parse(origin: &str, text: &str) -> Result<Value, ValuesError> {
+pub(crate) fn parse(origin: &str, text: &str) -> Result<Value, ValuesError> {
+    let parsed = parse_document(origin, text);
+    if parsed
+        .as_ref()
+        .is_ok_and(|value| !has_no_break_space_in_a_key(value))
+    {
+        return parsed;
+    }
+
+    let is_affected = |line: &str| {
+        let before_comment = line.split('#').next();
+        before_comment.is_some_and(|text| text.contains(NO_BREAK_SPACE))
+    };
+    match text.lines().position(is_affected) {
+        Some(at) => Err(ValuesError::NoBreakSpace {
+            origin: origin.to_owned(),
+            line: at + 1,
+        }),
+        None => parsed,
+    }
+}
+
+fn has_no_break_space_in_a_key(value: &Value) -> bool {
+    let mut entries = value.as_object().into_iter().flatten();
+    entries.any(|(key, value)| key.contains(NO_BREAK_SPACE) || has_no_break_space_in_a_key(value))
+}
+
+fn parse_document(origin: &str, text: &str) -> Result<Value, ValuesError> {
     let syntax = |reason: String| ValuesError::Syntax {
         origin: origin.to_owned(),
         reason,
@@ -241,7 +308,7 @@ fn merge(base: &mut Value, over: Value) {
         (Value::Object(base), Value::Object(over)) => {
             for (key, value) in over {
                 if value.is_null() {
-                    base.remove(&key);
+                    clear(base, &key);
                 } else {
                     merge(base.entry(key).or_insert(Value::Null), value);
                 }
@@ -251,9 +318,119 @@ fn merge(base: &mut Value, over: Value) {
     }
 }
 
+/// Removes what `key` has. A section keeps its options, because none of them was named.
+fn clear(mapping: &mut Map<String, Value>, key: &str) {
+    match mapping.get_mut(key) {
+        Some(Value::Array(items)) => items.clear(),
+        Some(Value::Object(entries)) if FREE_MAPPINGS.contains(&key) => entries.clear(),
+        Some(Value::Object(_)) => {}
+        _ => _ = mapping.remove(key),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cloud::Cloud;
+    use crate::platform::tests::{EKS_AUTO_MODE, EKS_BUILT_IN, EKS_CONTROLLER};
+
+    fn values_with(text: &str) -> Result<Values, ValuesError> {
+        Layers::new(Some(EKS_CONTROLLER))?
+            .over("mine.yaml", text)?
+            .values()
+    }
+
+    #[test]
+    fn key_without_entries_means_no_entries() {
+        let values =
+            values_with("gateway:\n  annotations:\n    # a: b\nnodeSelector:\nmesh:\nzone:\n").unwrap();
+        assert!(values.gateway.annotations.is_empty() && values.node_selector.is_empty());
+        assert!(!values.mesh.enabled && values.zone.is_empty());
+
+        let values = values_with("deniedNamespaces:\ngateway:\n").unwrap();
+        assert!(values.denied_namespaces.is_empty());
+        assert!(
+            !values.gateway.annotations.is_empty(),
+            "a section keeps its options"
+        );
+    }
+
+    #[test]
+    fn emptied_options_stay_empty_in_the_next_run() {
+        let layers = Layers::new(None).unwrap();
+        let first = layers.over("t", "replicas: null\ndeniedNamespaces:\n").unwrap();
+
+        let layers = Layers::new(None).unwrap();
+        let next = layers.over("stored", &first.stored_options().unwrap()).unwrap();
+
+        let values = next.values().unwrap();
+        assert_eq!((values.replicas, values.denied_namespaces), (None, Vec::new()));
+    }
+
+    #[test]
+    fn no_break_space_is_named_where_it_does_harm() {
+        let table = [
+            ("zone: a\ncluster:\u{a0}east\nregion: b\n", Some(2)),
+            ("cluster:\u{a0}east\n", Some(1)),
+            ("# a\u{a0}b\ngateway:\n\u{a0}\u{a0}profile: wan\n", Some(3)),
+            ("zone: a # b\u{a0}c\n", None),
+            ("gateway: {annotations: {note: 'a\u{a0}b'}}\n", None),
+        ];
+        for (text, expected) in table {
+            let line = match values_with(text) {
+                Ok(_) => None,
+                Err(ValuesError::NoBreakSpace { line, .. }) => Some(line),
+                Err(other) => panic!("{text}: {other}"),
+            };
+            assert_eq!(line, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn existing_installation_gets_no_new_default_of_its_platform() {
+        let stored = "{gateway: {protocols: [UDP, TCP], annotations: {mine: 'yes'}}}";
+        let layers = Layers::of_installation(stored, Some(EKS_AUTO_MODE)).unwrap();
+
+        let values = layers.values().unwrap();
+        assert_eq!(values.gateway.protocols, ["UDP", "TCP"]);
+        assert_eq!(
+            (values.min_ready_seconds, values.gateway.stop_delay_seconds),
+            (0, 7)
+        );
+        assert!(values.gateway.annotations.len() > 1, "`--cloud` adds annotations");
+    }
+
+    /// The options of a schema or of a file with values, as paths.
+    fn option_paths(section: &Value, children: fn(&Value) -> &Value) -> Vec<String> {
+        let entries = children(section).as_object().into_iter().flatten();
+        let of_entry = |(key, value): (&String, &Value)| {
+            let inner = option_paths(value, children).into_iter();
+            let inner = inner.filter(|_| !FREE_MAPPINGS.contains(&key.as_str()));
+            let mut paths: Vec<String> = inner.map(|path| format!("{key}.{path}")).collect();
+            paths.push(key.clone());
+            paths
+        };
+
+        let mut paths: Vec<String> = entries.flat_map(of_entry).collect();
+        paths.sort();
+        paths
+    }
+
+    #[test]
+    fn schema_of_the_chart_has_every_option() {
+        let mut schema: Value = serde_json::from_str(include_str!("../../chart/values.schema.json")).unwrap();
+        for of_a_parent_chart in ["global", "enabled"] {
+            schema["properties"]
+                .as_object_mut()
+                .unwrap()
+                .remove(of_a_parent_chart);
+        }
+
+        assert_eq!(
+            option_paths(&schema, |schema| &schema["properties"]),
+            option_paths(&parse("defaults", DEFAULTS).unwrap(), |values| values)
+        );
+    }
 
     #[test]
     fn a_file_has_one_document_with_content() {
@@ -266,8 +443,9 @@ mod tests {
     #[test]
     fn built_in_values_are_valid() {
         Layers::new(None).unwrap().values().unwrap();
-        for cloud in Cloud::ALL {
-            Layers::new(Some(cloud)).unwrap().values().unwrap();
+        let clouds = Cloud::ALL.map(Platform::from);
+        for platform in clouds.into_iter().chain([EKS_BUILT_IN, EKS_AUTO_MODE]) {
+            Layers::new(Some(platform)).unwrap().values().unwrap();
         }
     }
 
@@ -289,7 +467,7 @@ mod tests {
     #[test]
     fn stored_options_have_no_secrets_and_can_be_parsed() {
         let text = "{cluster: east, join: {token: tmb1.secret, brokers: ['192.0.2.1:7400']}}";
-        let stored_options = Layers::new(Some(Cloud::Eks))
+        let stored_options = Layers::new(Some(EKS_CONTROLLER))
             .unwrap()
             .over("t", text)
             .unwrap()

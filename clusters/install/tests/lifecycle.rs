@@ -5,6 +5,7 @@ use std::fs;
 use tombolo_bed::Version;
 use tombolo_clusterset::Label;
 use tombolo_install::options::DEFAULT_NAMESPACE;
+use tombolo_install::ownership::Owner;
 use tombolo_install::preflight::Verdict;
 use tombolo_install::shell::error::Error;
 use tombolo_install::shell::join::{JoinReport, join};
@@ -455,7 +456,8 @@ async fn helm_installation_is_joined_but_not_changed() {
     let survey = Survey::collect(&cluster, DEFAULT_NAMESPACE)
         .await
         .expect("a survey");
-    assert_eq!(survey.helm_release.as_deref(), Some("mine"));
+    let owner = survey.foreign.as_ref().map(|foreign| &foreign.owner);
+    assert_eq!(owner, Some(&Owner::Helm("mine".to_owned())));
     let report = join(&cluster, &survey, &request("replicas: 5"), &mut progress.clone())
         .await
         .expect("joined");

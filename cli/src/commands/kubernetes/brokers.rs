@@ -14,9 +14,10 @@ use tombolo_install::brokers::{
 };
 use tombolo_install::shell::brokers::{
     UnreadyReason, api_addresses, apply_broker, credential, delete_broker, disable_bootstrap, installed,
-    prepare, start_broker, unready_reason,
+    preflight, prepare, start_broker, unready_reason,
 };
 use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::platform;
 use tombolo_install::shell::progress::Progress as _;
 use tombolo_trust::shell::files::IdentityDir;
 
@@ -83,8 +84,10 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     };
     let cluster = Cluster::connect(&kube.context, kube.kubeconfig.as_deref()).await?;
     let existing = installed(&cluster, kube.namespace.as_str()).await?;
-    let options = existing.options(kube.namespace, given)?;
+    let platform = platform::detect(&cluster).await?;
+    let options = existing.options(kube.namespace, platform, given)?;
     let mut progress = ProgressLines { dry_run: false };
+    let existing = preflight(&cluster, platform, &options, existing, &mut progress).await?;
     let AnsweringGroup { connector, group } = match reach(&cluster, &options, &existing, &out).await {
         Some(answering) => answering,
         None => create_or_restart(&cluster, &options, &existing, &out, &mut progress).await?,
@@ -103,12 +106,18 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         } else {
             IdentitySource::Seed(seed(&connector, *id, addresses.api, addresses.peer, &out).await?)
         };
+        let one = connector.for_broker(addresses.api);
+        let was_reachable = started.contains(id) && one.connect().await.is_ok();
         let result = start_broker(&cluster, &options, (*id, *addresses), origin, &mut progress).await;
         result.with_context(|| match started.contains(id) && all.len() > 1 {
             true => format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again"),
             false => format!("broker {id} did not become ready; run this command again"),
         })?;
         delete_seed(&out, *id)?;
+        // Otherwise, a slow load balancer could make all brokers unreachable at the same time.
+        if was_reachable {
+            wait_until_reachable(&one, *id, &mut progress).await?;
+        }
     }
     for id in &plan.to_delete {
         delete_broker(&cluster, &options, *id, &mut progress).await?;
@@ -177,16 +186,35 @@ async fn create_group(
         brokers: vec![first.1.api],
         identity: identity(cluster, options, out).await?,
     };
+    wait_until_reachable(&connector, first.0, progress).await?;
+    disable_bootstrap(cluster, options, first, progress).await?;
+    Ok(connector)
+}
+
+/// Waits until broker `id` answers at its public address. A load balancer forwards to a new pod only some time after it is ready.
+async fn wait_until_reachable(
+    connector: &BrokerConnector,
+    id: u64,
+    progress: &mut ProgressLines,
+) -> Result<()> {
     let deadline = Instant::now() + REACHABLE_TIMEOUT;
+    let mut reported = String::new();
     while let Err(error) = connector.connect().await {
-        // The load balancer has an address before it forwards traffic.
         if Instant::now() >= deadline {
             return Err(error.context(unreachable_message()));
         }
+
+        let cause = error.to_string();
+        if cause != reported {
+            let seconds = REACHABLE_TIMEOUT.as_secs();
+            progress.waiting(&format!(
+                "up to {seconds} s for the load balancer of broker {id} to forward connections; {cause}"
+            ));
+            reported = cause;
+        }
         sleep(RETRY_INTERVAL).await;
     }
-    disable_bootstrap(cluster, options, first, progress).await?;
-    Ok(connector)
+    Ok(())
 }
 
 /// Waits for an existing group to answer. If none of its brokers is ready, the group has no leader, and this

@@ -9,6 +9,7 @@ use tombolo_install::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission,
     Scope,
 };
+use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::dns;
 use tombolo_install::{istio, yaml};
@@ -33,7 +34,7 @@ pub(crate) async fn run(target: &Target, args: Install) -> Result<()> {
             "nothing to do; pass --print (manifests), --explain-rbac or --print-installer. To install Tombolo and join the clusterset, run `tombolo join --context …`"
         );
     }
-    let mut layers = layers(&args.flags, None, None)?;
+    let mut layers = layers(&args.flags, Platform::Other, None)?;
     if let Some(cluster) = &args.cluster {
         layers = layers.over_value(json!({ "cluster": cluster.to_string() }));
     }

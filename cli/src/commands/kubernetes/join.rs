@@ -16,11 +16,11 @@ use tombolo_install::shell::progress::Change;
 use tombolo_install::shell::survey::{Survey, ranges_of};
 use tombolo_trust::JoinToken;
 
-use super::options::{installed_layers, layers};
+use super::options::surveyed_layers;
 use super::progress::ProgressLines;
 use crate::args::{JoinKube, Target};
 use crate::operator::view::View;
-use crate::output::print;
+use crate::output::{print, warn};
 
 /// The result in the format of `-o json`.
 #[derive(Debug, Serialize)]
@@ -60,10 +60,10 @@ pub(crate) async fn run(
 ) -> Result<ExitCode> {
     let cluster = Cluster::connect(context, kube.location.kubeconfig.as_deref()).await?;
     let survey = Survey::collect(&cluster, kube.location.namespace.as_str()).await?;
-    let mut layers = match &survey.stored_options {
-        Some(stored_options) => installed_layers(stored_options, &kube.flags)?,
-        None => layers(&kube.flags, survey.cloud, survey.families)?,
-    };
+    let mut layers = surveyed_layers(&survey, &kube.flags)?;
+    if survey.foreign.is_some() && kube.flags.cloud.is_some() {
+        warn("--cloud has no effect, because `join` has not made this installation");
+    }
     if let Some(id) = cluster_id(kube, join_args.token.as_deref())? {
         layers = layers.over_value(json!({ "cluster": id.to_string() }));
     }

@@ -2,20 +2,26 @@
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tombolo_install::cloud::Cloud;
 use tombolo_install::options::Families;
+use tombolo_install::platform::Platform;
+use tombolo_install::shell::survey::Survey;
 use tombolo_install::values::Layers;
 
 use crate::args::InstallFlags;
 
-/// The options of a new installation. Later layers override earlier ones: defaults, `cloud` and `families`,
+/// The options for the cluster of `survey`, with or without an installation.
+pub(super) fn surveyed_layers(survey: &Survey, flags: &InstallFlags) -> Result<Layers> {
+    match (&survey.foreign, &survey.stored_options) {
+        (Some(foreign), _) => with_flags(foreign.layers()?, flags),
+        (None, Some(stored_options)) => installed_layers(stored_options, flags, survey.platform),
+        (None, None) => layers(flags, survey.platform, survey.families),
+    }
+}
+
+/// The options of a new installation. Later layers override earlier ones: defaults, `platform` and `families`,
 /// the files of `--values`, the flags.
-pub(super) fn layers(
-    flags: &InstallFlags,
-    cloud: Option<Cloud>,
-    families: Option<Families>,
-) -> Result<Layers> {
-    let mut layers = Layers::new(flags.cloud.or(cloud))?;
+pub(super) fn layers(flags: &InstallFlags, platform: Platform, families: Option<Families>) -> Result<Layers> {
+    let mut layers = Layers::new(Some(platform.or_named(flags.cloud)))?;
     if let Some(families) = families {
         layers = layers.over_value(json!({ "ipFamilies": families.names() }));
     }
@@ -24,9 +30,13 @@ pub(super) fn layers(
 
 /// The options of an existing installation, overridden by the new files and flags. Options not given keep
 /// their values, including those that differ from the cloud's settings.
-pub(super) fn installed_layers(stored_options: &str, flags: &InstallFlags) -> Result<Layers> {
-    let layers = Layers::new(flags.cloud)?.over("ConfigMap tombolo-install", stored_options)?;
-    with_flags(layers, flags)
+pub(super) fn installed_layers(
+    stored_options: &str,
+    flags: &InstallFlags,
+    platform: Platform,
+) -> Result<Layers> {
+    let named = flags.cloud.map(|cloud| platform.or_named(Some(cloud)));
+    with_flags(Layers::of_installation(stored_options, named)?, flags)
 }
 
 /// Adds the files of `--values` and the flags to `layers`.
@@ -79,13 +89,14 @@ mod tests {
     use std::fs;
 
     use tombolo_clusterset::Label;
+    use tombolo_install::cloud::Cloud;
     use tombolo_install::objects::objects;
     use tombolo_install::options::InstallOptions;
 
     use super::*;
 
-    fn installed(flags: &InstallFlags, cloud: Option<Cloud>) -> InstallOptions {
-        let layers = layers(flags, cloud, Some(Families::V4V6)).expect("layers");
+    fn installed(flags: &InstallFlags, cloud: Cloud) -> InstallOptions {
+        let layers = layers(flags, cloud.into(), Some(Families::V4V6)).expect("layers");
         let layers = layers.over_value(json!({ "cluster": "east" }));
         InstallOptions::new(Label::parse("tombolo-system").expect("a name"), layers).expect("options")
     }
@@ -100,7 +111,7 @@ mod tests {
             image: Some("from/flag".into()),
             ..InstallFlags::default()
         };
-        let options = installed(&flags, Some(Cloud::Kind));
+        let options = installed(&flags, Cloud::Kind);
         assert_eq!(
             (options.image.as_str(), options.network_name()),
             ("from/flag", "flat")
@@ -115,13 +126,13 @@ mod tests {
             network: Some(Label::parse("flat").expect("a name")),
             ..InstallFlags::default()
         };
-        let stored_options = layers(&first, Some(Cloud::Eks), Some(Families::V4V6))
+        let stored_options = layers(&first, Cloud::Eks.into(), Some(Families::V4V6))
             .expect("layers")
             .over_value(json!({ "cluster": "east" }))
             .stored_options()
             .expect("YAML");
         let installed = |flags: &InstallFlags| {
-            let layers = installed_layers(&stored_options, flags).expect("layers");
+            let layers = installed_layers(&stored_options, flags, Platform::Other).expect("layers");
             InstallOptions::new(Label::parse("tombolo-system").expect("a name"), layers).expect("options")
         };
         let same = installed(&InstallFlags::default());
@@ -147,7 +158,7 @@ mod tests {
     #[test]
     fn istio_kinds_imply_the_mesh_and_are_kept() {
         let options = |stored_options: &str, flags: InstallFlags| {
-            let layers = installed_layers(stored_options, &flags).expect("layers");
+            let layers = installed_layers(stored_options, &flags, Platform::Other).expect("layers");
             let stored_options = layers.stored_options().expect("YAML");
             let options = InstallOptions::new(Label::parse("tombolo-system").expect("a name"), layers);
             let options = options.expect("options");
@@ -175,7 +186,7 @@ mod tests {
                 image: Some("registry.example/tombolo:1".into()),
                 ..InstallFlags::default()
             };
-            let all = objects(&installed(&flags, Some(cloud))).expect("objects");
+            let all = objects(&installed(&flags, cloud)).expect("objects");
             let map = all
                 .iter()
                 .find(|object| object.kind == "ConfigMap")

@@ -22,7 +22,8 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
     let cluster = Cluster::connect(&args.kube.context, args.kube.location.kubeconfig.as_deref()).await?;
     let namespace = args.kube.location.namespace;
     let installed = upgradable(&cluster, namespace.as_str()).await?;
-    let layers = installed_layers(&installed.values, &args.flags)?;
+    let survey = Survey::collect(&cluster, namespace.as_str()).await?;
+    let layers = installed_layers(&installed.values, &args.flags, survey.platform)?;
     let request = JoinRequest {
         stored_options: layers.stored_options()?,
         options: InstallOptions::new(namespace, layers)?,
@@ -30,7 +31,6 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
         dry_run: args.plan,
         within: args.timeout,
     };
-    let survey = Survey::collect(&cluster, request.options.namespace.as_str()).await?;
     eprint_line(&format!(
         "Upgrading from {} to {}. Upgrade in this order:",
         installed.from,

@@ -10,12 +10,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use tombolo_clusterset::Label;
 
+use super::defaults;
 use super::values::default_requests;
 use super::{
     BrokerOptions, BrokerValues, CONFIG_KEY, OPTIONS_CONFIG_MAP, broker_id, broker_id_of_disk, name,
 };
 use crate::objects::{FIELD_MANAGER, OPTIONS_KEY};
 use crate::options::OptionError;
+use crate::platform::Platform;
 use crate::values::Requests;
 use crate::versions;
 
@@ -25,6 +27,8 @@ pub struct Installed {
     sets: BTreeMap<u64, StatefulSet>,
     services: BTreeMap<u64, Service>,
     disks: BTreeSet<u64>,
+    /// Whether the claim of a broker has got a volume.
+    has_volume: bool,
     /// The API address in the configuration of each broker.
     api_addresses: BTreeMap<u64, SocketAddr>,
     /// Whether the configuration of broker 1 allows it to create a clusterset.
@@ -73,6 +77,8 @@ impl Installed {
             sets: by_id(sets),
             services: by_id(services),
             disks: disks.iter().filter_map(id_of_disk).collect(),
+            has_volume: (disks.iter().filter(|disk| id_of_disk(disk).is_some()))
+                .any(|disk| disk.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())),
             bootstrap: stored_config(1).map(|stored_config| stored_config.bootstrap),
             stored_options: text(OPTIONS_CONFIG_MAP, OPTIONS_KEY),
         }
@@ -111,11 +117,35 @@ impl Installed {
         started.iter().any(|id| *id != 1) || (started.contains(&1) && self.bootstrap == Some(false))
     }
 
-    /// The options for this run. Options in `given` override the current ones.
+    /// Whether a broker may have data. Until then, every option can change.
+    #[must_use]
+    pub fn has_run(&self) -> bool {
+        self.has_volume || self.clusterset_exists()
+    }
+
+    /// The brokers whose StatefulSet asks for another disk than `options`.
+    pub(crate) fn with_other_disk(&self, options: &BrokerOptions) -> impl Iterator<Item = u64> {
+        let differs = |set: &StatefulSetSpec| {
+            let values = values_of_set(set);
+            values.storage_class != options.storage_class || values.storage.as_ref() != Some(&options.storage)
+        };
+        let sets = self
+            .sets
+            .iter()
+            .filter(move |(_, set)| set.spec.as_ref().is_some_and(differs));
+        sets.map(|(id, _)| *id)
+    }
+
+    /// The options for this run. Options in `given` override the current ones. Those of `platform` apply until a broker has run.
     ///
     /// # Errors
     /// The first invalid option, or the reason why this version cannot upgrade the brokers.
-    pub fn options(&self, namespace: Label, given: BrokerValues) -> Result<BrokerOptions, OptionError> {
+    pub fn options(
+        &self,
+        namespace: Label,
+        platform: Platform,
+        given: BrokerValues,
+    ) -> Result<BrokerOptions, OptionError> {
         let runs = |set: &&StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
         for set in self.sets.values().filter(runs) {
             let labels = set.metadata.labels.as_ref();
@@ -129,9 +159,12 @@ impl Installed {
             })?,
             None => self.current_values(),
         };
-        let requested = known.clone().over(given);
+        let mut requested = known.clone().over(given);
+        if !self.has_run() {
+            requested = defaults::of_platform(platform, &requested).over(requested);
+        }
         if !self.installed_ids().is_empty() {
-            requested.check_changes(&known, !self.started_ids().is_empty())?;
+            requested.check_changes(&known, self.has_run())?;
         }
         BrokerOptions::new(namespace, requested)
     }
@@ -280,9 +313,45 @@ mod tests {
     fn options_not_given_keep_their_values() {
         for stored_options in [true, false] {
             let installed = installed(IdentitySource::FirstBroker, &[1, 2, 3], stored_options);
-            let same = installed.options(options().namespace, BrokerValues::default());
+            let same = installed.options(options().namespace, Platform::Other, BrokerValues::default());
             assert_eq!(same.unwrap(), options(), "remembered: {stored_options}");
         }
+    }
+
+    #[test]
+    fn platform_and_disk_can_change_until_a_claim_has_a_volume() {
+        let group = |volume: Option<&str>| {
+            let claim = json!({ "metadata": { "name": "data-tombolo-broker-1-0" }, "spec": { "volumeName": volume } });
+            let stored = json!({
+                "metadata": { "name": OPTIONS_CONFIG_MAP },
+                "data": { OPTIONS_KEY: "{clusterset: demo, image: a}" },
+            });
+            let claim = serde_json::from_value(claim).unwrap();
+            Installed::new(
+                Vec::new(),
+                Vec::new(),
+                &[claim],
+                &[serde_json::from_value(stored).unwrap()],
+            )
+        };
+        let options_of = |volume, given: &str| {
+            let given = serde_saphyr::from_str(given).unwrap();
+            group(volume).options(options().namespace, crate::platform::tests::EKS_CONTROLLER, given)
+        };
+
+        let waiting = options_of(None, "storageClass: gp3").unwrap();
+        assert_eq!(
+            waiting.load_balancer_class.as_deref(),
+            Some("service.k8s.aws/nlb")
+        );
+
+        let running = options_of(Some("pv-1"), "{}").unwrap();
+        assert_eq!(
+            (running.load_balancer_class, running.annotations.len()),
+            (None, 0)
+        );
+        let refusal = options_of(Some("pv-1"), "storageClass: gp3").unwrap_err();
+        assert!(refusal.to_string().contains("cannot be changed"), "{refusal}");
     }
 
     #[test]

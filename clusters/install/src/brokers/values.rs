@@ -13,7 +13,7 @@ use crate::probe_pod::PodSettings;
 use crate::values::{Requests, ValuesError};
 use crate::versions;
 
-const DEFAULT_COUNT: u8 = 3;
+pub(super) const DEFAULT_COUNT: u8 = 3;
 /// Much more than the log and two snapshots of a full clusterset need.
 const DEFAULT_STORAGE: &str = "10Gi";
 
@@ -83,9 +83,8 @@ impl BrokerValues {
         }
     }
 
-    /// Checks that existing brokers with the options `known` can be changed to these options. The API server
-    /// does not allow changing `loadBalancerClass` or, if a broker `has_run`, its disk. The name of a
-    /// clusterset cannot change either.
+    /// Checks that existing brokers with the options `known` can be changed to these options. Once a broker `has_run`,
+    /// its disk, the class of its load balancer and the name of the clusterset are fixed.
     ///
     /// # Errors
     /// The first option that cannot be changed.
@@ -106,7 +105,6 @@ impl BrokerValues {
             ),
         ];
         let is_free = |option: &str| match option {
-            "--load-balancer-class" => false,
             // The name of the clusterset may be missing in the configuration of older brokers.
             "--clusterset" if known.clusterset.is_none() => true,
             _ => !has_run,
@@ -265,7 +263,9 @@ mod tests {
         named
             .check_changes(&without_name, true)
             .expect("the current name is unknown");
-        let other = known.clone().over(values("{clusterset: other, storage: 20Gi}"));
+        let other = known.clone().over(values(
+            "{clusterset: other, storage: 20Gi, loadBalancerClass: nlb}",
+        ));
         other.check_changes(&known, false).expect("no broker has run");
         for (given, expected) in table {
             let followed = known.clone().over(values(given)).check_changes(&known, true);

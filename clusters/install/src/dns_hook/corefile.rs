@@ -43,6 +43,12 @@ pub(super) fn bind_of(text: &str) -> Option<&str> {
     text.lines().map(str::trim).find(|line| line.starts_with("bind "))
 }
 
+/// Whether the Corefile imports the server blocks of the ConfigMap `coredns-custom`.
+pub(super) fn imports_custom_servers(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    lines.any(|line| line.starts_with("import ") && line.ends_with("custom/*.server"))
+}
+
 /// The text before and after the block. Without a block, everything is in the first part.
 fn split_at_block(place: &'static str, text: &str) -> Result<(String, String), HookError> {
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
@@ -68,7 +74,7 @@ fn split_at_block(place: &'static str, text: &str) -> Result<(String, String), H
 }
 
 /// Fails if another server block or plugin is configured for the domain.
-fn check_domain_is_free(place: &'static str, text: &str) -> Result<(), HookError> {
+pub(super) fn check_domain_is_free(place: &'static str, text: &str) -> Result<(), HookError> {
     let mut depth = 0_usize;
     for line in text.lines() {
         let line = line.split('#').next().unwrap_or_default().trim();

@@ -1,4 +1,5 @@
 use super::*;
+use crate::platform::tests::{EKS_AUTO_MODE, EKS_BUILT_IN};
 
 const DNS: Servers = Servers {
     ready: address(53),
@@ -42,6 +43,16 @@ const KIND: &str = "\
     reload
     loadbalance
 }
+";
+
+/// The imports of k3s (`manifests/coredns.yaml`). It restores this file at each start (k3s#13210).
+const K3S: &str = "\
+.:53 {
+    errors
+    import /etc/coredns/custom/*.override
+    forward . /etc/resolv.conf
+}
+import /etc/coredns/custom/*.server
 ";
 
 /// The default of EKS, without a trailing newline.
@@ -120,7 +131,7 @@ fn after(state: &DnsState, plan: &Plan) -> DnsState {
     for edit in &plan.edits {
         let slot = match (edit.config_map, edit.key) {
             ("coredns", "Corefile") => &mut next.corefile,
-            ("coredns-custom", AKS_KEY) => &mut next.coredns_custom,
+            ("coredns-custom", CUSTOM_KEY) => &mut next.coredns_custom,
             ("kube-dns", "stubDomains") => &mut next.stub_domains,
             ("node-local-dns", "Corefile") => &mut next.node_local,
             other => panic!("{other:?}"),
@@ -133,11 +144,11 @@ fn after(state: &DnsState, plan: &Plan) -> DnsState {
 #[test]
 fn dns_server_is_detected() {
     let gke = DnsState {
-        cloud: Some(Cloud::Gke),
+        platform: Platform::Gke,
         ..DnsState::default()
     };
     let eks = |has_coredns: bool, manager: &str| DnsState {
-        cloud: Some(Cloud::Eks),
+        platform: EKS_BUILT_IN,
         corefile: has_coredns.then(|| EKS.to_owned()),
         corefile_managers: vec![manager.to_owned()],
         has_coredns,
@@ -147,10 +158,10 @@ fn dns_server_is_detected() {
         (coredns(KIND), ClusterDns::CoreDns),
         (
             DnsState {
-                cloud: Some(Cloud::Aks),
+                platform: Platform::Aks,
                 ..coredns(KIND)
             },
-            ClusterDns::AksCoreDns,
+            ClusterDns::CoreDnsCustom,
         ),
         (
             DnsState {
@@ -160,6 +171,16 @@ fn dns_server_is_detected() {
             ClusterDns::KubeDns,
         ),
         (gke, ClusterDns::CloudDns),
+        // GKE, "Using Cloud DNS": Autopilot always uses it.
+        (
+            DnsState {
+                platform: Platform::GkeAutopilot,
+                has_kube_dns: true,
+                ..DnsState::default()
+            },
+            ClusterDns::CloudDns,
+        ),
+        (coredns(K3S), ClusterDns::CoreDnsCustom),
         (eks(true, "eks"), ClusterDns::EksAddon),
         (eks(true, "kubectl"), ClusterDns::CoreDns),
         (eks(false, ""), ClusterDns::EksAuto),
@@ -173,7 +194,7 @@ fn dns_server_is_detected() {
 #[test]
 fn changes_are_idempotent_and_reversible() {
     let kube_dns = |stub_domains: Option<&str>| DnsState {
-        cloud: Some(Cloud::Gke),
+        platform: Platform::Gke,
         has_kube_dns: true,
         stub_domains: stub_domains.map(str::to_owned),
         ..DnsState::default()
@@ -181,12 +202,13 @@ fn changes_are_idempotent_and_reversible() {
     let table = [
         coredns(KIND),
         coredns(CUSTOM),
+        coredns(K3S),
         DnsState {
             node_local: Some(NODE_LOCAL.to_owned()),
             ..coredns(KIND)
         },
         DnsState {
-            cloud: Some(Cloud::Aks),
+            platform: Platform::Aks,
             ..coredns(KIND)
         },
         kube_dns(None),
@@ -284,7 +306,7 @@ fn incomplete_block_is_rejected() {
 #[test]
 fn managed_add_on_is_not_edited() {
     let state = DnsState {
-        cloud: Some(Cloud::Eks),
+        platform: EKS_BUILT_IN,
         corefile_managers: vec!["eks".to_owned()],
         ..coredns(EKS)
     };
@@ -310,16 +332,75 @@ fn managed_add_on_is_not_edited() {
 
 #[test]
 fn other_dns_servers_get_instructions() {
-    let of = |cloud| {
+    let of = |platform| {
         let state = DnsState {
-            cloud,
+            platform,
             ..DnsState::default()
         };
         let plan = plan(&state, DNS).unwrap();
         assert_eq!(plan.edits, []);
         plan.advice.unwrap()
     };
-    assert!(of(Some(Cloud::Gke)).contains("gcloud dns managed-zones create"));
-    assert!(of(Some(Cloud::Eks)).contains("Auto Mode"));
-    assert!(of(None).contains("forward clusterset.local to 10.96.0.53"));
+    assert!(of(Platform::Gke).contains("gcloud dns managed-zones create"));
+    assert!(
+        !of(Platform::Gke).contains("--networks"),
+        "each cluster needs its own zone"
+    );
+    assert!(of(EKS_AUTO_MODE).contains("nameservers: [\"10.96.0.53\"]"));
+    assert!(of(Platform::Other).contains("forward clusterset.local to 10.96.0.53"));
+}
+
+#[test]
+fn block_moves_out_of_a_corefile_that_imports_custom_servers() {
+    let block = corefile::block(DNS, None);
+    let state = coredns(&format!("{K3S}{block}"));
+
+    let moved = after(&state, &plan(&state, DNS).unwrap());
+
+    assert_eq!(moved.corefile.as_deref(), Some(K3S));
+    assert_eq!(moved.coredns_custom, Some(block));
+}
+
+/// EKS user guide, "CoreDNS considerations": the Deployment does not serve the nodes of Auto Mode.
+#[test]
+fn auto_mode_needs_instructions_beside_a_coredns_for_other_nodes() {
+    let state = DnsState {
+        platform: EKS_AUTO_MODE,
+        has_coredns: true,
+        ..coredns(EKS)
+    };
+
+    let plan = plan(&state, DNS).unwrap();
+
+    assert_eq!(plan.edits.len(), 1);
+    assert!(plan.advice.unwrap().contains("dnsPolicy: None"));
+}
+
+#[test]
+fn cloud_dns_is_recognised_by_the_server_of_a_pod() {
+    let table = [
+        ("GKE, Using Cloud DNS", Platform::Gke, "169.254.169.254:53", true),
+        (
+            "GKE, nodelocal-dns-cache",
+            Platform::Gke,
+            "169.254.20.10:53",
+            true,
+        ),
+        (
+            "restate-operator#88",
+            Platform::GkeAutopilot,
+            "169.254.20.10:53",
+            true,
+        ),
+        (
+            "Kubernetes, NodeLocal DNSCache",
+            Platform::Other,
+            "169.254.20.10:53",
+            false,
+        ),
+        ("kube-dns", Platform::Gke, "10.96.0.10:53", false),
+    ];
+    for (source, platform, server, expected) in table {
+        assert_eq!(may_be_cloud_dns(platform, server), expected, "{source}");
+    }
 }

@@ -2,10 +2,11 @@
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL, MESH_PORT};
+use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
+use tombolo_kubernetes::api::well_known::EDGE_LABEL;
 
 use super::modes::PortMode;
-use super::network::{MeshServer, SelectingPolicy, block_server, selects};
+use super::network::{EDGE_PORT, MeshServer, SIDECAR_PORTS, SelectingPolicy, block_server, selects};
 use super::pod::{Exclusions, PodFacts};
 use super::request::Request;
 use super::{Mesh, MeshedPod, probes};
@@ -52,12 +53,17 @@ pub fn explain(
         .filter(|policy| selects(policy, &pod.labels))
         .collect();
     let needs_server = pod.sidecar.is_some() || (requested_by.is_some() && pod.unsupported.is_none());
+    let is_edge = pod.labels.contains_key(EDGE_LABEL);
+    let controller = server.edge_controller();
+    let of_sidecar = SIDECAR_PORTS.iter().filter(|_| needs_server || is_edge);
+    let needed = of_sidecar.map(|port| (server, *port));
+    let needed = needed.chain(is_edge.then_some((&controller, EDGE_PORT)));
+
     let mut warnings = Vec::new();
-    if needs_server && block_server(&selecting, server) {
+    for (_, port) in needed.filter(|(server, port)| block_server(&selecting, server, *port)) {
         warnings.push(format!(
-            "the NetworkPolicies deny egress to port {MESH_PORT} of the pods in namespace {}, from which the sidecar gets its \
-             certificate and configuration; allow it",
-            mesh.system_namespace
+            "the NetworkPolicies deny egress to port {} of the pods in namespace {}, {}; allow it",
+            port.number, mesh.system_namespace, port.purpose
         ));
     }
     let modes = mesh.modes.as_ref().filter(|_| pod.sidecar.is_some());

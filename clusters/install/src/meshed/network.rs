@@ -1,7 +1,7 @@
 //! What NetworkPolicies mean for a pod with a sidecar.
 //!
-//! Sidecars connect to the ports of applications, so policies for these ports keep working. A sidecar also needs the server in
-//! Tombolo's pods.
+//! Sidecars connect to the ports of applications, so policies for these ports keep working. A sidecar also needs the server and
+//! the gateway in Tombolo's pods, and the pod of a Gateway needs the edge controller.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,10 +13,39 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::core::{Selector, SelectorExt};
-use tombolo_clusterset::mesh::MESH_PORT;
+use tombolo_clusterset::mesh::{GATEWAY_PORT, MESH_PORT};
 
-/// Name of [`MESH_PORT`] in Tombolo's pods.
-const PORT_NAME: &str = "mesh";
+/// A TCP port of Tombolo's pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ServerPort {
+    /// Its number.
+    pub number: u16,
+    /// Its name in the pod.
+    name: &'static str,
+    /// What a pod needs it for, as the end of a sentence.
+    pub purpose: &'static str,
+}
+
+/// The ports that a sidecar needs.
+pub const SIDECAR_PORTS: [ServerPort; 2] = [
+    ServerPort {
+        number: MESH_PORT,
+        name: "mesh",
+        purpose: "from which the sidecar gets its certificate and configuration",
+    },
+    ServerPort {
+        number: GATEWAY_PORT,
+        name: "h2",
+        purpose: "through which the sidecar calls other clusters",
+    },
+];
+
+/// The port of the edge controller.
+pub const EDGE_PORT: ServerPort = ServerPort {
+    number: tombolo_traffic::edge::feed::PORT,
+    name: "feed",
+    purpose: "from which the pod of a Gateway gets its routes",
+};
 
 type Labels = BTreeMap<String, String>;
 
@@ -29,6 +58,19 @@ pub struct MeshServer {
     pub pod_labels: Labels,
     /// Their addresses. Empty if they are unknown.
     pub ips: Vec<IpAddr>,
+}
+
+impl MeshServer {
+    /// The pods of the edge controller, in the same namespace.
+    #[must_use]
+    pub fn edge_controller(&self) -> Self {
+        let meta = crate::objects::meta(None, "", Some("edge-controller"));
+        Self {
+            namespace_labels: self.namespace_labels.clone(),
+            pod_labels: meta.labels.unwrap_or_default(),
+            ips: Vec::new(),
+        }
+    }
 }
 
 /// A NetworkPolicy that selects the pod.
@@ -59,17 +101,17 @@ pub fn selects(policy: &NetworkPolicy, labels: &Labels) -> bool {
     selector.is_none_or(|selector| matches(selector, labels))
 }
 
-/// Whether `policies`, which all select a pod, keep its sidecar from reaching `server`. A connection is allowed if one rule of
+/// Whether `policies`, which all select a pod, keep it from reaching `port` of `server`. A connection is allowed if one rule of
 /// any policy allows it.
 #[must_use]
-pub fn block_server(policies: &[&NetworkPolicy], server: &MeshServer) -> bool {
+pub fn block_server(policies: &[&NetworkPolicy], server: &MeshServer, port: ServerPort) -> bool {
     let mut limiting = policies
         .iter()
         .filter(|policy| limits(policy, "Egress"))
         .peekable();
     let allows = |policy: &&NetworkPolicy| {
         let rules = policy.spec.iter().flat_map(|spec| spec.egress.iter().flatten());
-        rules.into_iter().any(|rule| allows_server(rule, server))
+        rules.into_iter().any(|rule| allows_server(rule, server, port))
     };
     limiting.peek().is_some() && !limiting.any(allows)
 }
@@ -86,21 +128,21 @@ fn limits(policy: &NetworkPolicy, direction: &str) -> bool {
 }
 
 /// An empty list allows everything.
-fn allows_server(rule: &NetworkPolicyEgressRule, server: &MeshServer) -> bool {
+fn allows_server(rule: &NetworkPolicyEgressRule, server: &MeshServer, needed: ServerPort) -> bool {
     let ports = rule.ports.as_deref().unwrap_or_default();
     let peers = rule.to.as_deref().unwrap_or_default();
-    (ports.is_empty() || ports.iter().any(has_mesh_port))
+    (ports.is_empty() || ports.iter().any(|port| has_port(port, needed)))
         && (peers.is_empty() || peers.iter().any(|peer| is_server(peer, server)))
 }
 
-fn has_mesh_port(port: &NetworkPolicyPort) -> bool {
-    let number = i32::from(MESH_PORT);
+fn has_port(port: &NetworkPolicyPort, needed: ServerPort) -> bool {
+    let number = i32::from(needed.number);
     let is_tcp = port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
     is_tcp
         && match &port.port {
             None => true,
             Some(IntOrString::Int(first)) => (*first..=port.end_port.unwrap_or(*first)).contains(&number),
-            Some(IntOrString::String(name)) => name == PORT_NAME,
+            Some(IntOrString::String(name)) => name == needed.name,
         }
 }
 
@@ -193,13 +235,39 @@ mod tests {
             ),
         ] {
             let policy = policy(spec);
-            assert_eq!(block_server(&[&policy], &server), blocked, "{policy:?}");
+            assert_eq!(
+                block_server(&[&policy], &server, SIDECAR_PORTS[0]),
+                blocked,
+                "{policy:?}"
+            );
         }
         let (none, all) = (policy(egress(json!([]))), policy(egress(json!([{}]))));
         assert!(
-            !block_server(&[&none, &all], &server),
+            !block_server(&[&none, &all], &server, SIDECAR_PORTS[0]),
             "one policy is enough to allow"
         );
+    }
+
+    #[test]
+    fn policy_of_the_guide_allows_every_port_that_pods_need() {
+        let page = include_str!("../../../../docs/guide/namespaces.md");
+        let (_, rest) = page.split_once("```yaml\n").unwrap();
+        let policy: NetworkPolicy = serde_saphyr::from_str(rest.split_once("```").unwrap().0).unwrap();
+        let server = MeshServer {
+            namespace_labels: labels("kubernetes.io/metadata.name", "tombolo-system"),
+            ..MeshServer::default()
+        };
+
+        for port in SIDECAR_PORTS {
+            assert!(!block_server(&[&policy], &server, port), "{port:?}");
+        }
+        assert!(!block_server(&[&policy], &server.edge_controller(), EDGE_PORT));
+
+        let admin = ServerPort {
+            number: 7412,
+            ..EDGE_PORT
+        };
+        assert!(block_server(&[&policy], &server, admin));
     }
 
     #[test]

@@ -254,8 +254,8 @@ fn explanation_names_the_object_that_decides() {
     let excluded = json!({"tombolo.io/exclude-inbound-ports": "9090"});
     let pod = meshed("shop", "0.2.0", excluded, json!({"ready": true}));
     let deny = json!({"metadata": {"name": "deny"}, "spec": {"podSelector": {}, "policyTypes": ["Egress"]}});
-    let deny = serde_json::from_value(deny).unwrap();
-    let explained = explain::explain(&mesh, &pod, &[deny], &[], &network::MeshServer::default());
+    let policies = [serde_json::from_value(deny).unwrap()];
+    let explained = explain::explain(&mesh, &pod, &policies, &[], &network::MeshServer::default());
     let ports: Vec<_> = explained
         .ports
         .iter()
@@ -276,7 +276,17 @@ fn explanation_names_the_object_that_decides() {
     );
     assert_eq!(explained.network_policies.len(), 1);
     assert!(
-        explained.warnings[0].contains("port 7450"),
+        explained.warnings[0].contains("port 7450") && explained.warnings[1].contains("port 7443"),
+        "{:?}",
+        explained.warnings
+    );
+
+    let mut edge = pod.clone();
+    edge.labels
+        .insert("tombolo.io/edge".to_owned(), "public".to_owned());
+    let explained = explain::explain(&mesh, &edge, &policies, &[], &network::MeshServer::default());
+    assert!(
+        explained.warnings[2].contains("port 7470"),
         "{:?}",
         explained.warnings
     );

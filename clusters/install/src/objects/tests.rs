@@ -188,6 +188,34 @@ fn options_are_applied_to_the_objects() {
         ),
         ("replicas: 3", "Deployment", NAME, "/spec/replicas", "3"),
         (
+            "minReadySeconds: 180",
+            "Deployment",
+            NAME,
+            "/spec/minReadySeconds",
+            "180",
+        ),
+        (
+            "gateway: {stopDelaySeconds: 120}",
+            "Deployment",
+            NAME,
+            "/spec/template/spec/containers/1/lifecycle/preStop/sleep/seconds",
+            "120",
+        ),
+        (
+            "gateway: {stopDelaySeconds: 120}",
+            "Deployment",
+            NAME,
+            "/spec/template/spec/containers/0/lifecycle/preStop/exec/command/4",
+            "148",
+        ),
+        (
+            "gateway: {stopDelaySeconds: 120}",
+            "Deployment",
+            NAME,
+            "/spec/template/spec/terminationGracePeriodSeconds",
+            "173",
+        ),
+        (
             "nodeSelector: {a: b}",
             "Deployment",
             NAME,
@@ -218,6 +246,12 @@ fn options_are_applied_to_the_objects() {
     }
 }
 
+#[test]
+fn number_of_pods_can_be_left_to_an_autoscaler() {
+    let all = rendered("replicas: null");
+    assert_eq!(find(&all, "Deployment", NAME)["spec"].get("replicas"), None);
+}
+
 /// The import ports are plain TCP and UDP: any client that reaches them acts as this cluster.
 #[test]
 fn import_ports_are_open_only_to_this_cluster_and_the_client_ranges() {
@@ -225,7 +259,9 @@ fn import_ports_are_open_only_to_this_cluster_and_the_client_ranges() {
         let policy = find(&rendered(text), "NetworkPolicy", NAME).clone();
         let rules = policy["spec"]["ingress"].as_array().unwrap().clone();
         let admits = |rule: &Value, port: u16| {
-            let ports = rule["ports"].as_array().unwrap();
+            let Some(ports) = rule["ports"].as_array() else {
+                return true;
+            };
             ports.iter().any(|text_at| {
                 let first = text_at["port"].as_u64().unwrap();
                 (first..=text_at["endPort"].as_u64().unwrap_or(first)).contains(&port.into())
@@ -234,9 +270,11 @@ fn import_ports_are_open_only_to_this_cluster_and_the_client_ranges() {
         let admitting = rules.into_iter().filter(|rule| admits(rule, 10_000));
         admitting.map(|rule| rule["from"].clone()).collect::<Vec<_>>()
     };
-    assert_eq!(imports("{}"), [Value::Null], "open to everyone");
+    // This rule has no ports, so it also works where `endPort` is ignored (kubernetes#110868, cilium#28684).
+    let pods = json!([{ "namespaceSelector": {} }]);
+    assert_eq!(imports("{}"), [Value::Null, pods.clone()], "open to everyone");
     let named = json!([{ "namespaceSelector": {} }, { "ipBlock": { "cidr": "10.0.0.0/20" } }]);
-    assert_eq!(imports("gateway: {clientRanges: [10.0.0.0/20]}"), [named]);
+    assert_eq!(imports("gateway: {clientRanges: [10.0.0.0/20]}"), [named, pods]);
 }
 
 #[test]
@@ -247,6 +285,10 @@ fn options_are_written_to_cluster_toml() {
         ("{}", "listen = \"0.0.0.0:7443\"\n"),
         ("ipFamilies: [IPv6]", "listen = \"[::]:5353\"\n"),
         ("gateway: {service: None}", "outbound_only = true\n"),
+        (
+            "dns: {upstreams: ['172.20.0.10:53']}",
+            "upstreams = [\"172.20.0.10:53\"]\n",
+        ),
         ("gateway: {protocols: [TCP]}", "transport = \"h2\"\n"),
         ("gateway: {protocols: [UDP]}", "transport = \"quic\"\n"),
         (

@@ -62,6 +62,8 @@ pub struct Gateway {
     pub protocols: Protocols,
     /// How often gateways ping each other.
     pub profile: Profile,
+    /// How long a stopping gateway still accepts connections.
+    pub stop_delay_seconds: u32,
     /// How long the open connections of a stopping gateway may continue.
     pub drain_seconds: u32,
     /// The silence of a cluster after which its connections are reset, if another place serves.
@@ -89,6 +91,7 @@ impl TryFrom<GatewayValues> for Gateway {
             service,
             protocols,
             profile,
+            stop_delay_seconds,
             drain_seconds,
             reset_after_seconds,
             tunnels_max,
@@ -136,6 +139,12 @@ impl TryFrom<GatewayValues> for Gateway {
             service,
             protocols,
             profile,
+            stop_delay_seconds: within(
+                "gateway.stopDelaySeconds",
+                stop_delay_seconds,
+                7..=600,
+                "use 7 to 600",
+            )?,
             drain_seconds: within("gateway.drainSeconds", drain_seconds, 1..=3600, "use 1 to 3600")?,
             reset_after_seconds: within(
                 "gateway.resetAfterSeconds",
@@ -163,7 +172,7 @@ impl TryFrom<GatewayValues> for Gateway {
     }
 }
 
-fn within(
+pub(super) fn within(
     option: &'static str,
     found: u32,
     allowed: RangeInclusive<u32>,

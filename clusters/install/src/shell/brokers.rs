@@ -2,6 +2,7 @@
 
 mod address;
 mod pod;
+mod preflight;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -24,6 +25,7 @@ use crate::brokers::{
 };
 use crate::objects::Object;
 use crate::pod_state::{PodState, pod_state};
+pub use preflight::preflight;
 
 /// Timeout for the address of a load balancer. Most clouds need one or two minutes.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -92,6 +94,9 @@ pub async fn prepare(
         progress.waiting(&format!("the load balancer of broker {id} has no address yet"));
         let service =
             wait_for_address(cluster, options, &name, |service| !ingress(service).is_empty()).await?;
+        if ingress(&service).iter().all(|entry| entry.ip.is_none()) {
+            progress.waiting(&format!("for the DNS record of the load balancer of broker {id}"));
+        }
         let current = existing.api_address(id).map(|address| address.ip());
         let api = address::wait_for_ip(id, ingress(&service), current, &zones).await?;
         let service =
@@ -150,7 +155,8 @@ pub async fn start_broker(
     progress.waiting(&format!("broker {id} is not ready yet"));
     if pod::waits_for_disk(cluster, options, id).await? {
         progress.waiting(&format!(
-            "broker {id} has no disk yet; it needs a default StorageClass, or one in --storage-class"
+            "broker {id} has no disk yet; `kubectl -n {} describe pvc` says why",
+            options.namespace
         ));
     }
     pod::wait_until_ready(cluster, options, id).await?;

@@ -8,6 +8,7 @@ use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 
 use super::error::Error;
+use super::login::Login;
 use crate::api_proxy::ProxySettings;
 
 /// Timeout for reading an answer of the API server. Watches use a separate client, because an idle watch may
@@ -37,7 +38,7 @@ impl Cluster {
     /// Connects to the cluster of `context`, using `kubeconfig` or the default of kubectl.
     ///
     /// # Errors
-    /// [`Error::Context`] if the kubeconfig is invalid. No request is sent yet.
+    /// [`Error::Context`] if the kubeconfig is invalid, [`Error::LoginPlugin`] if its plugin fails. No request is sent yet.
     pub async fn connect(context: &str, kubeconfig: Option<&Path>) -> Result<Self, Error> {
         let refused = |error: &dyn std::error::Error| Error::Context {
             context: context.to_owned(),
@@ -68,9 +69,11 @@ impl Cluster {
             })?;
         config.proxy_url = proxy.choose(&config.cluster_url).map_err(Error::ProxyUrl)?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        let watching = Client::try_from(config.clone()).map_err(|error| refused(&error))?;
+
+        let login = Login::new(&config, context)?;
+        let watching = login.client(config.clone()).map_err(|error| refused(&error))?;
         config.read_timeout = Some(READ_TIMEOUT);
-        let client = Client::try_from(config).map_err(|error| refused(&error))?;
+        let client = login.client(config).map_err(|error| refused(&error))?;
         Ok(Self {
             context: context.to_owned(),
             client,

@@ -3,16 +3,17 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use super::cluster::Cluster;
-use super::error::{Error, is_conflict};
+use super::error::{Error, is_conflict, is_forbidden};
+use super::platform;
 use super::progress::Progress;
-use crate::cloud::Cloud;
-use crate::dns_hook::{self, AKS_KEY, DnsState, Edit, NAMESPACE, Plan, Servers};
+use crate::dns_hook::{self, CUSTOM_KEY, DnsState, Edit, NAMESPACE, Plan, Servers};
 use crate::objects::{DNS_FALLBACK_SERVICE, DNS_SERVICE, FIELD_MANAGER};
+use crate::platform::Platform;
 
 /// Maximum number of attempts if another client changes the same ConfigMap.
 const ATTEMPTS: u32 = 5;
@@ -23,7 +24,8 @@ const PLACEHOLDER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 53));
 /// Forwards `clusterset.local` from the cluster's DNS to Tombolo. Returns true if the user must do something.
 ///
 /// # Errors
-/// If the domain is configured for another server, or a ConfigMap cannot be read or written.
+/// If the domain is configured for another server, or a ConfigMap cannot be read or written. If the user may not write one, the
+/// manual steps are reported first.
 pub async fn hook(
     cluster: &Cluster,
     namespace: &str,
@@ -70,16 +72,19 @@ async fn apply_plan(
     progress: &mut dyn Progress,
     decide: impl Fn(&DnsState) -> Result<Plan, dns_hook::HookError>,
 ) -> Result<bool, Error> {
-    let cloud = cloud(cluster).await?;
+    let platform = platform::detect(cluster).await?;
     for _ in 0..ATTEMPTS {
-        let (state, versions) = read_state(cluster, cloud).await?;
+        let (state, versions) = read_state(cluster, platform).await?;
         let plan = decide(&state)?;
         let mut conflict = false;
-        for edit in &plan.edits {
+        for (at, edit) in plan.edits.iter().enumerate() {
             match write(cluster, edit, versions.of(edit.config_map), dry_run).await {
                 Ok(()) => progress.done(&edit_message(edit, direction, dry_run)),
                 Err(error) if is_conflict(&error) => conflict = true,
                 Err(error) => {
+                    if is_forbidden(&error) {
+                        progress.action_required(&dns_hook::manual_steps(&plan.edits[at..]));
+                    }
                     return Err(Error::api(
                         format!("edit ConfigMap {NAMESPACE}/{}", edit.config_map),
                         &error,
@@ -130,7 +135,16 @@ impl Versions {
     }
 }
 
-async fn read_state(cluster: &Cluster, cloud: Option<Cloud>) -> Result<(DnsState, Versions), Error> {
+async fn read_state(cluster: &Cluster, platform: Platform) -> Result<(DnsState, Versions), Error> {
+    // No ConfigMap has an effect there, and no Role can allow reading one.
+    if platform == Platform::GkeAutopilot {
+        let state = DnsState {
+            platform,
+            ..DnsState::default()
+        };
+        return Ok((state, Versions(Vec::new())));
+    }
+
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), NAMESPACE);
     let mut versions = Vec::new();
     let mut found = Vec::new();
@@ -148,11 +162,11 @@ async fn read_state(cluster: &Cluster, cloud: Option<Cloud>) -> Result<(DnsState
     let key = |map: &ConfigMap, key: &str| map.data.as_ref().and_then(|data| data.get(key)).cloned();
     let managers = found[0].metadata.managed_fields.iter().flatten();
     let state = DnsState {
-        cloud,
+        platform,
         corefile: key(&found[0], "Corefile"),
         corefile_managers: managers.filter_map(|entry| entry.manager.clone()).collect(),
         has_coredns: has_deployment(cluster, "coredns").await?,
-        coredns_custom: key(&found[1], AKS_KEY),
+        coredns_custom: key(&found[1], CUSTOM_KEY),
         has_kube_dns: has_deployment(cluster, "kube-dns").await?,
         stub_domains: key(&found[2], "stubDomains"),
         node_local: key(&found[3], "Corefile"),
@@ -198,15 +212,6 @@ async fn write(
     api.patch(edit.config_map, &parameters, &Patch::Merge(patch))
         .await
         .map(drop)
-}
-
-/// The cloud provider, detected from any node.
-async fn cloud(cluster: &Cluster) -> Result<Option<Cloud>, Error> {
-    let nodes = Api::<Node>::all(cluster.client())
-        .list(&ListParams::default().limit(1))
-        .await;
-    let nodes = nodes.map_err(|error| Error::api("list Nodes", &error))?;
-    Ok(nodes.items.iter().find_map(super::survey::cloud))
 }
 
 /// The ClusterIP of one of Tombolo's Services; `None` if the Service does not exist.

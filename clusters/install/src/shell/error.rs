@@ -11,6 +11,12 @@ use crate::preflight::Finding;
 pub enum Error {
     #[error("cannot use context {context}: {reason}; list all contexts with `kubectl config get-contexts`")]
     Context { context: String, reason: String },
+    #[error("cannot use context {context}: its login plugin `{command}` {problem}")]
+    LoginPlugin {
+        context: String,
+        command: String,
+        problem: String,
+    },
     #[error(
         "cannot read NO_PROXY: {0}; list hosts and ranges with one comma between them, and none at either end"
     )]
@@ -90,6 +96,11 @@ pub(crate) fn reason(error: &kube::Error) -> String {
 /// Whether the object does not exist.
 pub(crate) fn is_absent(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 404)
+}
+
+/// Whether the user may not make the request.
+pub(crate) fn is_forbidden(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 403)
 }
 
 /// Whether another client has changed the object in the meantime.

@@ -17,16 +17,18 @@ use super::leave::remove_leaving_annotation;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::{self, Survey};
-use super::{apply, capture, dns, edge, installed_namespace, node_agent};
+use super::{apply, capture, dns, edge, installed_namespace, load_balancer, node_agent};
 use crate::certificate::WebhookCertificate;
-use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS};
+use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS, may_be_cloud_dns};
 use crate::istio::Presence;
 use crate::objects::{
     GATEWAY_SERVICE, JOIN_SECRET, Object, WEBHOOK_SECRET, all_object_names, namespace, objects,
     options_config_map, policy_names,
 };
-use crate::options::{GatewayService, InstallOptions};
+use crate::options::{GatewayService, InstallOptions, OptionError};
+use crate::ownership::Owner;
 use crate::permissions::required_for_edge;
+use crate::platform::Platform;
 use crate::preflight::{self, Finding, MemberRanges, Verdict};
 use crate::probe_pod::ProbeRequest;
 use crate::values::{stored_cluster_id, stored_mesh};
@@ -37,6 +39,9 @@ pub const RESOLVED_NAME: &str = "dns-version.clusterset.local";
 
 const NODE_AGENT_REMOVED: &str = "pods that were created with the node agent cannot start again after a reboot of their node. Restart \
     those that `kubectl get pods -A -l tombolo.io/sidecar` lists";
+
+const SIDECARS_REPLACED: &str = "running sidecars have certificates of the replaced member, so they reach no other cluster. Restart the \
+    pods that `kubectl get pods -A -l tombolo.io/sidecar` lists";
 
 /// The installation to make.
 #[derive(Debug, Clone)]
@@ -114,9 +119,9 @@ pub async fn join(
     if options.node_agent.is_some() {
         node_agent::check_namespace(cluster, options.namespace.as_str()).await?;
     }
-    let mut findings = check(cluster, survey, request).await?;
+    let mut findings = check(cluster, survey, request, progress).await?;
     if options.mesh && preflight::verdict(&findings) != Verdict::Fail {
-        findings.extend(check_capture(cluster, survey, request).await);
+        findings.extend(check_capture(cluster, survey, request, progress).await);
     }
     progress.checked(&findings);
     if preflight::verdict(&findings) == Verdict::Fail {
@@ -138,14 +143,14 @@ pub async fn join(
     let options = &with_webhook(cluster, survey, options).await?;
     let wanted = objects(options)?;
     let mut unneeded = unneeded_objects(&wanted, options, survey);
-    if options.node_agent.is_none() && survey.helm_release.is_none() {
+    if options.node_agent.is_none() && survey.foreign.is_none() {
         let agents = node_agent::installed_objects(cluster, options.namespace.as_str()).await?;
         if !agents.is_empty() {
             progress.action_required(NODE_AGENT_REMOVED);
         }
         unneeded.extend(agents);
     }
-    if !options.edge && survey.helm_release.is_none() {
+    if !options.edge && survey.foreign.is_none() {
         unneeded.extend(edge::installed_objects(cluster, options.namespace.as_str()).await?);
     }
     for definition in absent_istio_definitions(options, survey) {
@@ -154,7 +159,7 @@ pub async fn join(
         report.objects.push((definition.to_string(), change));
     }
     for object in objects_to_apply(wanted, options, &request.stored_options, survey) {
-        let change = apply::apply(cluster, &object, request.dry_run).await?;
+        let change = write(cluster, survey, &object, request.dry_run, progress).await?;
         progress.object(&object, change);
         report.objects.push((object.to_string(), change));
     }
@@ -166,7 +171,7 @@ pub async fn join(
     }
     let own_namespace = options.namespace.as_str();
     if options.dns.hook {
-        report.dns_by_hand = dns::hook(cluster, own_namespace, request.dry_run, progress).await?;
+        report.dns_by_hand = hook_dns(cluster, own_namespace, request.dry_run, progress).await?;
     }
     if request.dry_run {
         return Ok(report);
@@ -177,6 +182,9 @@ pub async fn join(
         progress.done("cancelled an interrupted `leave`");
     }
     wait_for_rollout(cluster, own_namespace, request.within, progress).await?;
+    if options.mesh && options.join.as_ref().is_some_and(|join| join.replace) {
+        progress.action_required(SIDECARS_REPLACED);
+    }
     if options.node_agent.is_some() {
         node_agent::wait(cluster, own_namespace, request.within, progress).await?;
     }
@@ -186,19 +194,62 @@ pub async fn join(
     wait_for_load_balancer(cluster, options, progress).await?;
     if options.dns.hook && !report.dns_by_hand {
         progress.waiting(&format!("{RESOLVED_NAME} does not resolve from a pod yet"));
-        match resolve(cluster, options).await? {
+        match resolve(cluster, survey.platform, options).await? {
             Resolution::Works => report.resolves = true,
             Resolution::LocalDns => {
                 progress.action_required(LOCAL_DNS);
                 report.resolves = true;
             }
             Resolution::CloudDns(error) => {
-                progress.action_required(&format!("Cloud DNS returned an error: {error}. {CLOUD_DNS}"));
+                progress.action_required(&format!(
+                    "the DNS server of the node returned an error: {error}. {CLOUD_DNS}"
+                ));
                 report.dns_by_hand = true;
             }
         }
     }
     Ok(report)
+}
+
+/// Writes one object of the installation. With `dry_run`, nothing is changed.
+async fn write(
+    cluster: &Cluster,
+    survey: &Survey,
+    object: &Object,
+    dry_run: bool,
+    progress: &mut dyn Progress,
+) -> Result<Change, Error> {
+    // Helm never updates definitions, but manifests may contain them.
+    let is_from_manifests =
+        (survey.foreign.as_ref()).is_some_and(|foreign| foreign.owner == Owner::Manifests);
+    if is_from_manifests && object.kind == "CustomResourceDefinition" {
+        return apply::create_definition(cluster, object, dry_run).await;
+    }
+
+    // The API server would refuse a dry run of the changed Service.
+    if load_balancer::delete_if_kind_changes(cluster, object, dry_run, progress).await? && dry_run {
+        return Ok(Change::Created);
+    }
+    apply::apply(cluster, object, dry_run).await
+}
+
+/// Adds the domain to the cluster's DNS. Returns true if the user must do something, which includes asking for permission.
+async fn hook_dns(
+    cluster: &Cluster,
+    namespace: &str,
+    dry_run: bool,
+    progress: &mut dyn Progress,
+) -> Result<bool, Error> {
+    match dns::hook(cluster, namespace, dry_run, progress).await {
+        Err(Error::Forbidden { doing, reason }) => {
+            progress.action_required(&format!(
+                "not allowed to {doing}: {reason}. An administrator can run `tombolo install dns --context {} --namespace {namespace}`",
+                cluster.context()
+            ));
+            Ok(true)
+        }
+        result => result,
+    }
 }
 
 /// Whether a cluster with an identity may join with `replace`. This is only allowed if the stored token is
@@ -243,7 +294,12 @@ async fn with_webhook(
 }
 
 /// Runs the checks that can fail. The check of the brokers needs a pod and runs only if all others pass.
-async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Result<Vec<Finding>, Error> {
+async fn check(
+    cluster: &Cluster,
+    survey: &Survey,
+    request: &JoinRequest,
+    progress: &mut dyn Progress,
+) -> Result<Vec<Finding>, Error> {
     let mut missing = Vec::new();
     if request.options.edge {
         // These are many, so the survey does not ask for them in advance.
@@ -254,6 +310,10 @@ async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Res
         ..survey.clone()
     };
     let mut findings = survey.findings(&request.options, &request.members);
+    if let Some(foreign) = &survey.foreign {
+        let finding = foreign.check(&request.stored_options, request.options.namespace.as_str());
+        findings.push(finding.map_err(OptionError::from)?);
+    }
     let Some(join) = &request.options.join else {
         return Ok(findings);
     };
@@ -272,7 +332,11 @@ async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Res
         name: None,
     };
     let namespace_object = namespace(&request.options);
-    let created = apply::apply(cluster, &namespace_object, false).await? == Change::Created;
+    let created =
+        survey.foreign.is_none() && apply::apply(cluster, &namespace_object, false).await? == Change::Created;
+    progress.waiting(
+        "for a pod that tries to reach the brokers; a new node or the pull of the image can take minutes",
+    );
     let stored = run_probe(cluster, &request.options, &probe_request).await;
     let finding = match stored {
         Ok(answers) => preflight::brokers(&answers.brokers),
@@ -293,7 +357,12 @@ async fn check(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Res
 }
 
 /// Checks whether sidecars will work on the nodes of the cluster.
-async fn check_capture(cluster: &Cluster, survey: &Survey, request: &JoinRequest) -> Vec<Finding> {
+async fn check_capture(
+    cluster: &Cluster,
+    survey: &Survey,
+    request: &JoinRequest,
+    progress: &mut dyn Progress,
+) -> Vec<Finding> {
     let mut findings = match &survey.nodes {
         // Each node agent checks its own kernel.
         _ if request.options.node_agent.is_some() => Vec::new(),
@@ -302,7 +371,10 @@ async fn check_capture(cluster: &Cluster, survey: &Survey, request: &JoinRequest
             "not checked: a dry run does not start pods",
             "",
         )],
-        Ok(nodes) => capture::probe(cluster, &request.options, nodes).await,
+        Ok(nodes) => {
+            progress.waiting("for pods that try whether the nodes can redirect connections");
+            capture::probe(cluster, &request.options, nodes).await
+        }
         Err(reason) => vec![Finding::unanswered("capture", reason)],
     };
     findings.extend(capture::cilium(cluster).await);
@@ -311,9 +383,6 @@ async fn check_capture(cluster: &Cluster, survey: &Survey, request: &JoinRequest
 
 /// How long the cloud may take to assign an address to the load balancer.
 const LOAD_BALANCER_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Address of Cloud DNS in pods on GKE.
-const CLOUD_DNS_SERVER: &str = "169.254.169.254:";
 
 /// Addresses of LocalDNS in pods on AKS.
 const LOCAL_DNS_SERVERS: [&str; 2] = ["169.254.10.10:", "169.254.10.11:"];
@@ -328,8 +397,8 @@ fn absent_istio_definitions<'a>(options: &InstallOptions, survey: &'a Survey) ->
     absent.map(|(definition, _)| definition).collect()
 }
 
-/// The objects to apply. Newer CRDs in the cluster are kept. If Helm manages the installation, only those that Helm does not
-/// update.
+/// The objects to apply. Newer CRDs in the cluster are kept. Of an installation by Helm or git, only the
+/// definitions and the Secret with the token.
 fn objects_to_apply(
     wanted: Vec<Object>,
     options: &InstallOptions,
@@ -341,19 +410,27 @@ fn objects_to_apply(
             let mut newer = survey.newer_definitions.iter();
             !newer.any(|newer| newer.name == object.name)
         }
-        _ => survey.helm_release.is_none() || (object.kind == "Secret" && object.name == JOIN_SECRET),
+        _ => survey.foreign.is_none() || (object.kind == "Secret" && object.name == JOIN_SECRET),
     };
     let mut all: Vec<Object> = wanted.into_iter().filter(ours).collect();
-    if survey.helm_release.is_none() {
-        all.push(options_config_map(options, stored_options));
+    if survey.foreign.is_some() {
+        return all;
     }
+
+    // After an interruption, a Deployment without stored options would look like one from git.
+    let first_deployment = all.iter().position(|object| object.kind == "Deployment");
+    let at = first_deployment.filter(|_| survey.stored_options.is_none());
+    all.insert(
+        at.unwrap_or(all.len()),
+        options_config_map(options, stored_options),
+    );
     all
 }
 
 /// Objects of earlier options that are not needed any more. An unused load balancer would stay open and cost
 /// money.
 fn unneeded_objects(wanted: &[Object], options: &InstallOptions, survey: &Survey) -> Vec<Object> {
-    if survey.helm_release.is_some() {
+    if survey.foreign.is_some() {
         return Vec::new();
     }
     let wanted: BTreeSet<String> = wanted.iter().map(ToString::to_string).collect();
@@ -392,7 +469,7 @@ async fn wait_for_load_balancer(
             let warning = last_warning(cluster, options.namespace.as_str(), GATEWAY_SERVICE).await;
             progress.action_required(&format!(
                 "the load balancer of the gateways has no address yet, so other clusters cannot connect to this one. Check `kubectl --context {} -n {} describe service {GATEWAY_SERVICE}`. \
-                 If the cluster has no load balancer controller, set gateway.loadBalancerClass, or set gateway.service to NodePort{warning}",
+                 If no controller serves it, run this command again with --values, and set another gateway.loadBalancerClass, or gateway.service: NodePort{warning}",
                 cluster.context(),
                 options.namespace
             ));
@@ -412,7 +489,11 @@ enum Resolution {
 }
 
 /// Resolves a name of clusterset.local in a pod.
-async fn resolve(cluster: &Cluster, options: &InstallOptions) -> Result<Resolution, Error> {
+async fn resolve(
+    cluster: &Cluster,
+    platform: Platform,
+    options: &InstallOptions,
+) -> Result<Resolution, Error> {
     let probe_request = ProbeRequest {
         name: Some(RESOLVED_NAME.to_owned()),
         ..ProbeRequest::default()
@@ -427,7 +508,7 @@ async fn resolve(cluster: &Cluster, options: &InstallOptions) -> Result<Resoluti
                 return Ok(Resolution::LocalDns);
             }
             None => return Ok(Resolution::Works),
-            Some(error) if answer.server.starts_with(CLOUD_DNS_SERVER) => {
+            Some(error) if may_be_cloud_dns(platform, &answer.server) => {
                 return Ok(Resolution::CloudDns(error));
             }
             Some(error) => format!("{} returned an error: {error}", answer.server),

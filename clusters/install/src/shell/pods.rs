@@ -27,8 +27,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(240);
 /// Selects the pods of the Deployment.
 const POD_LABELS: &str = "app.kubernetes.io/name=tombolo,app.kubernetes.io/component=cluster";
 
-/// A replaced pod ends within this time, unless its node is lost.
-const ENDING_TIMEOUT: Duration = Duration::from_secs(70);
+/// A replaced pod ends within its grace period and this time, unless its node is lost.
+const ENDING_RESERVE: Duration = Duration::from_secs(10);
 
 /// Runs the checks `probe_request` in a pod.
 ///
@@ -101,13 +101,14 @@ pub(crate) async fn run_pod(cluster: &Cluster, pod: &Pod, within: Duration) -> R
 /// Waits until all replicas of the current version are available and the replaced ones have ended, and reports the reasons for delays.
 ///
 /// # Errors
-/// [`Error::Stuck`] if a pod needs a change by the user to start, [`Error::Late`] after `within`.
+/// [`Error::Stuck`] if a pod needs a change by the user to start, [`Error::Late`] after `within` and the pauses of the rollout.
 pub(crate) async fn wait_for_rollout(
     cluster: &Cluster,
     namespace: &str,
     within: Duration,
     progress: &mut dyn Progress,
 ) -> Result<(), Error> {
+    let within = within + pauses(cluster, namespace).await?;
     let mut last = String::new();
     let waited = timeout(within, watch_rollout(cluster, namespace, progress, &mut last)).await;
     match waited {
@@ -121,6 +122,21 @@ pub(crate) async fn wait_for_rollout(
             ),
         }),
     }
+}
+
+/// The time that a rollout spends on `minReadySeconds`. It replaces one pod after the other.
+async fn pauses(cluster: &Cluster, namespace: &str) -> Result<Duration, Error> {
+    let deployment = Api::<Deployment>::namespaced(cluster.client(), namespace)
+        .get_opt(NAME)
+        .await;
+    let deployment =
+        deployment.map_err(|error| Error::api(format!("read Deployment {namespace}/{NAME}"), &error))?;
+
+    let spec = deployment
+        .and_then(|deployment| deployment.spec)
+        .unwrap_or_default();
+    let pause = Duration::from_secs(spec.min_ready_seconds.unwrap_or(0).unsigned_abs().into());
+    Ok(pause * spec.replicas.unwrap_or(1).unsigned_abs())
 }
 
 /// A replaced gateway still carries flows. They must not lose the gateway at their other end too, when the user goes on with the
@@ -145,7 +161,11 @@ async fn wait_for_ending_pods(
         }
         Ok(())
     };
-    let waited = timeout(ENDING_TIMEOUT, all_gone).await;
+    let grace = pods
+        .iter()
+        .filter_map(|pod| pod.metadata.deletion_grace_period_seconds);
+    let grace = Duration::from_secs(grace.max().unwrap_or_default().unsigned_abs());
+    let waited = timeout(grace + ENDING_RESERVE, all_gone).await;
     waited.unwrap_or_else(|_| {
         progress.action_required(&format!(
             "a replaced pod does not end; check `kubectl -n {namespace} get pods -o wide`"
@@ -241,7 +261,7 @@ fn images(spec: Option<&PodSpec>) -> Vec<String> {
         .collect()
 }
 
-/// Whether all replicas have the current template and are available.
+/// Whether all replicas have the current template and are ready. `minReadySeconds` delays only the end of old ones.
 pub(super) fn is_rolled_out(deployment: &Deployment) -> bool {
     let wanted = deployment
         .spec
@@ -251,7 +271,7 @@ pub(super) fn is_rolled_out(deployment: &Deployment) -> bool {
     deployment.status.as_ref().is_some_and(|status| {
         status.observed_generation >= deployment.metadata.generation
             && status.updated_replicas.unwrap_or(0) >= wanted
-            && status.available_replicas.unwrap_or(0) >= wanted
+            && status.ready_replicas.unwrap_or(0) >= wanted
             && status.replicas.unwrap_or(0) <= status.updated_replicas.unwrap_or(0)
     })
 }
@@ -270,11 +290,17 @@ fn summary(deployment: &Deployment, states: &BTreeMap<&str, &PodState>) -> Strin
             *reasons.entry(why).or_default() += 1;
         }
     }
-    let reasons: Vec<String> = reasons
+    let mut reasons: Vec<String> = reasons
         .iter()
         .map(|(why, count)| format!("{count}× {why}"))
         .collect();
     let available = status.available_replicas.unwrap_or(0);
+    let pause = deployment.spec.as_ref().and_then(|spec| spec.min_ready_seconds);
+    if let Some(seconds) = pause.filter(|_| status.ready_replicas.unwrap_or(0) > available) {
+        reasons.push(format!(
+            "the load balancer gets {seconds} s to find a new pod (minReadySeconds)"
+        ));
+    }
     format!("{available} of {wanted} pods available; {}", reasons.join("; "))
         .trim_end_matches("; ")
         .to_owned()

@@ -21,16 +21,18 @@ use tombolo_kubernetes::api::{ClusterProperty, about};
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, reason};
 use super::list;
+use super::ownership::foreign_installation;
 use super::upgrade::stored_options;
 use crate::capture_probe::Nodes;
-use crate::cloud::Cloud;
 use crate::definitions::{NewerDefinition, newer};
 use crate::istio::{self, Presence};
-use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, is_our_crd};
+use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, Object, is_our_crd};
 use crate::options::{Families, InstallOptions};
+use crate::ownership::ForeignInstallation;
 use crate::permissions::{
     AccessReview, Scope, required_for_mesh, required_for_node_agent, required_to_install,
 };
+use crate::platform::Platform;
 use crate::preflight::{
     self, Finding, ForeignProperty, MCS_IMPLEMENTATIONS, Marker, McsImplementation, MemberRanges, Ranges,
 };
@@ -48,8 +50,8 @@ pub struct Survey {
     pub version: (String, String, String),
     /// The API server's clock and the local clock in Unix seconds, and the duration of the request.
     pub clock: Option<(i64, i64, Duration)>,
-    /// The cloud provider.
-    pub cloud: Option<Cloud>,
+    /// The platform.
+    pub platform: Platform,
     /// The nodes for the capture probe.
     pub nodes: Answer<Nodes>,
     /// The IP families.
@@ -74,8 +76,8 @@ pub struct Survey {
     pub missing_for_mesh: Vec<AccessReview>,
     /// Missing permissions that only an installation with the node agent needs.
     pub missing_for_node_agent: Vec<AccessReview>,
-    /// Name of the Helm release, if Helm manages the installation.
-    pub helm_release: Option<String>,
+    /// The installation, if Helm or git has made it.
+    pub foreign: Option<ForeignInstallation>,
     /// Whether the cluster has an identity, because it has joined before.
     pub has_identity: bool,
     /// The stored options of the installation, as YAML.
@@ -102,6 +104,11 @@ impl Survey {
             Err(_) if !missing.is_empty() => None,
             Err(error) => return Err(error),
         };
+        let foreign = match foreign_installation(cluster, namespace, stored_options.is_some()).await {
+            Ok(foreign) => foreign,
+            Err(Error::Forbidden { .. }) if !missing.is_empty() => None,
+            Err(error) => return Err(error),
+        };
         let nodes = list::<Node>(cluster).await;
         let services = list::<Service>(cluster).await;
         let definitions = list::<CustomResourceDefinition>(cluster).await;
@@ -110,14 +117,14 @@ impl Survey {
         let foreign_owner = known_definitions
             .iter()
             .filter(|crd| crd.metadata.name.as_deref().is_some_and(is_our_crd))
-            .find_map(foreign_owner);
-        let deployment = Api::<Deployment>::namespaced(cluster.client(), namespace)
-            .get_opt(NAME)
-            .await;
-        let release = |deployment: &Deployment| {
-            let annotations = deployment.metadata.annotations.as_ref()?;
-            annotations.get("meta.helm.sh/release-name").cloned()
-        };
+            .find_map(foreign_owner)
+            // Whoever has applied the chart has applied its definitions too.
+            .filter(|_| foreign.is_none());
+        let names = known_definitions
+            .iter()
+            .filter_map(|crd| crd.metadata.name.as_deref());
+        let known_nodes = nodes.as_deref().unwrap_or_default();
+        let platform = Platform::detect(&version.git_version, known_nodes, &names.collect());
         let identity = Api::<Secret>::namespaced(cluster.client(), namespace)
             .get_metadata_opt(IDENTITY_SECRET)
             .await;
@@ -125,7 +132,7 @@ impl Survey {
         Ok(Self {
             version: (version.major, version.minor, version.git_version),
             clock: clock(cluster).await,
-            cloud: nodes.as_ref().ok().and_then(|nodes| nodes.iter().find_map(cloud)),
+            platform,
             nodes: nodes.map(|nodes| Nodes::of(&nodes)),
             families: services.as_ref().ok().and_then(|services| {
                 let ranges = ranges.as_ref().map_or(&[][..], |ranges| &ranges.services);
@@ -144,7 +151,7 @@ impl Survey {
             missing,
             missing_for_mesh,
             missing_for_node_agent,
-            helm_release: deployment.ok().flatten().as_ref().and_then(release),
+            foreign,
             has_identity: identity.ok().flatten().is_some(),
             stored_options,
         })
@@ -162,9 +169,12 @@ impl Survey {
                 .iter()
                 .filter(|_| options.node_agent.is_some()),
         );
+        let runs = self.stored_options.is_some() || self.foreign.is_some();
         let mut findings = vec![
+            preflight::platform(self.platform).tolerated_if(runs),
             preflight::version(major, minor, release),
             preflight::permissions(&missing, options.namespace.as_str()),
+            preflight::gateway_service(self.platform, &options.gateway).tolerated_if(runs),
             match &self.other_mcs {
                 Ok(other_mcs) => preflight::other_mcs(other_mcs, self.foreign_owner.as_deref()),
                 Err(reason) => unanswered("other-mcs", reason),
@@ -273,10 +283,6 @@ where
     let api = Api::all(cluster.client());
     let listed = list::all(&api, ListParams::default(), Some).await;
     listed.map_err(|error| reason(&error))
-}
-
-pub(crate) fn cloud(node: &Node) -> Option<Cloud> {
-    Cloud::of_provider_id(node.spec.as_ref()?.provider_id.as_deref()?)
 }
 
 /// The address of the Service `kubernetes` has the primary family. The other family comes from the Service

@@ -36,6 +36,7 @@ pub(super) fn template() -> Template {
         .func("dict", dict)
         .func("has", has)
         .func("join", join)
+        .func("kindIs", kind_is)
         .func("list", |items| Ok(items.to_vec().into()))
         .func("nindent", nindent)
         .func("required", required)
@@ -86,6 +87,14 @@ fn join(arguments: &[Value]) -> Result<Value> {
     let [separator, list] = exactly(arguments)?;
     let texts: Vec<String> = items(list)?.iter().map(Value::to_string).collect();
     Ok(texts.join(&separator.to_string()).into())
+}
+
+/// The templates ask only for the kind `invalid`, which means null.
+fn kind_is(arguments: &[Value]) -> Result<Value> {
+    match exactly(arguments)? {
+        [kind, value] if kind.to_string() == "invalid" => Ok(Value::Bool(matches!(value, Value::Nil))),
+        [other, _] => Err(is_not("the kind `invalid`", other)),
+    }
 }
 
 fn nindent(arguments: &[Value]) -> Result<Value> {
