@@ -140,11 +140,15 @@ fn chart_and_print_create_the_same_objects() {
         "istio-kinds.yaml",
         "node-agent.yaml",
         "edge.yaml",
+        "autoscaled.yaml",
     ] {
         check(&[case(name)]);
     }
     for cloud in ["aks", "eks", "gke", "kind"] {
         check(&[clusters.join(cloud).join("values.yaml"), minimal.clone()]);
+    }
+    for variant in ["eks/auto-mode.yaml", "eks/built-in.yaml"] {
+        check(&[clusters.join(variant), minimal.clone()]);
     }
 }
 
@@ -178,11 +182,24 @@ fn chart_creates_the_same_join_secret() {
     check(&[minimal, file]);
 }
 
-/// The chart reports missing options before anything is applied.
+/// The chart reports missing and invalid options before anything is applied.
 #[test]
-fn chart_requires_a_cluster_id_and_the_mesh_for_its_options() {
+fn chart_refuses_missing_and_invalid_options() {
     for (values, expected) in [
-        ("cluster=", "give the cluster an id"),
+        ("cluster=,image=tombolo", "give the cluster an id"),
+        ("cluster=My_Cluster,image=tombolo", "at '/cluster'"),
+        (
+            "cluster=east,image=tombolo,gateway.sourceRange=192.0.2.0/24",
+            "'sourceRange' not allowed",
+        ),
+        (
+            "cluster=east,image=tombolo,gateway.protocols={SCTP}",
+            "at '/gateway/protocols/0'",
+        ),
+        (
+            "cluster=east,image=tombolo,gateway.drainSeconds=0",
+            "at '/gateway/drainSeconds'",
+        ),
         (
             "cluster=east,image=tombolo,mesh.istioKinds=true",
             "set mesh.enabled to true",

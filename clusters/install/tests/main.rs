@@ -3,11 +3,16 @@
 
 mod capture;
 mod chart;
+mod command;
+mod imitations;
 mod istio;
 mod lifecycle;
+mod login;
 mod mesh;
 mod meshed;
 mod others;
+mod owners;
+mod platforms;
 mod sidecars;
 mod test_cluster;
 mod webhook;

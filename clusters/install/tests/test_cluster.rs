@@ -1,6 +1,7 @@
 //! A test cluster: a real API server, a typical DNS configuration, and a simulated kubelet. It tests the
 //! requests of an installation and the permissions that they need.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -55,16 +56,22 @@ impl TestCluster {
             controller_manager: true,
             ..Options::default()
         };
-        let plane = blocking(move || ControlPlane::start(options).expect("a control plane")).await;
-        let plane = Arc::new(plane);
-        let manifests = yaml::documents(&installer_objects(&install_options("{}"))).expect("YAML");
         let corefile = COREFILE.replace('\n', "\n    ");
-        let theirs = format!(
-            "{manifests}---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: coredns, namespace: kube-system}}\ndata:\n  Corefile: |\n    {corefile}\n\
+        let kind = format!(
+            "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: coredns, namespace: kube-system}}\ndata:\n  Corefile: |\n    {corefile}\n\
              ---\napiVersion: v1\nkind: Node\nmetadata: {{name: n1}}\nspec: {{podCIDR: 10.244.0.0/24, podCIDRs: [10.244.0.0/24], providerID: kind://docker/east/n1}}\n"
         );
+        Self::start_with(options, &kind, brokers_answer).await
+    }
+
+    /// Starts a control plane that has the installer's account and the `objects`.
+    pub(crate) async fn start_with(options: Options, objects: &str, brokers_answer: bool) -> Self {
+        let plane = blocking(move || ControlPlane::start(options).expect("a control plane")).await;
+        let plane = Arc::new(plane);
+        let account = yaml::documents(&installer_objects(&install_options("{}"))).expect("YAML");
+        let manifests = format!("{account}---\n{objects}");
         let at = plane.clone();
-        blocking(move || at.apply(&theirs).expect("applied")).await;
+        blocking(move || at.apply(&manifests).expect("applied")).await;
         let client = client(plane.kubeconfig().to_owned()).await;
         Self {
             kubelet: tokio::spawn(simulate_kubelet(client, brokers_answer)),
@@ -72,15 +79,26 @@ impl TestCluster {
         }
     }
 
-    /// A connection with the permissions of `--print-installer` only.
-    pub(crate) async fn installer(&self) -> Cluster {
+    /// The loopback address that belongs to this cluster alone.
+    pub(crate) fn address(&self) -> IpAddr {
+        let server = self.plane.server().replace("https://", "");
+        server.parse::<SocketAddr>().expect("an address").ip()
+    }
+
+    /// A kubeconfig with the permissions of `--print-installer` only.
+    pub(crate) async fn installer_kubeconfig(&self) -> PathBuf {
         let plane = self.plane.clone();
         let account = move || {
             plane
                 .service_account_kubeconfig(DEFAULT_NAMESPACE, "tombolo-installer")
                 .expect("a kubeconfig")
         };
-        self.connect(blocking(account).await).await
+        blocking(account).await
+    }
+
+    /// A connection with the permissions of `--print-installer` only.
+    pub(crate) async fn installer(&self) -> Cluster {
+        self.connect(self.installer_kubeconfig().await).await
     }
 
     pub(crate) async fn connect(&self, kubeconfig: PathBuf) -> Cluster {
@@ -112,7 +130,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     tokio::task::spawn_blocking(work).await.expect("it ends")
 }
 
-async fn client(kubeconfig: PathBuf) -> Client {
+pub(crate) async fn client(kubeconfig: PathBuf) -> Client {
     let file = Kubeconfig::read_from(kubeconfig).expect("a kubeconfig");
     let options = KubeConfigOptions::default();
     let config = kube::Config::from_custom_kubeconfig(file, &options).await;
