@@ -25,6 +25,10 @@ pub(crate) struct Parameters {
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) service: Service,
+    /// How long a stopping pod still serves.
+    pub(crate) stop_delay_seconds: Option<NonZeroU16>,
+    /// How long a new pod must be ready before a rollout stops an old one.
+    pub(crate) min_ready_seconds: Option<u8>,
     trusted_proxies: Vec<IpNet>,
     proxy_protocol: bool,
     gzip: bool,

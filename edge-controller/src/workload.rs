@@ -20,11 +20,11 @@ use crate::served::ServedGateway;
 /// Longest value of a label.
 const LABEL_MAX: usize = 63;
 
-/// A stopping pod serves so long, until balancers have noticed. kube-proxy fails their health checks at once.
-const LAMEDUCK_SECONDS: u32 = 15;
+/// By default, a stopping pod serves so long, until balancers have noticed. kube-proxy fails their health checks at once.
+const STOP_DELAY_SECONDS: u32 = 15;
 
-/// That time, and the drain of 25 s with some reserve.
-const GRACE_SECONDS: u32 = 45;
+/// The drain of 25 s that follows, with some reserve.
+const DRAIN_SECONDS: u32 = 30;
 
 /// What all edge pods have in common.
 #[derive(Debug, Clone)]
@@ -72,6 +72,7 @@ pub(crate) fn objects(
     let selector = json!({ "matchLabels": { EDGE_LABEL: served.name } });
     let deployment = json!({
         "replicas": parameters.replicas,
+        "minReadySeconds": parameters.min_ready_seconds.filter(|seconds| *seconds > 0),
         "selector": selector,
         "strategy": { "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": 0 } },
         "template": { "metadata": metadata, "spec": pod(served, parameters, template, &selector) },
@@ -170,6 +171,9 @@ fn pod(served: &ServedGateway, parameters: &Parameters, template: &Template, sel
             "periodSeconds": period, "timeoutSeconds": 3, "failureThreshold": failures,
         })
     };
+    let stop_delay = parameters
+        .stop_delay_seconds
+        .map_or(STOP_DELAY_SECONDS, |seconds| seconds.get().into());
     let requests = json!({ "requests": { "cpu": "50m", "memory": "64Mi" } });
     let container = json!({
         "name": "edge",
@@ -182,7 +186,7 @@ fn pod(served: &ServedGateway, parameters: &Parameters, template: &Template, sel
         "startupProbe": probe("/readyz", 1, 300),
         "readinessProbe": probe("/readyz", 5, 3),
         "livenessProbe": probe("/livez", 10, 3),
-        "lifecycle": { "preStop": { "sleep": { "seconds": LAMEDUCK_SECONDS } } },
+        "lifecycle": { "preStop": { "sleep": { "seconds": stop_delay } } },
         "securityContext": security(SIDECAR_UID, &[]),
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [
@@ -208,7 +212,7 @@ fn pod(served: &ServedGateway, parameters: &Parameters, template: &Template, sel
         "enableServiceLinks": false,
         "imagePullSecrets": secrets.collect::<Vec<_>>(),
         "securityContext": { "sysctls": [{ "name": "net.ipv4.ip_unprivileged_port_start", "value": "0" }] },
-        "terminationGracePeriodSeconds": GRACE_SECONDS,
+        "terminationGracePeriodSeconds": stop_delay + DRAIN_SECONDS,
         "nodeSelector": parameters.node_selector,
         "tolerations": parameters.tolerations,
         "topologySpreadConstraints": spread,

@@ -152,6 +152,32 @@ fn the_pods_of_a_gateway_have_no_way_to_the_api_server_and_their_number_is_left_
 }
 
 #[test]
+fn rollouts_can_wait_for_a_slow_load_balancer() {
+    let times = |cluster: &Cluster| {
+        let spec = &cluster.get(kinds::DEPLOYMENT, "shop/door-tombolo").unwrap()["spec"];
+        [
+            "/minReadySeconds",
+            "/template/spec/containers/0/lifecycle/preStop/sleep/seconds",
+            "/template/spec/terminationGracePeriodSeconds",
+        ]
+        .map(|pointer| spec.pointer(pointer).and_then(serde_json::Value::as_u64))
+    };
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    cluster.settle();
+    assert_eq!(times(&cluster), [None, Some(15), Some(45)]);
+
+    cluster.put(
+        kinds::CONFIG_MAP,
+        "shop/settings",
+        "{data: {parameters: '{stopDelaySeconds: 120, minReadySeconds: 180}'}}",
+    );
+    cluster.gateway("infrastructure: {parametersRef: {group: '', kind: ConfigMap, name: settings}}");
+    cluster.settle();
+    assert_eq!(times(&cluster), [Some(180), Some(120), Some(150)]);
+}
+
+#[test]
 fn a_mistake_in_the_parameters_keeps_the_address_but_another_class_ends_the_pods() {
     let mut cluster = Cluster::new();
     cluster.gateway("");
