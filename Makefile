@@ -196,7 +196,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains real-verdicts production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
+NIGHTLY := licences sweep transparency egress-seeds stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains real-verdicts production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; } | sha256sum | cut -c1-16)
@@ -212,6 +212,11 @@ sweep: ## 5,000 seeds of the simulation
 .PHONY: transparency
 transparency: build release ## 2,000 generated scripts of clients and a server, with and without sidecars
 	TOMBOLO_SEEDS=0..2000 $(RELEASED) cargo test --workspace --locked --test chaos -- --test-threads=1 transparency::client_and_server
+
+.PHONY: egress-seeds
+egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, with a sidecar and an egress gateway; needs root
+	printf '%s\n' 0..50 50..100 100..150 150..200 | xargs -P 4 -I SEEDS \
+	    env TOMBOLO_EGRESS_SEEDS=SEEDS cargo test --workspace --locked --lib generated_egress
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak

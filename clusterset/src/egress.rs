@@ -66,7 +66,7 @@ impl Outcome {
 pub struct EgressCall {
     /// The identity of the caller, such as `ns/shop/sa/cart`. Empty for [`OTHER_HOSTS`].
     pub caller: String,
-    /// The name in `Host` or SNI. Without a valid one, the address.
+    /// The name in `Host` or SNI, if it leads to the called address. Otherwise that address.
     pub host: String,
     /// The port that was called. 0 for [`OTHER_HOSTS`].
     pub port: u16,
@@ -94,13 +94,23 @@ pub struct EgressCount {
     pub calls: u64,
     /// The last one, seconds since the Unix epoch.
     pub last_unix: u64,
+    /// Whether an AccessPolicy for the whole cluster has set the mode of the last one. Only entries beside that policy count then.
+    #[serde(default)]
+    pub has_cluster_policy: bool,
 }
 
 /// Counted calls, with a limit.
 #[derive(Debug, Clone)]
 pub struct EgressCalls {
-    rows: BTreeMap<EgressCall, (u64, u64)>,
+    rows: BTreeMap<EgressCall, Sum>,
     max: usize,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Sum {
+    calls: u64,
+    last_unix: u64,
+    has_cluster_policy: bool,
 }
 
 impl EgressCalls {
@@ -114,19 +124,18 @@ impl EgressCalls {
     }
 
     /// Adds calls.
-    pub fn add(
-        &mut self,
-        EgressCount {
-            mut call,
-            calls,
-            last_unix,
-        }: EgressCount,
-    ) {
+    pub fn add(&mut self, row: EgressCount) {
+        let mut call = row.call;
         if self.is_full() && !self.rows.contains_key(&call) {
             (call.caller, call.host, call.port) = (String::new(), OTHER_HOSTS.to_owned(), 0);
         }
-        let (sum, last) = self.rows.entry(call).or_default();
-        (*sum, *last) = (sum.saturating_add(calls), last_unix.max(*last));
+
+        let sum = self.rows.entry(call).or_default();
+        sum.calls = sum.calls.saturating_add(row.calls);
+        if row.last_unix >= sum.last_unix {
+            sum.last_unix = row.last_unix;
+            sum.has_cluster_policy = row.has_cluster_policy;
+        }
     }
 
     /// Whether further hosts get no row.
@@ -137,16 +146,17 @@ impl EgressCalls {
 
     /// Removes the calls that last happened before `unix`.
     pub fn forget_before(&mut self, unix: u64) {
-        self.rows.retain(|_, (_, last)| *last >= unix);
+        self.rows.retain(|_, sum| sum.last_unix >= unix);
     }
 
     /// The rows, in a fixed order.
     #[must_use]
     pub fn rows(&self) -> Vec<EgressCount> {
-        let row = |(call, (calls, last_unix)): (&EgressCall, &(u64, u64))| EgressCount {
+        let row = |(call, sum): (&EgressCall, &Sum)| EgressCount {
             call: call.clone(),
-            calls: *calls,
-            last_unix: *last_unix,
+            calls: sum.calls,
+            last_unix: sum.last_unix,
+            has_cluster_policy: sum.has_cluster_policy,
         };
         self.rows.iter().map(row).collect()
     }
@@ -176,6 +186,7 @@ mod tests {
                 call,
                 calls: 1,
                 last_unix,
+                has_cluster_policy: false,
             });
         }
         let shown = |rows: Vec<EgressCount>| -> Vec<String> {

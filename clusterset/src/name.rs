@@ -192,11 +192,12 @@ impl ServiceName {
     #[must_use]
     pub fn of_host(host: &str) -> Option<Self> {
         let name = host.strip_prefix("*.").unwrap_or(host);
-        let is_valid = host.len() <= HOST_MAX
-            && host.contains('.')
-            && name
-                .split('.')
-                .all(|label| check_label("host name", label).is_ok());
+        // DNS allows more than Kubernetes, and names of buckets use that.
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+        let is_label = |label: &str| (1..=LABEL_MAX).contains(&label.len()) && label.bytes().all(is_allowed);
+
+        let is_valid = host.len() <= HOST_MAX && host.contains('.') && name.split('.').all(is_label);
         is_valid.then(|| Self(Arc::from(host)))
     }
 
@@ -321,7 +322,13 @@ mod tests {
 
     #[test]
     fn a_host_is_never_the_name_of_a_service() {
-        for host in ["api.payments.example", "*.payments.example", "*.example", "a.b"] {
+        for host in [
+            "api.payments.example",
+            "*.payments.example",
+            "*.example",
+            "a.b",
+            "a_b.c",
+        ] {
             let name = ServiceName::of_host(host).expect("valid");
             assert_eq!(name.host(), Some(host));
             assert!(ServiceName::parse(host).is_err(), "{host}");
@@ -335,7 +342,7 @@ mod tests {
             "*",
             "a.*.b",
             "A.b",
-            "a_b.c",
+            "a b.c",
             &"a.".repeat(130),
         ] {
             assert_eq!(ServiceName::of_host(text), None, "{text}");

@@ -72,7 +72,7 @@ impl CallReports {
     }
 
     /// The answer to `/calls`.
-    pub(crate) fn calls(&self, snapshot: Option<&Snapshot>) -> CallsAnswer {
+    pub(crate) fn calls(&self, snapshot: Option<&Snapshot>, started_unix: u64) -> CallsAnswer {
         let (calls, _, egress) = &*self.0.lock();
         CallsAnswer {
             trust_domain: snapshot
@@ -81,6 +81,7 @@ impl CallReports {
             uncounted: calls.uncounted,
             calls: calls.rows().collect(),
             egress: egress.rows(),
+            egress_since_unix: started_unix,
         }
     }
 

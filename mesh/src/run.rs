@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tombolo_clusterset::{Snapshot, confirmation};
 use tombolo_daemon::connection_limit::ConnectionLimit;
+use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
 use tombolo_daemon::{Role, Seams, Shutdown};
@@ -136,8 +137,9 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let calls = CallReports::new();
     let (views, newest) = watch::channel(None::<Arc<View>>);
     let (reported, view) = (calls.clone(), newest.clone());
+    let started_unix = unix_ms(seams.clock.wall()) / 1_000;
     startup.answer("/calls", move || {
-        json!(reported.calls(view.borrow().as_ref().map(|view| &view.snapshot)))
+        json!(reported.calls(view.borrow().as_ref().map(|view| &view.snapshot), started_unix))
     });
     let (reported, view, cluster) = (calls.clone(), newest.clone(), site.cluster.clone());
     startup.answer(report::PATH, move || {

@@ -33,11 +33,12 @@ impl Default for EgressLog {
 
 impl EgressLog {
     /// Counts a call. Its host must be a valid name or an address.
-    pub fn count(&self, call: EgressCall, now_unix: u64) {
+    pub fn count(&self, call: EgressCall, has_cluster_policy: bool, now_unix: u64) {
         let row = EgressCount {
             call,
             calls: 1,
             last_unix: now_unix,
+            has_cluster_policy,
         };
         let mut tables = self.0.lock();
         tables.since_start.add(row.clone());

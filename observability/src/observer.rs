@@ -119,6 +119,7 @@ impl Observer {
             trust_domain: self.trust_domain.get().cloned().unwrap_or_default(),
             uncounted: self.calls.uncounted(),
             egress: self.egress.rows(callee.as_deref().unwrap_or_default()),
+            egress_since_unix: 0,
             calls: self.calls.rows(&callee.unwrap_or_default()),
         }
     }

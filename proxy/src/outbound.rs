@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
@@ -28,11 +29,12 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
 use tombolo_wire::local::RunningDrill;
 
-use self::egress::{EgressCheck, Passage};
+use self::egress::Outside;
+use self::egress::connection::{Connection, Passage};
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
-use crate::flow::detect::{self, Expectation, Hosts, PATIENCE, Protocol, SILENCE};
+use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Client, Permit};
 use crate::http::{self, Downstream};
 use crate::listen::Listeners;
@@ -42,7 +44,7 @@ use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{
-    Attempt, Backend, BackendConnection, NoRoute, Peer, Placement, Route, Settings, Upstream, View,
+    Attempt, BackendConnection, NoRoute, Peer, Placement, Route, Settings, Upstream, View,
 };
 
 /// Concurrent outbound TCP flows of one workload, each with two descriptors. Further connections are reset.
@@ -139,16 +141,17 @@ impl Outbound {
             .await;
         };
         let _permit = Permit::new(process, &self.connections, address.ip())?;
-        let mut protocol = Protocol::Other;
-        if let Destination::Address(to, None) = destination {
-            match Box::pin(self.leave(stream, *to, record)).await? {
-                Continue(unconnected) => (stream, protocol) = unconnected,
-                Break(relay) => return Ok(flow::relay(relay.0, relay.1, record).await),
-            }
+
+        if let Some(leaving) = self.leave(destination, address) {
+            return match Box::pin(leaving.open(stream, record)).await? {
+                Passage::Bytes(both) => Ok(flow::relay(both.0, both.1, record).await),
+                Passage::Requests(stream, version) => Ok(self.serve_requests(stream, version, record).await),
+                Passage::Ended(end) => Ok(end),
+            };
         }
-        if protocol == Protocol::Other
-            && let Some(expectation) = self.expectation(destination)
-        {
+
+        let mut protocol = Protocol::Other;
+        if let Some(expectation) = self.expectation(destination) {
             // A client of a port that is declared as HTTP certainly speaks first.
             let silence = (!expectation.expects_http).then_some(SILENCE);
             (stream, protocol) = Box::pin(detect::protocol(process, stream, expectation, silence)).await?;
@@ -171,51 +174,34 @@ impl Outbound {
             },
         };
         record.carries_requests();
-        let requests = Requests::new(
-            self,
-            record.info.callee.clone(),
-            (address, version),
-            Arc::default(),
-        );
-        Ok(Box::pin(http::serve(requests, stream)).await)
+        Ok(self.serve_requests(stream, version, record).await)
     }
 
-    /// Applies the egress mode to a connection to `to`. It continues, unless it is connected to the servers of a listed name.
-    async fn leave(
-        &self,
+    /// None unless ServiceEntries or an egress mode concern a connection to `destination`.
+    fn leave(&self, destination: &Destination, client: SocketAddr) -> Option<Box<Connection<'_>>> {
+        let Destination::Address(to, None) = destination else {
+            return None;
+        };
+
+        let outside = Outside {
+            upstream: &self.upstream,
+            to: *to,
+            opened: self.upstream.process.now(),
+        };
+        Connection::new(outside, client).map(Box::new)
+    }
+
+    fn serve_requests(
+        self: &Arc<Self>,
         stream: Stream,
-        to: SocketAddr,
-        record: &mut FlowRecord<'_>,
-    ) -> Result<ControlFlow<Box<(Stream, Backend)>, (Stream, Protocol)>, FlowError> {
-        let (upstream, compiled) = (&self.upstream, self.upstream.process.policies());
-        let check = compiled
-            .as_ref()
-            .and_then(|compiled| EgressCheck::new(upstream, &compiled.policies, to));
-        let Some(check) = check else {
-            return Ok(Continue((stream, Protocol::Other)));
-        };
-        let (mut stream, passage) = check.connection(stream).await?;
-        let (attempts, is_silent) = match passage {
-            Passage::Unchanged => return Ok(Continue((stream, Protocol::Other))),
-            Passage::Requests(version) => return Ok(Continue((stream, Protocol::Http(version)))),
-            Passage::Servers(attempts) => (attempts, false),
-            Passage::ServersOrRequests(attempts) => (attempts, true),
-        };
-        let route = Route::new(record.info.callee.clone(), record.info.client, attempts);
-        let mut connected = upstream.connect(&route).await?;
-        if is_silent {
-            let protocol;
-            (stream, connected.backend, protocol) =
-                detect::first_speaker(stream, connected.backend, Expectation::default()).await?;
-            if matches!(protocol, Protocol::Http(_)) {
-                return Ok(Continue((stream, protocol)));
-            }
-        }
-        record.connected(
-            connected.attempt.labels(&upstream.process.cluster),
-            connected.attempts,
-        );
-        Ok(Break(Box::new((stream, connected.backend))))
+        version: Version,
+        record: &FlowRecord<'_>,
+    ) -> BoxFuture<'static, End> {
+        let callee = record.info.callee.clone();
+        let mut requests = Requests::new(self, callee, (record.info.client, version), Arc::default());
+        requests.opened = record.began;
+
+        Box::pin(http::serve(requests, stream))
     }
 
     /// Connects a flow without HTTP. It continues if a client that was silent at first sends a request after all.
@@ -266,10 +252,6 @@ impl Outbound {
     fn expectation(&self, destination: &Destination) -> Option<Expectation> {
         let process = &self.upstream.process;
         match destination {
-            Destination::Address(to, None) => Some(Expectation {
-                hosts: Some(Hosts::new(process.policies()?, *to)?),
-                ..Expectation::default()
-            }),
             Destination::Service(scope, target) if target.endpoint.is_none() => {
                 let snapshot = process.snapshots.current()?;
                 let port = snapshot

@@ -1,5 +1,6 @@
 //! Turns TLS sessions and connections with unread bytes into a [`Stream`].
 
+mod lenient;
 mod revocable;
 
 use std::fmt::Debug;
@@ -14,6 +15,7 @@ use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 use tombolo_tunnel::ReadAhead;
 
+pub(crate) use self::lenient::ending_with_its_socket;
 pub(crate) use self::revocable::{Reads, revocable};
 
 pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream {

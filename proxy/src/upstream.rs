@@ -45,6 +45,7 @@ use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
 pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
 use self::external::External;
+pub(crate) use self::external::{Fallback, server_peer};
 use self::health::Health;
 pub use self::health::Member;
 use self::ports::Ports;
@@ -137,12 +138,12 @@ impl Upstream {
                 is_sidecar,
             ),
             is_sidecar,
+            external: External::new(&process.seams.clock),
             process,
             links: settings.links,
             pods: ClientPods::new(settings.pods),
             health,
             ports: Ports::default(),
-            external: External::default(),
             connector: Connector::new(settings.tunnels, settings.own),
         })
     }

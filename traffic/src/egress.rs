@@ -1,7 +1,12 @@
 //! Which servers outside the clusterset a workload may call.
 
+mod attention;
+mod facts;
 mod gateway;
+mod proposal;
+mod way;
 
+use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -9,15 +14,20 @@ use ipnet::IpNet;
 use tombolo_clusterset::ServiceName;
 use tombolo_clusterset::egress::EgressProtocol;
 
+pub use self::attention::{Attention, Names};
+pub use self::facts::{Answer, Facts, Question};
 pub use self::gateway::{GATEWAY_LABEL, GatewayName};
+pub use self::proposal::service_entries;
+pub use self::way::{Call, Evidence, Listing, Way, way};
 use crate::external::{Address, Endpoint};
 use crate::hosts::external_name;
-use crate::object::ObjectName;
+use crate::kinds::access_policy::ROOT_NAMESPACE;
+use crate::object::{Kind, ObjectName};
 
 /// What happens to a call that no ServiceEntry lists. A later mode is stricter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EgressMode {
-    /// It passes unread.
+    /// It passes.
     #[default]
     Any,
     /// It passes, and is counted and logged.
@@ -51,17 +61,44 @@ pub struct ListedPort {
     /// None: the entry does not say.
     pub protocol: Option<EgressProtocol>,
     pub(crate) hosts: Arc<[ServiceName]>,
+    /// Those of them that are written with a final dot.
+    pub(crate) absolute_hosts: Arc<[ServiceName]>,
     pub(crate) addresses: Arc<[IpNet]>,
     pub(crate) number: u16,
     pub(crate) target: u16,
     pub(crate) endpoints: Arc<[Endpoint]>,
+    /// Whether a DestinationRule may ask for TLS to one of its hosts.
+    pub(crate) has_tls_rule: bool,
+    /// Whether it only stops calls in plain text, in the place of an entry with a problem.
+    pub(crate) stops_plain_text: bool,
 }
 
 /// The name of a host that a client has sent. None unless it is that of one host outside the clusterset.
 #[must_use]
 pub fn host_name(text: &str) -> Option<ServiceName> {
-    external_name(text)
-        .filter(|name| !name.as_str().starts_with('*') && name.as_str().parse::<IpAddr>().is_err())
+    external_name(text).filter(|name| !is_wildcard(name) && name.as_str().parse::<IpAddr>().is_err())
+}
+
+impl Egress {
+    /// Whether only the entries beside the policy count, and not those of the caller's namespace.
+    #[must_use]
+    pub fn is_for_cluster(&self) -> bool {
+        self.object.kind == Kind::AccessPolicy && self.object.namespace.as_str() == ROOT_NAMESPACE
+    }
+
+    /// Whether `Registered` would let `call` pass. With `Audit`, its `listing` can be an entry that does not count.
+    #[must_use]
+    pub fn allows(&self, listing: &Listing<'_>, call: &Call<'_>) -> bool {
+        let port = call.to.port();
+        let has_host = |host| self.listed.of_host(host, port, None).is_some();
+
+        match listing.evidence {
+            _ if self.listed.of_address(call.to, call.protocol).is_some() => true,
+            Evidence::NameNowhere { is_allowed } => is_allowed,
+            Evidence::Range => false,
+            _ => listing.host.as_ref().is_some_and(has_host),
+        }
+    }
 }
 
 impl Listings {
@@ -77,53 +114,34 @@ impl Listings {
         let fits = |listed: &&ListedPort| {
             let both = listed.protocol.zip(protocol);
             both.is_none_or(|(own, of_call)| is_http(own) == is_http(of_call))
+                && protocol.is_none_or(|protocol| listed.concerns(protocol))
         };
         let matching = self.at(port).filter(fits);
         let matching = matching.filter_map(|listed| Some((listed.pattern(host)?.0, listed)));
         Some(matching.min_by_key(|(exactness, _)| *exactness)?.1)
     }
 
-    /// Where a call for `host` may go. None if no entry lists it. The client chooses the name, so the address that it called must not be
-    /// used.
-    #[must_use]
-    pub fn servers(
+    /// The entry with the narrowest range that contains `to`, and that range. Of equal ranges, one with an effect comes first.
+    pub(crate) fn of_address(
         &self,
-        host: &ServiceName,
-        port: u16,
+        to: SocketAddr,
         protocol: EgressProtocol,
-    ) -> Option<Vec<(Address, u16)>> {
-        let listed = self.of_host(host, port, Some(protocol))?;
-        Some(listed.servers(Address::Name(host.as_str().into())))
-    }
+    ) -> Option<(&ListedPort, IpNet)> {
+        let entries = self.at(to.port()).filter(|listed| listed.concerns(protocol));
+        let matching = entries.filter_map(|listed| Some((listed, listed.range_of(to.ip())?)));
 
-    /// The first entry whose `addresses` contain `to`.
-    #[must_use]
-    pub fn of_address(&self, to: SocketAddr) -> Option<&ListedPort> {
-        let contains = |network: &IpNet| network.contains(&to.ip().to_canonical());
-        self.at(to.port())
-            .find(|listed| listed.addresses.iter().any(contains))
-    }
-
-    /// The hosts whose addresses may be called at `port` without a name. Ports for HTTP and TLS have none, because many sites can share an
-    /// address.
-    pub fn hosts_without_name(&self, port: u16) -> impl Iterator<Item = (&ServiceName, &ListedPort)> {
-        let plain = self.at(port).filter(|listed| {
-            listed.addresses.is_empty() && listed.protocol.is_none_or(|own| own == EgressProtocol::Tcp)
-        });
-        plain
-            .flat_map(|listed| listed.hosts.iter().map(move |host| (host, listed)))
-            .filter(|(host, _)| !host.as_str().starts_with('*'))
+        matching.min_by_key(|(listed, range)| {
+            (
+                Reverse(range.prefix_len()),
+                listed.gateway.is_none(),
+                !listed.has_effect(),
+            )
+        })
     }
 
     /// The entries that have `port`.
     pub fn at(&self, port: u16) -> impl Iterator<Item = &ListedPort> {
         self.0.iter().filter(move |listed| listed.number == port)
-    }
-
-    /// Whether an entry has `port`.
-    #[must_use]
-    pub fn has_port(&self, port: u16) -> bool {
-        self.at(port).next().is_some()
     }
 }
 
@@ -135,13 +153,70 @@ impl FromIterator<ListedPort> for Listings {
 
 impl ListedPort {
     /// Its endpoints, or `called` if it has none.
-    pub(crate) fn servers(&self, called: Address) -> Vec<(Address, u16)> {
+    #[must_use]
+    pub fn servers(&self, called: Address) -> Vec<(Address, u16)> {
         let endpoints = self.endpoints.iter();
         match self.endpoints.is_empty() {
             true => vec![(called, self.target)],
             false => endpoints
                 .map(|endpoint| (endpoint.address.clone(), endpoint.port))
                 .collect(),
+        }
+    }
+
+    /// Whether its calls can get TLS, a gateway or other servers.
+    #[must_use]
+    pub fn has_effect(&self) -> bool {
+        self.gateway.is_some() || self.has_tls_rule || self.has_other_servers()
+    }
+
+    pub(crate) fn has_other_servers(&self) -> bool {
+        !self.endpoints.is_empty() || self.target != self.number
+    }
+
+    /// Whether applications call it with plain HTTP.
+    #[must_use]
+    pub fn has_requests(&self) -> bool {
+        self.protocol.is_none_or(|own| own == EgressProtocol::Http)
+    }
+
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.hosts.iter().any(is_wildcard)
+    }
+
+    /// Whether its hosts may be called without a name. Not so for HTTP and TLS, because many sites can share an address.
+    fn is_known_by_resolution(&self) -> bool {
+        self.addresses.is_empty() && self.protocol.is_none_or(|own| own == EgressProtocol::Tcp)
+    }
+
+    fn concerns(&self, protocol: EgressProtocol) -> bool {
+        !(self.stops_plain_text && protocol == EgressProtocol::Tls)
+    }
+
+    /// The narrowest of its `addresses` that contains `ip`.
+    fn range_of(&self, ip: IpAddr) -> Option<IpNet> {
+        let containing = self
+            .addresses
+            .iter()
+            .filter(|range| range.contains(&ip.to_canonical()));
+        containing.max_by_key(|range| range.prefix_len()).copied()
+    }
+
+    /// Its hosts without `*`, each with its spelling.
+    fn resolvable_hosts(&self) -> impl Iterator<Item = (&ServiceName, Arc<str>)> {
+        let hosts = self.hosts.iter().filter(|host| !is_wildcard(host));
+        hosts.map(|host| (host, self.spelling(host)))
+    }
+
+    /// `host` as the resolver must get it. With a final dot, no search domain is tried.
+    pub(crate) fn spelling(&self, host: &ServiceName) -> Arc<str> {
+        match self
+            .absolute_hosts
+            .iter()
+            .any(|own| exactness(own, host).is_some())
+        {
+            true => format!("{host}.").into(),
+            false => host.as_str().into(),
         }
     }
 
@@ -152,6 +227,10 @@ impl ListedPort {
             .filter_map(|own| Some((exactness(own, host)?, own)))
             .min()
     }
+}
+
+fn is_wildcard(host: &ServiceName) -> bool {
+    host.as_str().starts_with('*')
 }
 
 /// Whether `listed` means `host`, and how exactly: a lower number is more exact.

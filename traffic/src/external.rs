@@ -1,7 +1,7 @@
 //! Hosts outside the clusterset, as ServiceEntries describe them.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -12,7 +12,6 @@ use crate::hosts::{Host, external_name};
 use crate::kinds::service_entry::Entry;
 use crate::object::ObjectName;
 use crate::policies::Conflict;
-use crate::request::host_of;
 
 /// A port of a host outside the clusterset.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +24,8 @@ pub struct ExternalPort {
     pub port: u16,
     /// The port of the called address that gets the requests, if there are no endpoints.
     pub target_port: u16,
+    /// Whether the host is written with a final dot.
+    pub(crate) is_absolute: bool,
     /// Where requests go. Empty: to the address that the client called.
     pub endpoints: Arc<[Endpoint]>,
     /// The gateway that all requests must pass.
@@ -33,6 +34,15 @@ pub struct ExternalPort {
     pub addresses: Arc<[IpNet]>,
     /// The certificate of a server must have one of these names. Empty: no restriction.
     pub(crate) subject_alt_names: Arc<[String]>,
+}
+
+impl ExternalPort {
+    /// `host` as the resolver must get it. With a final dot, no search domain is tried.
+    #[must_use]
+    pub fn spelling(&self, host: &ServiceName) -> Arc<str> {
+        let dot = if self.is_absolute { "." } else { "" };
+        format!("{host}{dot}").into()
+    }
 }
 
 /// An endpoint of a host outside the clusterset.
@@ -67,7 +77,6 @@ pub struct Externals {
     hosts: Hosts,
     /// The ports that applications do not call with plain HTTP. A route can still send requests there.
     others: Hosts,
-    addresses: Vec<(IpNet, Arc<ExternalPort>)>,
     pub(crate) conflicts: Vec<Conflict>,
 }
 
@@ -78,17 +87,13 @@ impl Externals {
     pub(crate) fn new(entries: impl IntoIterator<Item = Entry>) -> Self {
         let mut all = Self::default();
         for Entry {
-            ports,
-            other_ports,
-            addresses,
-            ..
+            ports, other_ports, ..
         } in entries
         {
             for port in other_ports {
                 let known = all.others.entry(port.service.name.clone()).or_default();
                 known.entry(port.port).or_insert_with(|| Arc::new(port));
             }
-            let first = ports.first().map(|port| port.service.clone());
             for port in ports {
                 let port = Arc::new(port);
                 let known = all.hosts.entry(port.service.name.clone()).or_default();
@@ -103,32 +108,10 @@ impl Externals {
                     }
                     continue;
                 }
-                known.insert(port.port, Arc::clone(&port));
-                if first.as_ref() == Some(&port.service) {
-                    let addresses = addresses.iter().map(|network| (*network, Arc::clone(&port)));
-                    all.addresses.extend(addresses);
-                }
+                known.insert(port.port, port);
             }
         }
         all
-    }
-
-    /// Whether a host has the port `port`.
-    #[must_use]
-    pub fn has_port(&self, port: u16) -> bool {
-        self.hosts.values().any(|ports| ports.contains_key(&port))
-    }
-
-    /// The host that a request means, by its authority or by the address that the client called.
-    #[must_use]
-    pub fn called(&self, authority: &str, address: SocketAddr) -> Option<(&Arc<ExternalPort>, ServiceKey)> {
-        self.find(host_of(authority), address.port()).or_else(|| {
-            let of_address = |(network, port): &&(IpNet, Arc<ExternalPort>)| {
-                port.port == address.port() && network.contains(&address.ip().to_canonical())
-            };
-            let (_, port) = self.addresses.iter().find(of_address)?;
-            Some((port, port.service.clone()))
-        })
     }
 
     /// The port `port` of `host`, and the key of exactly this host.
@@ -236,14 +219,14 @@ mod tests {
         Policies::new(objects, Namespace::parse(caller).unwrap())
     }
 
-    /// The ServiceEntry and the host that a request means.
-    fn called(policies: &Policies, authority: &str, address: &str) -> Option<String> {
-        let found = policies.externals().called(authority, address.parse().unwrap());
+    /// The ServiceEntry and the host that a request to port 80 means.
+    fn called(policies: &Policies, host: &str) -> Option<String> {
+        let found = policies.externals().find(host, 80);
         found.map(|(port, service)| format!("{} {service}", port.object.name))
     }
 
     #[test]
-    fn a_request_means_a_host_by_its_authority_or_its_address() {
+    fn the_most_exact_host_counts() {
         let objects = [
             entry(
                 "shop",
@@ -252,51 +235,19 @@ mod tests {
                 json!({}),
             ),
             entry("shop", "below", &["*.payments.example"], json!({})),
-            entry(
-                "shop",
-                "network",
-                &["db.example"],
-                json!({ "addresses": ["192.0.2.0/24", "2001:db8::1"] }),
-            ),
         ];
         let policies = policies(&objects, "web");
         let table = [
-            (
-                "API.payments.example:80",
-                "203.0.113.1:80",
-                Some("exact shop/api.payments.example"),
-            ),
-            (
-                "api.payments.example.",
-                "203.0.113.1:80",
-                Some("exact shop/api.payments.example"),
-            ),
-            (
-                "eu.payments.example",
-                "203.0.113.1:80",
-                Some("below shop/eu.payments.example"),
-            ),
-            (
-                "a.eu.payments.example",
-                "203.0.113.1:80",
-                Some("below shop/a.eu.payments.example"),
-            ),
-            ("payments.example", "203.0.113.1:80", None),
-            ("api.payments.example", "203.0.113.1:443", None),
-            ("api.payments.example", "203.0.113.1:8080", None),
-            ("192.0.2.7", "192.0.2.7:80", Some("network shop/db.example")),
-            ("", "[::ffff:192.0.2.7]:80", Some("network shop/db.example")),
-            ("any", "[2001:db8::1]:80", Some("network shop/db.example")),
-            ("any", "[2001:db8::2]:80", None),
+            ("API.payments.example.", Some("exact shop/api.payments.example")),
+            ("eu.payments.example", Some("below shop/eu.payments.example")),
+            ("a.eu.payments.example", Some("below shop/a.eu.payments.example")),
+            ("payments.example", None),
         ];
-        for (authority, address, expected) in table {
-            assert_eq!(
-                called(&policies, authority, address).as_deref(),
-                expected,
-                "{authority} {address}"
-            );
+
+        for (host, expected) in table {
+            assert_eq!(called(&policies, host).as_deref(), expected, "{host}");
         }
-        assert!(policies.externals().has_port(80) && !policies.externals().has_port(443));
+        assert!(policies.externals().find("other.example", 443).is_none());
     }
 
     #[test]
@@ -312,13 +263,10 @@ mod tests {
             ("web", "public egress"),
             ("pay", "some pay"),
         ] {
-            let found = called(&policies(&objects, caller), "api.example", "192.0.2.1:80");
+            let found = called(&policies(&objects, caller), "api.example");
             assert_eq!(found, Some(format!("{expected}/api.example")), "{caller}");
         }
-        assert_eq!(
-            called(&policies(&objects[..1], "web"), "api.example", "192.0.2.1:80"),
-            None
-        );
+        assert_eq!(called(&policies(&objects[..1], "web"), "api.example"), None);
         assert_eq!(review(&objects), []);
         let second = entry("shop", "second", host, json!({}));
         let found = review(&[objects.as_slice(), &[second]].concat());

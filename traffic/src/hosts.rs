@@ -1,5 +1,7 @@
 //! What the host names of Istio's objects mean.
 
+use std::sync::Arc;
+
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 /// A host of a VirtualService or DestinationRule.
@@ -65,6 +67,11 @@ impl Host {
         }
     }
 
+    /// Whether it names outside hosts in particular, and not services as well.
+    pub(crate) fn is_outside(&self) -> bool {
+        matches!(self, Self::External(_) | Self::Service(_))
+    }
+
     /// Whether the host means `service`, and how exactly: a lower number is more exact.
     pub(crate) fn covers(&self, service: &ServiceKey) -> Option<u8> {
         match (self, service.name.host()) {
@@ -109,6 +116,22 @@ pub(crate) fn external_name(host: &str) -> Option<ServiceName> {
     let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
     let is_service = DOMAINS.iter().any(|domain| host.ends_with(domain));
     ServiceName::of_host(&host).filter(|_| !is_service)
+}
+
+/// What the DNS of the cluster calls the Service that `host` can mean to a pod of `namespace`. The search domains complete it.
+pub(crate) fn service_domain_name(host: &str, namespace: &Namespace) -> Option<Arc<str>> {
+    let host = host.to_ascii_lowercase();
+    let labels: Vec<&str> = host.trim_end_matches('.').split('.').collect();
+    if !labels.iter().all(|label| ServiceName::parse(label).is_ok()) {
+        return None;
+    }
+
+    match labels[..] {
+        [name] => Some(format!("{name}.{namespace}.svc").into()),
+        [name, namespace] | [name, namespace, "svc"] => Some(format!("{name}.{namespace}.svc").into()),
+        [_, _, "svc", ..] => Some(host.as_str().into()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ impl Policies {
             matches!(object.name.kind, Kind::ServiceEntry | Kind::Sidecar)
                 || matches!(object.name.kind, Kind::DestinationRule | Kind::VirtualService)
                     && self.entries_depend_on_rules
+                || !self.entries.is_empty() && asks_for_tls(object)
                 || kinds::egress::rule(object, &mut Findings::default()).is_some()
                 || ["authorizer", "provider", "egress"]
                     .iter()
@@ -362,6 +363,11 @@ impl Origin {
             name: object.name.clone(),
         }
     }
+}
+
+fn asks_for_tls(object: &Object) -> bool {
+    let rule = || destination_rule::settings(object, &mut Findings::default());
+    object.name.kind == Kind::DestinationRule && rule().is_some_and(|rule| rule.requires_tls())
 }
 
 /// Adds parts of `origin` at their place in `list`.

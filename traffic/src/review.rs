@@ -1,11 +1,13 @@
 //! Finds what is wrong between objects: conflicts, contradicting modes, and subsets and authorizers that are not defined.
 
 mod egress;
+mod outside;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::{Namespace, ServiceKey, shortened_list};
 
+pub use self::outside::{ChangedWay, WayChange, changed_ways};
 use crate::finding::{Finding, Severity};
 use crate::hosts::Host;
 use crate::kinds::access::authorizer;
@@ -67,6 +69,7 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
     let objects: Vec<&Object> = objects.into_iter().collect();
     missing_authorizers(&objects, &mut findings);
     findings.extend(egress::review(&objects));
+    findings.extend(outside::unused_fields(&objects));
     for (position, conflict) in lost {
         conflicts.remove(&conflict);
         let finding = Finding {

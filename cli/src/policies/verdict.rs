@@ -53,7 +53,7 @@ impl ExplainedRequest {
         };
         let decided_by = vec![egress.object.to_string()];
         // The sidecar also sees the address and the name in a TLS handshake.
-        let (verdict, status, reason) = match egress.listed.has_port(request.port) {
+        let (verdict, status, reason) = match egress.listed.at(request.port).next().is_some() {
             true => (
                 "depends",
                 None,

@@ -182,6 +182,13 @@ const NOTES: &[Note] = &[
         change: "open connections end when a grant or a confinement forbids them",
         remedy: "`tombolo grant list` shows what is forbidden; grant what must go on",
     },
+    Note {
+        since: Release::new(0, 4, 0),
+        needs_mesh: true,
+        change: "in every egress mode, restarted sidecars send a call whose Host or SNI a ServiceEntry lists to the addresses of that name, if \
+                 the application has called another one",
+        remedy: "to keep the called address, add it to `addresses` of the entry",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

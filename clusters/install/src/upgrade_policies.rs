@@ -1,6 +1,7 @@
 //! The policies of a cluster that mean something else after an upgrade. Pure.
 
 use serde_json::Value;
+use tombolo_traffic::review::{ChangedWay, WayChange, changed_ways};
 use tombolo_traffic::{Kind, Object};
 
 use crate::preflight::Finding;
@@ -32,6 +33,38 @@ pub(crate) fn change(object: &Object, problem: Option<&str>) -> Option<Finding> 
         ),
         "correct the object; to keep the old behaviour, delete it",
     ))
+}
+
+/// A warning for each port of a ServiceEntry among `objects` whose calls go another way.
+pub(crate) fn moved_calls(objects: &[Object]) -> Vec<Finding> {
+    let warning = |ChangedWay { entry, port, change }| match change {
+        WayChange::Tls(rule) => Finding::warn(
+            "begins-tls",
+            format!(
+                "restarted sidecars begin TLS at port {port} of {entry}, as {rule} asks; STARTTLS, PostgreSQL's own TLS and SSH fail there"
+            ),
+            format!(
+                "to keep the old behaviour, give port {port} `tls: {{mode: DISABLE}}` in `portLevelSettings` of the rule"
+            ),
+        ),
+        WayChange::Servers => Finding::warn(
+            "moves-calls",
+            format!(
+                "restarted sidecars send all connections to port {port} of {entry} to its `endpoints` or its `targetPort`"
+            ),
+            "to keep the address that the application calls, remove these fields",
+        ),
+        WayChange::Precedence(other) => Finding::warn(
+            "moves-calls",
+            format!(
+                "calls to port {port} that {other} lists get its TLS and its gateway, also within the `addresses` of {entry}"
+            ),
+            "to keep such a call direct and plain, remove its host from the first of these entries",
+        ),
+    };
+
+    let objects: Vec<&Object> = objects.iter().collect();
+    changed_ways(&objects).into_iter().map(warning).collect()
 }
 
 /// The rules of an AccessPolicy that can match further tokens.
@@ -135,6 +168,47 @@ mod tests {
                 .contains("requests are refused")
         );
         assert_eq!(route("web"), None);
+    }
+
+    #[test]
+    fn the_ports_whose_calls_change_their_way_are_named() {
+        let object = |kind, name: &str, spec: Value| {
+            let labels = json!({ "tombolo.io/egress-gateway": if name == "bank" { "exit" } else { "none" } });
+            let document =
+                json!({ "metadata": { "name": name, "namespace": "shop", "labels": labels }, "spec": spec });
+            Object::read(kind, document).unwrap().0
+        };
+        let port = |number: u16, protocol: &str| json!({ "number": number, "protocol": protocol });
+        let moved = json!({ "number": 5432, "protocol": "TCP", "targetPort": 6432 });
+        let objects = [
+            (
+                "mail",
+                json!({ "hosts": ["mail.a.example"], "ports": [port(25, "TCP"), port(80, "HTTP"), port(443, "TLS")] }),
+            ),
+            ("db", json!({ "hosts": ["db.a.example"], "ports": [moved] })),
+            (
+                "bank",
+                json!({ "hosts": ["bank.a.example"], "ports": [port(443, "TLS")] }),
+            ),
+            (
+                "wide",
+                json!({ "hosts": ["a.invalid"], "addresses": ["192.0.2.0/24"], "ports": [port(443, "TCP"), port(22, "TCP")] }),
+            ),
+        ];
+        let mut objects = Vec::from(objects.map(|(name, spec)| object(Kind::ServiceEntry, name, spec)));
+        let rule = json!({ "host": "mail.a.example", "trafficPolicy": { "tls": { "mode": "SIMPLE" } } });
+        objects.push(object(Kind::DestinationRule, "mail", rule));
+
+        let found = moved_calls(&objects);
+        let expected = [
+            "TLS at port 25 of ServiceEntry/shop/mail",
+            "port 5432 of ServiceEntry/shop/db",
+            "`addresses` of ServiceEntry/shop/wide",
+        ];
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        for (finding, part) in found.iter().zip(expected) {
+            assert!(finding.detail.contains(part), "{finding:?}");
+        }
     }
 
     #[test]

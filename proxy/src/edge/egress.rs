@@ -31,7 +31,7 @@ use crate::http::answer;
 use crate::stream::rewound;
 use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
 use crate::upstream::egress_gateway::{CONTENT_HEADER, TLS, TLS_HEADER, VERSIONS};
-use crate::upstream::{Attempt, Peer, Route, Upstream};
+use crate::upstream::{Attempt, Fallback, Peer, Route, Upstream};
 use crate::{access, mtls};
 
 /// Most addresses that one connection tries.
@@ -50,7 +50,7 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
     let host = head.authority().to_owned();
     let log_refusal =
         |reason: &str| tracing::warn!(%caller, client = %client.ip(), host, reason, "egress call failed");
-    let route = match Box::pin(route(edge, connection, &caller, &mut head)).await {
+    let (route, exit) = match Box::pin(route(edge, connection, &caller, &mut head)).await {
         Ok(route) => route,
         Err(refusal) => {
             log_refusal(&refusal.1);
@@ -63,7 +63,9 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
         route.callee.clone(),
         client,
     );
-    let connected = match Box::pin(upstream.connect(&route)).await {
+    let fallback = Fallback::new(&exit.servers, server_of(&exit));
+    let connecting = upstream.connect_to_host(&route, &fallback, |to| allows(upstream, &exit, to));
+    let connected = match Box::pin(connecting).await {
         Ok(connected) => connected,
         Err(error) => {
             log_refusal(&error.detail);
@@ -110,7 +112,7 @@ async fn route(
     connection: &Connection,
     caller: &SpiffeId,
     head: &mut RequestHead,
-) -> Result<Route, Refusal> {
+) -> Result<(Route, Exit), Refusal> {
     let Subject::Workload { namespace, .. } = caller.subject() else {
         return Err((403, "only workloads may use an egress gateway".to_owned()));
     };
@@ -143,11 +145,12 @@ async fn route(
         ));
     }
     let attempts = attempts(&edge.outbound.upstream, &exit, &host).await?;
-    let callee = Callee::Service(PortId::tcp(Scope::Cluster, exit.service, port));
-    Ok(Route {
+    let callee = Callee::Service(PortId::tcp(Scope::Cluster, exit.service.clone(), port));
+    let route = Route {
         version,
         ..Route::new(callee, connection.client, attempts)
-    })
+    };
+    Ok((route, exit))
 }
 
 /// Host and port of a CONNECT, and what will follow it.
@@ -170,17 +173,12 @@ fn wish(head: &RequestHead) -> Option<(String, u16, Payload, Option<Version>)> {
 }
 
 async fn attempts(upstream: &Upstream, exit: &Exit, host: &str) -> Result<Vec<Attempt>, Refusal> {
-    let process = &upstream.process;
-    let snapshot = process.snapshots.current();
-    let mut addresses = upstream.addresses_of_servers(&exit.servers).await;
+    let mut addresses = upstream.addresses_of_servers(&exit.servers, None).await;
     let Some(first) = addresses.first().map(SocketAddr::ip) else {
         return Err((502, format!("it finds no address for {host}")));
     };
-    let is_of_cluster = |to: &SocketAddr| {
-        let to = SocketAddr::new(to.ip().to_canonical(), to.port());
-        process.pod.contains(&to.ip()) || snapshot.as_ref().is_none_or(|snapshot| snapshot.has_address(to))
-    };
-    addresses.retain(|to| exit.allows(to.ip(), is_of_cluster(to)));
+
+    addresses.retain(|to| allows(upstream, exit, to));
     if addresses.is_empty() {
         let advice = "name this address in `addresses` or `endpoints` of the ServiceEntry";
         return Err((
@@ -188,13 +186,28 @@ async fn attempts(upstream: &Upstream, exit: &Exit, host: &str) -> Result<Vec<At
             format!("{host} leads to {first}, which is local or belongs to the cluster; {advice}"),
         ));
     }
-    addresses.shuffle(&mut process.rng());
-    let peer = (exit.tls.clone()).map_or(Peer::Anyone, |(name, trust)| Peer::PrivateHost(name, trust));
+
+    addresses.shuffle(&mut upstream.process.rng());
+    let peer = server_of(exit);
     let attempt = |address| Attempt::Endpoint {
         address,
         peer: peer.clone(),
     };
     Ok(addresses.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
+}
+
+fn allows(upstream: &Upstream, exit: &Exit, to: &SocketAddr) -> bool {
+    let process = &upstream.process;
+    let snapshot = process.snapshots.current();
+
+    exit.allows(to.ip(), |ip| {
+        let to = SocketAddr::new(ip, to.port());
+        process.pod.contains(&ip) || snapshot.as_ref().is_none_or(|snapshot| snapshot.has_address(to))
+    })
+}
+
+fn server_of(exit: &Exit) -> Peer {
+    (exit.tls.clone()).map_or(Peer::Anyone, |(name, trust)| Peer::PrivateHost(name, trust))
 }
 
 async fn refuse(mut stream: Stream, (status, reason): Refusal) -> Result<(), FlowError> {

@@ -5,9 +5,10 @@
 
 mod first_bytes;
 mod guess;
-mod hosts;
+mod hello;
 pub(crate) mod known;
 
+use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,9 +19,9 @@ use tombolo_daemon::seam::net::Stream;
 use self::first_bytes::FirstBytes;
 pub(crate) use self::first_bytes::{Expectation, Protocol};
 pub(crate) use self::guess::{Guess, guess};
-pub(crate) use self::hosts::Hosts;
+use self::hello::Hello;
 use crate::process::Process;
-use crate::stream::rewound;
+use crate::stream::{rewound, unconnected};
 use crate::telemetry::FlowError;
 use crate::upstream::Backend;
 
@@ -52,32 +53,51 @@ pub(crate) async fn protocol(
     ))
 }
 
-/// How a client begins.
+/// A client whose first bytes are read in several steps.
 #[derive(Debug)]
 pub(crate) struct Opening {
-    /// It still has all bytes.
-    pub(crate) stream: Stream,
-    pub(crate) protocol: Protocol,
-    pub(crate) is_tls: bool,
-    pub(crate) server_name: Option<Box<str>>,
+    stream: Stream,
+    first: FirstBytes,
 }
 
-/// Like [`protocol`], but also reads the name in a TLS handshake.
-pub(crate) async fn opening(
-    process: &Process,
-    mut stream: Stream,
-    silence: Duration,
-) -> Result<Opening, FlowError> {
-    let mut first = FirstBytes::new(Expectation::default());
-    let protocol = first
-        .read(&mut stream, at(Some(process.seams.clock.now() + silence)))
-        .await;
-    Ok(Opening {
-        protocol: protocol.map_err(|_| FlowError::abandoned())?,
-        is_tls: matches!(guess(&first.head, false), Some(Guess::Tls | Guess::Mtls)),
-        server_name: guess::server_name(&first.head),
-        stream: rewound(first.head, stream),
-    })
+impl Opening {
+    pub(crate) fn new(stream: Stream) -> Self {
+        Self {
+            stream,
+            first: FirstBytes::new(Expectation::default()),
+        }
+    }
+
+    /// What the client speaks. It counts as silent if `silence` resolves before its first byte, and can be read again then.
+    pub(crate) async fn read(&mut self, silence: impl Future<Output = ()>) -> Result<Protocol, FlowError> {
+        let protocol = self.first.read(&mut self.stream, silence).await;
+        protocol.map_err(|_| FlowError::abandoned())
+    }
+
+    /// The name in the ClientHello. None if the client does not speak TLS.
+    pub(crate) fn tls(&self) -> Option<Option<Box<str>>> {
+        match hello::read(&self.first.head) {
+            Hello::Whole(name) => Some(name),
+            Hello::Partial | Hello::Other => None,
+        }
+    }
+
+    /// It still has all bytes.
+    pub(crate) fn into_stream(self) -> Stream {
+        rewound(self.first.head, self.stream)
+    }
+}
+
+/// Waits for the first words of a server, which remain to be read. They are empty if it has ended the connection. Cancel-safe.
+pub(crate) async fn greeting(backend: &mut Backend) -> io::Result<BytesMut> {
+    let Backend::Connection(stream, _) = backend else {
+        return Err(io::ErrorKind::Unsupported.into());
+    };
+
+    let mut words = BytesMut::with_capacity(GREETING_MAX);
+    stream.read_buf(&mut words).await?;
+    *stream = rewound(words.clone(), std::mem::replace(stream, unconnected()));
+    Ok(words)
 }
 
 /// Reads the name that a client of a TLS port asks for. None if it speaks something else, or names no server.

@@ -139,6 +139,11 @@ impl Exchange<'_> {
         let mut answer = answer::error(&self.head, failure.status, &failure.reason);
         answer.cause = failure.cause;
         target.prepare(&self.head, &mut answer.head);
+        if target.ends_client_at_failure && failure.cause == Some(Cause::NotConnected) {
+            self.reply.close();
+            session.downstream.going_away.notify_one();
+        }
+
         let is_direct = target.dedicated.is_some() && !record.is_from_sidecar();
         match (failure.event, &mut self.reply) {
             (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),

@@ -28,6 +28,8 @@ pub(crate) struct Target<'t> {
     pub(crate) backend: Option<Backend>,
     /// An endpoint whose connections belong to this client alone, and end with its own. The endpoints of `port` do not count then.
     pub(crate) dedicated: Option<&'t Arc<Endpoint>>,
+    /// Whether the client's connection ends if the backend cannot be reached. The client then resolves its name again.
+    pub(crate) ends_client_at_failure: bool,
     /// The version of HTTP that the backend gets.
     pub(crate) version: Version,
     /// The TLS that the application of the backend expects.
@@ -89,6 +91,7 @@ impl Target<'_> {
             port,
             backend,
             dedicated: None,
+            ends_client_at_failure: false,
             tls: None,
             changes: Vec::new(),
         }

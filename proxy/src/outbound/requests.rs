@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tombolo_observability::call::Labels;
 use tombolo_traffic::model::Fault;
@@ -23,6 +23,8 @@ pub(crate) struct Requests {
     outbound: Arc<Outbound>,
     callee: Callee,
     session: Session,
+    /// When the client has connected.
+    pub(super) opened: Instant,
     /// False for calls to authorizers and collectors. The author of a route must not be able to redirect them, and they are not counted.
     pub(super) follows_routes: bool,
 }
@@ -54,6 +56,7 @@ impl Requests {
             },
             outbound: Arc::clone(outbound),
             callee,
+            opened: outbound.upstream.process.now(),
             follows_routes: true,
         }
     }
@@ -88,7 +91,8 @@ impl Requests {
         }
         let head = &mut exchange.head;
         let target = match &router {
-            Ok(router) => router.target(head, self.follows_routes, record).await,
+            Ok(router) if self.follows_routes => router.target(head, self.opened, record).await,
+            Ok(router) => router.own_target(head).await,
             Err(error) => Err(answer::error(head, 503, &error.to_string()).into()),
         };
         drop(router);

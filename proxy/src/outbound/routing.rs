@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ptr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_traffic::decide::Availability;
+use tombolo_traffic::egress::{Evidence, Listing, Way};
 use tombolo_traffic::model::{Action, Backend, BackendKind, HeaderChanges, Rewrite, Rule};
 use tombolo_traffic::object::Kind;
 use tombolo_traffic::path::normalized;
@@ -18,7 +20,7 @@ use tombolo_traffic::template::Sender;
 use tombolo_traffic::token::Claims;
 use tombolo_traffic::{Request, Verdict, decide};
 
-use super::egress::{EgressCheck, count_routed};
+use super::egress::{Outside, call_of, count_routed};
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
@@ -69,60 +71,113 @@ impl<'r> Router<'r> {
         }
     }
 
-    /// Where the request goes.
+    /// Where a request of the workload goes. Its client has connected at `opened`.
     pub(super) async fn target(
         &self,
         head: &mut RequestHead,
-        follows_routes: bool,
+        opened: Instant,
         record: &mut Record<'_>,
     ) -> Routing {
-        let (upstream, egress) = (&self.session.upstream, self.policies.policies.egress());
+        let upstream = &self.session.upstream;
         let target = match self.callee {
-            Callee::Service(id) if follows_routes => {
+            Callee::Service(id) => {
                 let target = self.routed(head, (id, None), record)?;
                 let PortId { service, port, .. } = &target.port.id;
-                if let Some(egress) = egress.filter(|_| service.name.host().is_some()) {
+                if let Some(egress) = self
+                    .policies
+                    .policies
+                    .egress()
+                    .filter(|_| service.name.host().is_some())
+                {
                     count_routed(upstream, egress, &service.name, *port);
                 }
                 target
             }
-            Callee::Service(id) => {
-                let port = self.port(id, None).map_err(|error| unavailable(head, &error))?;
-                Target::new(self.session, head, None, port, None)
-            }
-            // The host of each request tells which policies apply.
             Callee::Address(to) | Callee::Application(to) => {
-                let mut called = Some(*to);
-                let policies = &self.policies.policies;
-                let described = policies
-                    .externals()
-                    .called(head.authority(), *to)
-                    .filter(|_| follows_routes);
-                if follows_routes && let Some(check) = EgressCheck::new(upstream, policies, *to) {
-                    match Box::pin(check.request(head, described.is_some())).await {
-                        Ok(goes_to_host) => called = called.filter(|_| !goes_to_host),
-                        Err(reason) => return Err(answer::error(head, 403, &reason).into()),
-                    }
-                }
-                match described {
-                    Some((entry, host)) => {
-                        record.labels.service = Some(entry.service.clone());
-                        self.routed(
-                            head,
-                            (&PortId::tcp(Scope::Cluster, host, to.port()), called),
-                            record,
-                        )?
-                    }
-                    None => {
-                        let unknown =
-                            || unavailable(head, &NoRoute::UnknownHost(head.authority().to_owned()));
-                        let port = upstream.unlisted_port(called.ok_or_else(unknown)?);
-                        Target::new(self.session, head, None, port, None)
-                    }
-                }
+                let outside = Outside {
+                    upstream,
+                    to: *to,
+                    opened,
+                };
+                Box::pin(self.outside(outside, head, record)).await?
             }
         };
         self.checked(target, head).await
+    }
+
+    /// Where a request of this process goes. No route applies.
+    pub(super) async fn own_target(&self, head: &RequestHead) -> Routing {
+        let port = match self.callee {
+            Callee::Service(id) => self.port(id, None).map_err(|error| unavailable(head, &error))?,
+            Callee::Address(to) | Callee::Application(to) => self.session.upstream.unlisted_port(*to),
+        };
+        self.checked(Target::new(self.session, head, None, port, None), head)
+            .await
+    }
+
+    /// The target of a request to an address. The host of each request tells which policies apply.
+    async fn outside(
+        &self,
+        outside: Outside<'_>,
+        head: &mut RequestHead,
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let policies = &self.policies.policies;
+        let call = call_of(head, outside.to);
+        let way = outside.way(policies, &call).await;
+        outside.count(policies, &call, &way);
+
+        if let Some(reason) = outside.refusal(policies, &call, &way) {
+            let status = if matches!(way, Way::Refused) { 403 } else { 503 };
+            return Err(answer::error(head, status, &reason).into());
+        }
+        match way {
+            Way::Listed(listing) if listing.is_for_requests(&call) || listing.entry.has_effect() => {
+                let follows_routes = listing.is_for_requests(&call);
+                self.listed(&listing, outside.to, follows_routes, head, record)
+            }
+            _ => {
+                let port = outside.upstream.unlisted_port(outside.to);
+                let mut target = Target::new(self.session, head, None, port, None);
+                target.ends_client_at_failure = true;
+                Ok(target)
+            }
+        }
+    }
+
+    fn listed(
+        &self,
+        listing: &Listing<'_>,
+        to: SocketAddr,
+        follows_routes: bool,
+        head: &mut RequestHead,
+        record: &mut Record<'_>,
+    ) -> Routing {
+        let externals = self.policies.policies.externals();
+        let found = listing
+            .host
+            .as_ref()
+            .and_then(|host| externals.find_any(host.as_str(), to.port()));
+        let Some((entry, host)) =
+            found.filter(|(entry, _)| listing.entry.gateway.is_none() || entry.gateway.is_some())
+        else {
+            let text = format!(
+                "{} sends this call through an egress gateway, but has no host of its own for it",
+                listing.entry.object
+            );
+            return Err(answer::error(head, 403, &text).into());
+        };
+        record.labels.service = Some(entry.service.clone());
+
+        let id = PortId::tcp(Scope::Cluster, host, to.port());
+        let called = Some(to).filter(|_| !matches!(listing.evidence, Evidence::NameElsewhere(_)));
+        if follows_routes && listing.entry.has_requests() {
+            return self.routed(head, (&id, called), record);
+        }
+        let port = self
+            .port(&id, called)
+            .map_err(|error| unavailable(head, &error))?;
+        Ok(Target::new(self.session, head, None, port, None))
     }
 
     /// The target with all its addresses. If its rule asks for TLS that cannot be given, the request must not go out in another way.

@@ -24,7 +24,7 @@ use crate::callee::Callee;
 pub(crate) struct FlowRecord<'t> {
     telemetry: &'t Telemetry,
     pub(crate) info: FlowInfo,
-    began: Instant,
+    pub(crate) began: Instant,
     bytes: Bytes,
     call: Option<Box<Call<'t>>>,
     /// Set if a running drain or drill concerns the flow.

@@ -53,16 +53,15 @@ pub(super) enum GatewayError {
 }
 
 impl Upstream {
-    /// The attempts of a flow to `authority` through `gateway`.
+    /// The attempts of a flow through `gateway`, whose pods are `peer`.
     pub(crate) async fn through_gateway(
         &self,
         gateway: &GatewayName,
-        authority: String,
-        is_tls: bool,
+        peer: &Peer,
     ) -> Result<Vec<Attempt>, NoRoute> {
         let mut pods = self.await_gateway(gateway).await?;
         pods.shuffle(&mut self.process.rng());
-        let peer = peer(gateway, authority, Some(Peer::Anyone), is_tls)?;
+
         let attempt = |address| Attempt::Endpoint {
             address,
             peer: peer.clone(),
@@ -97,7 +96,7 @@ fn unreachable_gateway(gateway: &GatewayName) -> NoRoute {
 }
 
 /// `server` is that of [`EgressTarget`]. `is_tls`: the application speaks TLS.
-pub(super) fn peer(
+pub(crate) fn peer(
     gateway: &GatewayName,
     authority: String,
     server: Option<Peer>,

@@ -1,8 +1,9 @@
 //! Hosts outside the clusterset, which ServiceEntries describe, as HTTP requests see them.
 //!
-//! Applications resolve such a host themselves. Requests go to the address that was called, unless the ServiceEntry has endpoints, or
-//! the egress mode is `Registered`. If the entry names an egress gateway, the pods of that gateway are the endpoints.
+//! Requests go to the address that was called, to the addresses of the host, or to the endpoints of its ServiceEntry. If the entry names an
+//! egress gateway, the pods of that gateway are the endpoints.
 
+mod fallback;
 mod names;
 
 use std::collections::BTreeMap;
@@ -10,13 +11,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_clusterset::{ClusterId, ServiceName};
+use tombolo_clusterset::{ClusterId, ServiceKey, ServiceName};
+use tombolo_daemon::seam::clock::Clock;
+use tombolo_traffic::Policies;
 use tombolo_traffic::external::{Address, ExternalPort};
 use tombolo_traffic::model::HostTrust;
 
+pub(crate) use self::fallback::Fallback;
 use self::names::Names;
 use super::backends::{Backends, unlisted};
 use super::health::{Health, Members};
@@ -25,7 +31,6 @@ use super::route::{NoRoute, Peer};
 use super::{Upstream, egress_gateway};
 use crate::callee::PortId;
 use crate::policies::PolicySet;
-use crate::process::Process;
 
 /// Most ports that are kept. When an application calls more addresses, the ones that were not used for the longest time lose their
 /// connections.
@@ -34,11 +39,17 @@ const PORTS_MAX: usize = 1024;
 /// How long a port is kept without requests.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 
+/// Most calls whose count waits for the resolver.
+const AUDITS_MAX: usize = 1024;
+
 /// The hosts that are in use.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct External {
     ports: Mutex<BTreeMap<Key, Entry>>,
     names: Arc<Names>,
+    /// The names of unlisted calls. They have limits of their own, so that counting delays no call.
+    audited_names: Arc<Names>,
+    audits: Arc<Semaphore>,
 }
 
 /// A port of a host. If requests go to the address that the client called, each address has an entry of its own.
@@ -65,6 +76,8 @@ struct Sources {
     ejected: Option<Arc<Members>>,
     /// Names whose addresses are not known yet.
     unresolved: Vec<Arc<str>>,
+    /// The servers whose other addresses are tried if these fail.
+    fallback: Vec<(Address, u16)>,
 }
 
 impl Upstream {
@@ -92,7 +105,7 @@ impl Upstream {
         let own_id = PortId::tcp(Scope::Cluster, entry.service.clone(), id.port);
         let mut from = match &entry.gateway {
             Some(gateway) => Sources::of_gateway(self.gateway_pods(gateway)),
-            None => self.external.sources(&self.process, entry, &service.name, called),
+            None => self.external.sources(entry, &service.name, called),
         };
         from.ejected = self.health.ejected_of(&own_id);
         let mut ports = self.external.ports.lock();
@@ -105,7 +118,10 @@ impl Upstream {
             }
         }
         let policies_of = PortId::tcp(Scope::Cluster, service, id.port);
-        let peer = match (&entry.gateway, peer(compiled, &policies_of)?) {
+        let peer = match (
+            &entry.gateway,
+            server_peer(&compiled.policies, &policies_of.service, id.port)?,
+        ) {
             (Some(gateway), server) => {
                 let authority = match key.called.filter(|_| server.is_some()) {
                     Some(ip) => SocketAddr::new(ip, id.port).to_string(),
@@ -116,6 +132,7 @@ impl Upstream {
             // The settings refuse the requests of a Secret without a gateway. TLS stays required nevertheless.
             (None, server) => server.unwrap_or_else(|| Peer::Host(key.host.as_str().into())),
         };
+        let fallback = Fallback::new(&from.fallback, peer.clone());
         let backends = from.backends(self.process.cluster.clone(), entry, peer);
         let old = ports.get(&key).map(|entry| entry.port.as_ref());
         let mut port = Port::new(
@@ -146,6 +163,7 @@ impl Upstream {
             })
         });
         port.id = own_id;
+        port.fallback = (!fallback.names.is_empty()).then(|| Box::new(fallback));
         Ok(keep(
             &mut ports,
             key,
@@ -179,25 +197,41 @@ impl Upstream {
         )
     }
 
-    /// The addresses of the host `name`. Empty if the resolver knows none.
-    pub(crate) async fn addresses_of(&self, name: &Arc<str>) -> Arc<[IpAddr]> {
-        let (names, clock) = (&self.external.names, &self.process.seams.clock);
-        if let Some(known) = names.get(name, clock) {
-            return known;
-        }
-        names.learn(name, clock).await;
-        names.get(name, clock).unwrap_or_default()
+    /// The resolver for listed hosts.
+    pub(crate) fn names(&self) -> &Arc<Names> {
+        &self.external.names
     }
 
-    /// The addresses of `servers`.
-    pub(crate) async fn addresses_of_servers(&self, servers: &[(Address, u16)]) -> Vec<SocketAddr> {
+    /// The resolver for the count of an unlisted call, which holds the permit. None if too many counts wait for it.
+    pub(crate) fn audited_names(&self) -> Option<(Arc<Names>, OwnedSemaphorePermit)> {
+        let permit = Arc::clone(&self.external.audits).try_acquire_owned().ok()?;
+        Some((Arc::clone(&self.external.audited_names), permit))
+    }
+
+    /// The addresses of `servers`. A name gives those of one family, if possible that of `called`.
+    pub(crate) async fn addresses_of_servers(
+        &self,
+        servers: &[(Address, u16)],
+        called: Option<IpAddr>,
+    ) -> Vec<SocketAddr> {
+        let now = self.process.now();
+        let of_server = async |(address, port): &(Address, u16)| match address {
+            Address::Ip(ip) => vec![SocketAddr::new(*ip, *port)],
+            Address::Name(name) => {
+                let mut answer = self.names().valid(name, now).await;
+                if answer.addresses.is_empty() {
+                    answer = self.names().recent(name, now).await;
+                }
+                answer
+                    .of_family(called)
+                    .map(|ip| SocketAddr::new(ip, *port))
+                    .collect()
+            }
+        };
+
         let mut addresses = Vec::new();
-        for (address, port) in servers {
-            let found = match address {
-                Address::Ip(ip) => Arc::from([*ip]),
-                Address::Name(name) => self.addresses_of(name).await,
-            };
-            addresses.extend(found.iter().map(|ip| SocketAddr::new(*ip, *port)));
+        for server in servers {
+            addresses.extend(of_server(server).await);
         }
         addresses
     }
@@ -207,50 +241,63 @@ impl Upstream {
         if let Some(gateway) = &lookup.gateway {
             self.await_gateway(gateway).await?;
         }
-        for name in &lookup.names {
-            self.external.names.learn(name, &self.process.seams.clock).await;
-        }
+        let now = self.process.now();
+        join_all(lookup.names.iter().map(|name| self.names().valid(name, now))).await;
+
         let compiled = self.process.policies().ok_or(NoRoute::NoSnapshot)?;
         self.external_port(&compiled, &lookup.id, lookup.called)
     }
 }
 
 impl External {
-    fn sources(
-        &self,
-        process: &Process,
-        entry: &ExternalPort,
-        host: &ServiceName,
-        called: Option<SocketAddr>,
-    ) -> Sources {
-        let own = match called {
-            _ if !entry.endpoints.is_empty() => None,
-            Some(called) => Some(Address::Ip(called.ip())),
-            // The rule of another host sends the request here, so the client has not resolved this one.
-            None => (!host.as_str().starts_with("*.")).then(|| Address::Name(host.as_str().into())),
+    pub(super) fn new(clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            ports: Mutex::default(),
+            names: Names::new(clock),
+            audited_names: Names::new(clock),
+            audits: Arc::new(Semaphore::new(AUDITS_MAX)),
+        }
+    }
+
+    fn sources(&self, entry: &ExternalPort, host: &ServiceName, called: Option<SocketAddr>) -> Sources {
+        let endpoints = entry.endpoints.iter();
+        let mut servers: Vec<_> = endpoints.map(|one| (one.address.clone(), one.port)).collect();
+        let mut fallback = servers.clone();
+
+        if servers.is_empty() {
+            let name = (!host.as_str().starts_with("*.")).then(|| entry.spelling(host));
+            let called = called.map(|called| called.ip().to_canonical());
+            let leads_there = |name: &Arc<str>| {
+                called.is_none_or(|ip| {
+                    self.names
+                        .cached(name)
+                        .is_some_and(|answer| answer.has_led_to(ip))
+                })
+            };
+
+            let first = called.map(Address::Ip).or(name.clone().map(Address::Name));
+            servers.extend(first.map(|address| (address, entry.target_port)));
+            fallback.extend(
+                name.filter(leads_there)
+                    .map(|name| (Address::Name(name), entry.target_port)),
+            );
+        }
+
+        let mut sources = Sources {
+            fallback,
+            ..Sources::of_gateway(Vec::new())
         };
-        let own = own.iter().map(|address| (address, entry.target_port));
-        let endpoints = entry
-            .endpoints
-            .iter()
-            .map(|endpoint| (&endpoint.address, endpoint.port));
-        let (mut addresses, mut unresolved) = (Vec::new(), Vec::new());
-        for (at, (address, port)) in own.chain(endpoints).enumerate() {
+        for (at, (address, port)) in servers.into_iter().enumerate() {
+            let numbered = |ip| (SocketAddr::new(ip, port), Some(at));
             match address {
-                Address::Ip(ip) => addresses.push((SocketAddr::new(*ip, port), Some(at))),
-                Address::Name(name) => match self.names.get(name, &process.seams.clock) {
-                    Some(found) => {
-                        addresses.extend(found.iter().map(|ip| (SocketAddr::new(*ip, port), Some(at))))
-                    }
-                    None => unresolved.push(Arc::clone(name)),
+                Address::Ip(ip) => sources.addresses.push(numbered(ip)),
+                Address::Name(name) => match self.names.cached(&name) {
+                    Some(answer) => sources.addresses.extend(answer.of_family(None).map(numbered)),
+                    None => sources.unresolved.push(name),
                 },
             }
         }
-        Sources {
-            addresses,
-            ejected: None,
-            unresolved,
-        }
+        sources
     }
 
     /// Closes connections that have waited too long, and forgets what is not used any more.
@@ -269,6 +316,7 @@ impl External {
             port.sweep(now);
         }
         self.names.sweep(is_old);
+        self.audited_names.sweep(is_old);
     }
 }
 
@@ -278,6 +326,7 @@ impl Sources {
             addresses: pods.into_iter().map(|pod| (pod, None)).collect(),
             ejected: None,
             unresolved: Vec::new(),
+            fallback: Vec::new(),
         }
     }
 
@@ -298,13 +347,17 @@ impl Sources {
     }
 }
 
-/// Who must answer at the port `id` of a host. None if an egress gateway checks that.
-fn peer(compiled: &PolicySet, id: &PortId) -> Result<Option<Peer>, NoRoute> {
-    let settings = compiled.policies.settings(&id.service, id.port);
+/// Who must answer at `port` of `host`. None if an egress gateway checks that.
+pub(crate) fn server_peer(
+    policies: &Policies,
+    host: &ServiceKey,
+    port: u16,
+) -> Result<Option<Peer>, NoRoute> {
+    let settings = policies.settings(host, port);
     let Some(tls) = &settings.policy.tls else {
         return Ok(Some(Peer::Anyone));
     };
-    let name = tls.name.as_deref().unwrap_or(id.service.name.as_str());
+    let name = tls.name.as_deref().unwrap_or(host.name.as_str());
     ServerName::try_from(name).map_err(|_| NoRoute::NoServerName(name.to_owned()))?;
     Ok(tls.credential.is_none().then(|| match tls.spiffe_ids.is_empty() {
         true if *tls.trust == HostTrust::default() => Peer::Host(name.into()),

@@ -15,6 +15,7 @@ use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 use super::backends::Backends;
 use super::counts::Counts;
 use super::endpoints::{EndpointTable, Endpoints};
+use super::external::Fallback;
 use super::pool::IDLE_MAX;
 use crate::callee::PortId;
 use crate::telemetry::{JudgedCall, JudgedService};
@@ -39,6 +40,8 @@ pub(crate) struct Port {
     pub(super) judged: Option<Arc<JudgedService>>,
     /// None if all endpoints are known.
     pub(crate) lookup: Option<Box<Lookup>>,
+    /// The names behind the endpoints of a host.
+    pub(crate) fallback: Option<Box<Fallback>>,
 }
 
 /// What this process must ask for before a request to a host can be sent.
@@ -111,6 +114,7 @@ impl Port {
             is_http2: false,
             judged: None,
             lookup: None,
+            fallback: None,
         }
     }
 

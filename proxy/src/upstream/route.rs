@@ -192,6 +192,8 @@ pub(crate) enum NoRoute {
     NoEgressGateway(String),
     #[error("{0} has a problem, so the call could avoid its TLS or its egress gateway; see `tombolo check`")]
     InvalidEntry(String),
+    #[error("the call needs TLS, which cannot begin: {0}")]
+    NoTls(String),
     #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
     NoEndpoint(String),
     #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]

@@ -6,8 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tombolo_clusterset::calls::CallsAnswer;
 use tombolo_clusterset::{LinkProfile, Namespace};
 use tombolo_daemon::ready::Blocker;
+use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::seam::net::{Listener, Stream};
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::supervise::{Supervisor, infallible};
@@ -103,7 +105,13 @@ impl Core {
         );
         observer.register(startup.registry());
         let (counting, started) = (Arc::clone(&observer), Arc::clone(&parts));
-        startup.answer("/calls", move || json!(counting.counted_calls()));
+        let egress_since_unix = unix_ms(seams.clock.wall()) / 1_000;
+        startup.answer("/calls", move || {
+            json!(CallsAnswer {
+                egress_since_unix,
+                ..counting.counted_calls()
+            })
+        });
         startup.answer(report::PATH, move || {
             json!(
                 started

@@ -109,7 +109,7 @@ impl Exits {
         let listings: Listings = ports.filter(|listed| listed.number == port).cloned().collect();
         let by_address = || {
             let ip: IpAddr = host.parse().ok()?;
-            let listed = listings.of_address(SocketAddr::new(ip, port))?;
+            let (listed, _) = listings.of_address(SocketAddr::new(ip, port), EgressProtocol::Tcp)?;
             Some((listed, listed.hosts.first()?, Address::Ip(ip)))
         };
         let by_name = || {
@@ -124,7 +124,7 @@ impl Exits {
             Some((
                 listed,
                 listed.pattern(&name)?.1,
-                Address::Name(name.as_str().into()),
+                Address::Name(listed.spelling(&name)),
             ))
         };
         let (listed, pattern, called) = by_address().or_else(by_name).ok_or_else(|| {
@@ -136,7 +136,7 @@ impl Exits {
         }
 
         let name = match &called {
-            Address::Name(name) => name,
+            Address::Name(name) => name.trim_end_matches('.'),
             Address::Ip(_) => pattern.as_str(),
         };
         let tls = match payload {
@@ -226,17 +226,33 @@ impl Exit {
     /// Whether the gateway may connect to `ip`. The owner of a name chooses its addresses. So an address of the gateway's own host, link or
     /// cluster needs an entry that names exactly this address.
     #[must_use]
-    pub fn allows(&self, ip: IpAddr, is_of_cluster: bool) -> bool {
-        let ip = ip.to_canonical();
+    pub fn allows(&self, ip: IpAddr, is_of_cluster: impl Fn(IpAddr) -> bool) -> bool {
+        let named = ip.to_canonical();
+        let ip = behind_nat64(named);
         let is_link_local = match ip {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
         let is_local =
             ip.is_loopback() || ip.is_unspecified() || is_link_local || METADATA_SERVERS.contains(&ip);
-        let mut endpoints = self.listed.endpoints.iter();
-        !(is_local || is_of_cluster)
-            || self.listed.addresses.contains(&IpNet::from(ip))
-            || endpoints.any(|endpoint| endpoint.address == Address::Ip(ip))
+
+        let is_named = |ip: IpAddr| {
+            let mut endpoints = self.listed.endpoints.iter();
+            self.listed.addresses.contains(&IpNet::from(ip))
+                || endpoints.any(|endpoint| endpoint.address == Address::Ip(ip))
+        };
+        !(is_local || is_of_cluster(ip)) || is_named(named) || is_named(ip)
+    }
+}
+
+/// The IPv4 address in an address with the well-known prefix of NAT64 (RFC 6052 §2.1). Others stay as they are.
+fn behind_nat64(ip: IpAddr) -> IpAddr {
+    let IpAddr::V6(address) = ip else {
+        return ip;
+    };
+
+    match (address.segments(), address.octets()) {
+        ([0x64, 0xff9b, 0, 0, 0, 0, ..], [.., a, b, c, d]) => Ipv4Addr::new(a, b, c, d).into(),
+        _ => ip,
     }
 }

@@ -101,8 +101,6 @@ pub(crate) struct Entry {
     pub(crate) ports: Vec<ExternalPort>,
     /// Each host with each other port.
     pub(crate) other_ports: Vec<ExternalPort>,
-    /// Addresses that mean the first host.
-    pub(crate) addresses: Arc<[IpNet]>,
     pub(crate) callers: Callers,
 }
 
@@ -110,6 +108,8 @@ pub(crate) struct Entry {
 pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
     let spec: Spec = spec(object, findings)?;
     let hosts: Arc<[ServiceName]> = hosts(&spec.hosts, findings).into();
+    let absolute = spec.hosts.iter().filter(|host| host.ends_with('.'));
+    let absolute_hosts: Arc<[ServiceName]> = absolute.filter_map(|host| external_name(host)).collect();
     if spec.location.as_deref() == Some("MESH_INTERNAL") {
         let text = "is MESH_INTERNAL, which has no effect: only pods with a sidecar are called with mTLS";
         findings.warning("spec.location", text);
@@ -148,7 +148,7 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
     if spec.ports.is_empty() {
         findings.problem("spec.ports", "is empty; name the ports that applications call");
     }
-    let subject_alt_names: Arc<[String]> = spec.subject_alt_names.into();
+    let subject_alt_names: Arc<[String]> = spec.subject_alt_names.as_slice().into();
     if !can_check(&subject_alt_names) {
         let text =
             "needs 1 to 32 names of hosts or IP addresses; requests with `tls.mode: SIMPLE` or `MUTUAL` fail";
@@ -182,6 +182,9 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             object: object.name.clone(),
             gateway: gateway.clone(),
             hosts: Arc::clone(&hosts),
+            absolute_hosts: Arc::clone(&absolute_hosts),
+            has_tls_rule: false,
+            stops_plain_text: false,
             addresses: Arc::clone(&addresses),
             number: port.number,
             target,
@@ -197,18 +200,20 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             service: ServiceKey::new(object.name.namespace.clone(), host.clone()),
             port: port.number,
             target_port: target,
+            is_absolute: absolute_hosts.contains(host),
             gateway: gateway.clone(),
             addresses: Arc::clone(&addresses),
             endpoints: Arc::clone(&endpoints),
             subject_alt_names: Arc::clone(&subject_alt_names),
         }));
     }
+    warn_of_wildcards(&spec.hosts, &listed, findings);
+
     Some(Entry {
         namespace: object.name.namespace.clone(),
         listed,
         ports,
         other_ports,
-        addresses,
         callers: Callers::exported_to(&spec.export_to, &object.name.namespace, findings),
     })
 }
@@ -223,6 +228,27 @@ pub(crate) fn can_check(subject_alt_names: &[String]) -> bool {
     };
     subject_alt_names.is_empty()
         || (subject_alt_names.len() <= NAMES_MAX && subject_alt_names.iter().any(is_known))
+}
+
+/// Plain TCP has no name, and a wildcard has no address.
+fn warn_of_wildcards(hosts: &[String], listed: &[ListedPort], findings: &mut Findings) {
+    let is_plain =
+        |port: &&ListedPort| port.protocol == Some(EgressProtocol::Tcp) && port.addresses.is_empty();
+    let Some(port) = listed.iter().find(is_plain) else {
+        return;
+    };
+
+    for (at, _) in hosts
+        .iter()
+        .enumerate()
+        .filter(|(_, host)| host.starts_with("*."))
+    {
+        let text = format!(
+            "is a wildcard, so it means no plain TCP call to port {}; name each host, or add `addresses`",
+            port.number
+        );
+        findings.warning(&format!("spec.hosts[{at}]"), text);
+    }
 }
 
 fn hosts(hosts: &[String], findings: &mut Findings) -> Vec<ServiceName> {
@@ -251,11 +277,14 @@ impl EndpointSpec {
         if let Ok(address) = text.parse() {
             return Ok(Address::Ip(address));
         }
-        match ServiceName::of_host(text).or_else(|| ServiceName::parse(text).ok()) {
+
+        let lower = text.to_ascii_lowercase();
+        let name = lower.strip_suffix('.').unwrap_or(&lower);
+        match ServiceName::of_host(name).or_else(|| ServiceName::parse(name).ok()) {
             Some(_) if resolution == "STATIC" => Err(format!(
                 "'{text}' is no IP address; use `resolution: DNS` for names"
             )),
-            Some(name) if !text.starts_with("*.") => Ok(Address::Name(name.as_str().into())),
+            Some(_) if !text.starts_with("*.") => Ok(Address::Name(lower.as_str().into())),
             _ => Err(format!(
                 "'{text}' is neither an IP address nor the name of a host"
             )),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::Policies;
-use crate::egress::{Egress, EgressMode, Listings};
+use crate::egress::{Egress, EgressMode, ListedPort, Listings};
 use crate::external::Externals;
 use crate::kinds::access::is_root;
 use crate::kinds::access_policy::ROOT_NAMESPACE;
@@ -26,7 +26,7 @@ impl Policies {
 
     /// Applies the mode. With `Registered`, the other entries do not exist for the pod, so that no route can lead to them either.
     pub(super) fn with_egress(mut self) -> Self {
-        self.listings = listings(&self.entries);
+        self.listings = self.listings_of(&self.entries);
         let Some((mode, object)) = self.egress_mode().filter(|(mode, _)| *mode != EgressMode::Any) else {
             return self;
         };
@@ -41,10 +41,10 @@ impl Policies {
         self.egress = Some(Arc::new(Egress {
             is_enforced,
             object,
-            listed: listings(&entries),
+            listed: self.listings_of(&entries),
         }));
         if is_enforced {
-            self.listings = listings(&entries);
+            self.listings = self.listings_of(&entries);
             self.externals = Arc::new(Externals::new(entries));
         }
         self
@@ -61,8 +61,19 @@ impl Policies {
             .min_by_key(|(_, rule)| (rule.is_for_cluster, rule.labels.is_empty(), Reverse(rule.mode)))?;
         Some((rule.mode, origin.name.clone()))
     }
-}
 
-fn listings(entries: &[Entry]) -> Listings {
-    entries.iter().flat_map(|entry| entry.listed.clone()).collect()
+    fn listings_of(&self, entries: &[Entry]) -> Listings {
+        let rules = self.settings.iter().map(|(_, rule)| rule);
+        let rules: Vec<_> = rules
+            .filter(|rule| rule.requires_tls() && rule.callers.are_in(&self.caller))
+            .collect();
+
+        let ports = entries.iter().flat_map(|entry| &entry.listed);
+        ports
+            .map(|port| ListedPort {
+                has_tls_rule: rules.iter().any(|rule| rule.requires_tls_of(port)),
+                ..port.clone()
+            })
+            .collect()
+    }
 }

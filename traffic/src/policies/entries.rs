@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use tombolo_clusterset::egress::EgressProtocol;
 use tombolo_clusterset::{Namespace, ServiceKey};
 
 use super::{Origin, ROOT_NAMESPACE, Settings};
@@ -82,11 +81,12 @@ fn protected_part(stand_in: &Object, objects: &[&Object], caller: &Namespace) ->
 
     let hosts = stand_in.spec["hosts"].as_array()?.iter();
     let mut entry = with_hosts(hosts.filter(|host| has_rule(host)).cloned().collect())?;
-    entry.other_ports.clear();
-    entry.listed.retain(|port| {
-        port.protocol
-            .is_none_or(|protocol| protocol == EgressProtocol::Http)
+    entry.listed.retain_mut(|port| {
+        port.stops_plain_text = true;
+        port.has_requests() || rules.iter().any(|rule| rule.requires_tls_of(port))
     });
+    let numbers: Vec<u16> = entry.listed.iter().map(|port| port.number).collect();
+    entry.other_ports.retain(|port| numbers.contains(&port.port));
     Some(entry)
 }
 

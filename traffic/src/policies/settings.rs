@@ -213,13 +213,19 @@ impl Settings {
         policies.any(|policy| policy.tls.is_some() || policy.refusal.is_some())
     }
 
+    /// The same for a host and the port of `listed`.
+    pub(crate) fn requires_tls_of(&self, listed: &ListedPort) -> bool {
+        let policy = self.ports.get(&listed.number).unwrap_or(&self.policy);
+        (policy.tls.is_some() || policy.refusal.is_some()) && self.name_host_of(listed)
+    }
+
     /// Whether the object is for a host of `listed`, which must be in its own namespace.
     pub(crate) fn concern(&self, origin: &ObjectName, listed: &ListedPort) -> bool {
         origin.namespace == listed.object.namespace && self.name_host_of(listed)
     }
 
     /// Whether the object is for a host of `listed`.
-    pub(super) fn name_host_of(&self, listed: &ListedPort) -> bool {
+    pub(crate) fn name_host_of(&self, listed: &ListedPort) -> bool {
         let namespace = &listed.object.namespace;
         let is_meant = |host: &Host| {
             let mut services = listed

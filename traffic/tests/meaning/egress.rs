@@ -1,10 +1,9 @@
 //! Which egress mode counts, and what the ServiceEntries allow.
 
 use serde_json::{Value, json};
-use tombolo_clusterset::egress::EgressProtocol::{Http, Tls};
+use tombolo_clusterset::egress::EgressProtocol::Http;
 use tombolo_traffic::Kind::{self, AccessPolicy, ServiceEntry, Sidecar};
 use tombolo_traffic::egress::host_name;
-use tombolo_traffic::external::Address;
 use tombolo_traffic::{Object, Policies, Severity};
 
 use crate::world::{self, read};
@@ -114,71 +113,12 @@ fn only_entries_of_the_namespace_of_the_policy_or_the_system_count() {
         assert_eq!(
             hosts
                 .each_ref()
-                .map(|host| egress.listed.servers(host, 80, Http).is_some()),
+                .map(|host| egress.listed.of_host(host, 80, Some(Http)).is_some()),
             expected
         );
         let routable = hosts.map(|host| policies.externals().find(host.as_str(), 80).is_some());
         assert_eq!(routable, expected);
     }
-}
-
-#[test]
-fn an_entry_opens_only_what_it_names() {
-    let ports = json!([
-        { "number": 443, "protocol": "TLS", "targetPort": 8443 }, { "number": 5432, "protocol": "TCP" }, { "number": 53, "protocol": "UDP" },
-    ]);
-    let policies = policies(&[
-        own("shop", "Registered"),
-        (
-            ServiceEntry,
-            "shop",
-            json!({ "hosts": ["db.example", "*.pay.example"], "ports": ports }),
-        ),
-        (
-            ServiceEntry,
-            SYSTEM,
-            json!({ "hosts": ["net.example"], "addresses": ["192.0.2.0/24"], "ports": [{ "number": 25, "protocol": "TCP" }] }),
-        ),
-    ]);
-    let egress = policies.egress().unwrap();
-    for (host, port, protocol, is_listed) in [
-        ("DB.example.", 443, Tls, true),
-        ("a.b.pay.example", 443, Tls, true),
-        ("pay.example", 443, Tls, false),
-        ("repay.example", 443, Tls, false),
-        ("*.pay.example", 443, Tls, false),
-        ("db.example", 443, Http, false),
-        ("db.example", 444, Tls, false),
-        ("db.example", 53, Tls, false),
-    ] {
-        let name = host_name(host);
-        let servers = name
-            .as_ref()
-            .and_then(|name| egress.listed.servers(name, port, protocol));
-        let expected = name
-            .filter(|_| is_listed)
-            .map(|name| vec![(Address::Name(name.as_str().into()), 8443)]);
-        assert_eq!(
-            (servers.is_some(), servers),
-            (is_listed, expected),
-            "{host}:{port}"
-        );
-    }
-    let without_name = |port| {
-        egress
-            .listed
-            .hosts_without_name(port)
-            .map(|(host, _)| host)
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
-    assert_eq!([5432, 443, 25].map(without_name), ["db.example", "", ""]);
-    let lists = |to: &str| egress.listed.of_address(to.parse().unwrap()).is_some();
-    assert_eq!(
-        ["192.0.2.7:25", "192.0.3.7:25", "192.0.2.7:5432"].map(lists),
-        [true, false, false]
-    );
 }
 
 #[test]

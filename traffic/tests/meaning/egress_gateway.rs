@@ -169,7 +169,7 @@ fn a_local_address_needs_an_entry_that_names_exactly_it() {
         false,
     )
     .unwrap();
-    let allows = |ip: &str, is_of_cluster| exit.allows(ip.parse().unwrap(), is_of_cluster);
+    let allows = |ip: &str, is_of_cluster: bool| exit.allows(ip.parse().unwrap(), |_| is_of_cluster);
     for ip in [
         "127.0.0.2",
         "0.0.0.0",
@@ -177,11 +177,15 @@ fn a_local_address_needs_an_entry_that_names_exactly_it() {
         "::ffff:127.0.0.1",
         "169.254.169.254",
         "fe80::1",
+        "64:ff9b::169.254.169.254",
+        "64:ff9b::127.0.0.1",
         "fd00:ec2::254",
     ] {
         assert!(!allows(ip, false), "{ip}");
     }
     assert!(allows("10.0.0.8", false) && !allows("10.0.0.8", true));
+    assert!(allows("64:ff9b::192.0.2.1", false) && allows("64:ff9b::169.254.0.7", false));
+    assert!(!exit.allows("64:ff9b::10.0.0.8".parse().unwrap(), |ip| ip.is_ipv4()));
     assert!(allows("169.254.0.7", false) && allows("10.0.0.7", true));
 }
 

@@ -9,6 +9,7 @@ mod edge_mistakes;
 mod edge_policies;
 mod egress;
 mod egress_gateway;
+mod egress_way;
 mod findings;
 mod gateway_api;
 mod ingress;

@@ -44,19 +44,23 @@ pub fn reported_egress(
             },
             calls: row.calls,
             last_unix: now_unix,
+            has_cluster_policy: row.has_cluster_policy,
         }));
     }
     Ok(rows)
 }
 
 impl From<&EgressCount> for v1::EgressCall {
-    fn from(EgressCount { call, calls, .. }: &EgressCount) -> Self {
+    fn from(row: &EgressCount) -> Self {
+        let call = &row.call;
+
         Self {
             host: call.host.clone(),
             port: call.port.into(),
             protocol: call.protocol.as_str().to_owned(),
             outcome: call.outcome.as_str().to_owned(),
-            calls: *calls,
+            calls: row.calls,
+            has_cluster_policy: row.has_cluster_policy,
         }
     }
 }
@@ -83,6 +87,7 @@ mod tests {
                 },
                 calls: 3,
                 last_unix: 7,
+                has_cluster_policy: true,
             };
             let report = v1::CallReport {
                 egress: vec![(&row("ns/bank/sa/vault")).into()],

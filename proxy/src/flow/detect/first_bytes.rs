@@ -9,8 +9,8 @@ use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 use tombolo_daemon::seam::net::Stream;
 
-use super::guess::{Guess, HANDSHAKE, guess, is_promising};
-use super::hosts::Hosts;
+use super::guess::{Guess, guess, is_promising};
+use super::hello::HANDSHAKE;
 use crate::codec::Version;
 
 /// How long to wait for the rest of what has begun like a known protocol.
@@ -42,8 +42,6 @@ pub(crate) struct Expectation {
     pub(crate) any_tls: bool,
     /// Everything counts as a request that a server could read as one.
     pub(crate) expects_http: bool,
-    /// Only HTTP/1 requests to these hosts count.
-    pub(crate) hosts: Option<Hosts>,
 }
 
 /// The first bytes of a client.
@@ -87,7 +85,7 @@ impl FirstBytes {
     }
 
     /// `is_over`: no further bytes will come in time.
-    fn detected(&mut self, is_over: bool) -> Option<Protocol> {
+    fn detected(&self, is_over: bool) -> Option<Protocol> {
         let guess = match guess(&self.head, self.expectation.expects_http) {
             None if is_over && self.head.is_empty() => return Some(Protocol::Nothing),
             // A pause in the first line must not hide a request.
@@ -95,20 +93,11 @@ impl FirstBytes {
             None if is_over => Guess::Other,
             guess => guess?,
         };
-        let Expectation {
-            mtls, any_tls, hosts, ..
-        } = &mut self.expectation;
-        let is_for_others = match hosts {
-            Some(hosts) if guess == Guess::Http1 => match hosts.know(&self.head) {
-                None if !is_over => return None,
-                known => known != Some(true),
-            },
-            _ => false,
-        };
+
+        let Expectation { mtls, any_tls, .. } = self.expectation;
         Some(match guess {
-            _ if is_for_others => Protocol::Other,
-            Guess::Mtls if *mtls => Protocol::Mtls,
-            Guess::Tls if *mtls && *any_tls => Protocol::Mtls,
+            Guess::Mtls if mtls => Protocol::Mtls,
+            Guess::Tls if mtls && any_tls => Protocol::Mtls,
             Guess::Http1 => Protocol::Http(Version::Http1),
             Guess::Http2 => Protocol::Http(Version::Http2),
             _ => Protocol::Other,

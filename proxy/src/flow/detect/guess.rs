@@ -4,13 +4,11 @@ use std::io::Read;
 
 use tokio_rustls::rustls::server::Acceptor;
 
+use super::hello::{self, HANDSHAKE, Hello};
 use crate::mtls::is_own;
 
 /// HTTP/2 begins with these bytes (RFC 9113 §3.4).
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-
-/// TLS begins with a record of this type (RFC 8446 §5.1).
-pub(super) const HANDSHAKE: u8 = 22;
 
 /// Longest first line of a request that is recognised.
 const LINE_MAX: usize = 64 * 1024;
@@ -20,9 +18,6 @@ const METHOD_MAX: usize = 24;
 
 /// Further bytes that some servers read as a space: the white space of Latin-1.
 const LENIENT_SPACES: &[u8] = b"\x0b\x1c\x1d\x1e\x1f\x85\xa0";
-
-/// Largest ClientHello that is recognised. With post-quantum keys it has about 2 KiB.
-const HELLO_MAX: usize = 64 * 1024;
 
 /// What the first bytes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,45 +58,31 @@ pub(super) fn is_promising(head: &[u8]) -> bool {
 
 /// Only a ClientHello with the protocol of sidecars is for this process. Applications may speak TLS themselves.
 fn client_hello(head: &[u8]) -> Option<Guess> {
-    // The header of a record, then the type of the message (RFC 8446 §5.1, §4).
-    let fits = |(at, byte): (usize, &u8)| match at {
-        1 => *byte == 3,
-        5 => *byte == 1,
-        _ => true,
-    };
-    if !head.iter().take(6).enumerate().all(fits) {
-        return Some(Guess::Other);
+    match hello::read(head) {
+        Hello::Partial => return None,
+        Hello::Other => return Some(Guess::Other),
+        Hello::Whole(_) => {}
     }
+
     let mut acceptor = Acceptor::default();
     let mut rest = head;
-    while !rest.is_empty() {
-        if acceptor.read_tls(&mut rest as &mut dyn Read).is_err() {
-            return Some(Guess::Other);
+    while !rest.is_empty() && acceptor.read_tls(&mut rest as &mut dyn Read).is_ok() {
+        match acceptor.accept() {
+            Ok(Some(accepted)) if is_own(&accepted.client_hello()) => return Some(Guess::Mtls),
+            Ok(Some(_)) => return Some(Guess::Tls),
+            Ok(None) => {}
+            Err(_) => break,
         }
     }
-    match acceptor.accept() {
-        Ok(Some(accepted)) => Some(if is_own(&accepted.client_hello()) {
-            Guess::Mtls
-        } else {
-            Guess::Tls
-        }),
-        Ok(None) if head.len() < HELLO_MAX => None,
-        _ => Some(Guess::Other),
-    }
+    Some(Guess::Other)
 }
 
 /// The name in a whole ClientHello.
-pub(super) fn server_name(mut head: &[u8]) -> Option<Box<str>> {
-    let mut acceptor = Acceptor::default();
-    while !head.is_empty() {
-        acceptor.read_tls(&mut head as &mut dyn Read).ok()?;
+pub(super) fn server_name(head: &[u8]) -> Option<Box<str>> {
+    match hello::read(head) {
+        Hello::Whole(name) => name,
+        Hello::Partial | Hello::Other => None,
     }
-    acceptor
-        .accept()
-        .ok()??
-        .client_hello()
-        .server_name()
-        .map(Into::into)
 }
 
 /// A first line such as `GET /path HTTP/1.1`. Commands of other protocols look similar, so the whole line counts.

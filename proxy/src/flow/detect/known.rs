@@ -8,7 +8,8 @@ use tokio::time::timeout;
 use tombolo_daemon::seam::net::Stream;
 
 use super::HELLO_TIMEOUT;
-use super::guess::{HANDSHAKE, PREFACE, guess, server_name};
+use super::guess::{PREFACE, guess, server_name};
+use super::hello::HANDSHAKE;
 use crate::codec::Version;
 use crate::stream::rewound;
 use crate::telemetry::FlowError;

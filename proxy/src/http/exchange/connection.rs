@@ -15,13 +15,16 @@ use crate::codec::message::RequestHead;
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
-use crate::upstream::Route;
 use crate::upstream::connection::Connection;
 use crate::upstream::connection::Retirement;
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX, TUNNELLED_AGE_MAX};
 use crate::upstream::port::Port;
+use crate::upstream::{Attempt, Peer, Route};
+
+/// An egress gateway resolves a host for each new connection. With this age, requests follow a host that has moved.
+const GATEWAY_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The endpoints that a request has tried. Most requests try one.
 pub(super) type Visited = SmallVec<[Arc<Endpoint>; 2]>;
@@ -218,7 +221,12 @@ async fn dial(
         version: Some(target.version).filter(|_| target.tls.is_none()),
         ..Route::new(Callee::Service(port.id.clone()), session.client, attempts)
     };
-    let connecting = session.upstream.connect(&route);
+    let connecting = async {
+        match port.fallback.as_ref().filter(|_| target.subset().is_none()) {
+            Some(fallback) => Box::pin(session.upstream.connect_to_host(&route, fallback, |_| true)).await,
+            None => session.upstream.connect(&route).await,
+        }
+    };
     let connected = match limit(target.timeouts().connect) {
         None => connecting.await,
         Some(limit) => timeout(limit, connecting).await.map_err(|_| {
@@ -235,7 +243,7 @@ async fn dial(
         .into_iter()
         .find(|one| one.attempt == connected.attempt);
     let endpoint = endpoint.unwrap_or(chosen);
-    let is_remote = connected.attempt.cluster().is_some();
+    let age_max = age_max(&connected.attempt);
     let mut backend = connected.backend;
     if let Some(client) = &target.tls {
         let encrypted = Box::pin(client.connect(backend, target.version)).await;
@@ -245,9 +253,9 @@ async fn dial(
     let connection = Connection::new(backend, target.version, Some(open), None).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     connection.mark_tls(demand.tls);
-    if is_remote {
+    if let Some(age_max) = age_max {
         connection.retire(Retirement {
-            at: Some(process.now() + TUNNELLED_AGE_MAX),
+            at: Some(process.now() + age_max),
             path: connected.path,
         });
     }
@@ -257,6 +265,18 @@ async fn dial(
         port.counts.freed.notify_one();
     }
     Ok(Lease::new(endpoint, connection))
+}
+
+/// After this time, the connection of `attempt` gets no further request.
+fn age_max(attempt: &Attempt) -> Option<Duration> {
+    match attempt {
+        Attempt::Cluster { .. } => Some(TUNNELLED_AGE_MAX),
+        Attempt::Endpoint {
+            peer: Peer::Gateway(_),
+            ..
+        } => Some(GATEWAY_AGE_MAX),
+        Attempt::Endpoint { .. } | Attempt::Application { .. } => None,
+    }
 }
 
 /// A time limit. Zero switches it off.

@@ -19,6 +19,7 @@ use super::{Backend, DatagramBackend};
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::mtls::{Content, Options, Origin};
+use crate::stream::ending_with_its_socket;
 use crate::upstream::route::{Peer, Route};
 use crate::upstream::{Upstream, egress_gateway};
 use crate::{foreign, mtls};
@@ -134,7 +135,9 @@ pub(super) async fn tcp(
             .authorities
             .connect(stream, name, route.version)
             .await;
-        stream = encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
+        stream = ending_with_its_socket(
+            encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?,
+        );
     } else if let Peer::PrivateHost(name, trust) = peer {
         let encrypted = Box::pin(async {
             let configs = upstream
@@ -144,9 +147,10 @@ pub(super) async fn tcp(
                 .await?;
             configs.connect(stream, name, route.version).await
         });
-        stream = encrypted
-            .await
-            .map_err(|error| failed(address, &format!("TLS to {name}"), &error))?;
+        let encrypted = encrypted.await;
+        stream = ending_with_its_socket(
+            encrypted.map_err(|error| failed(address, &format!("TLS to {name}"), &error))?,
+        );
     }
     Ok((Backend::Connection(stream, own), is_nested))
 }

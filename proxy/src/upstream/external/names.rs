@@ -1,139 +1,189 @@
-//! Addresses of hosts, from the resolver of this machine or pod.
+//! Addresses of hosts, from the resolver of this machine or pod. The application uses the same one, with its search domains and hosts file.
+
+mod record;
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
+use nix::libc::AI_CANONNAME;
 use parking_lot::Mutex;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
 use tombolo_daemon::seam::clock::Clock;
+use tombolo_traffic::egress::Answer;
 
-/// How long addresses are used before the resolver is asked again. It does not tell their TTL.
-const FRESH: Duration = Duration::from_secs(30);
+use self::record::{Pace, Record, Reply};
 
-/// The same after a failure.
-const FAILED: Duration = Duration::from_secs(5);
+/// How long calls wait for the first answer. The resolver itself asks again after 5 s (resolv.conf(5)).
+const FIRST_WAIT: Duration = Duration::from_secs(8);
 
-/// Time limit of a question. The resolver itself asks again after 5 s (resolv.conf(5)).
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long they wait while there is an old one.
+const LATER_WAIT: Duration = Duration::from_secs(2);
 
-/// Most names, which come from ServiceEntries. A further one replaces the name that was not used for the longest time.
-const NAMES_MAX: usize = 1024;
+/// Most questions at once. Each takes a thread.
+const QUESTIONS_MAX: usize = 64;
 
-/// Most addresses of one name that are used.
-const ADDRESSES_MAX: usize = 32;
+/// Most names. A further one replaces the name that was not used for the longest time.
+const NAMES_MAX: usize = 4096;
 
 /// The names that are in use.
-#[derive(Debug, Default)]
-pub(super) struct Names(Mutex<BTreeMap<Arc<str>, Arc<Name>>>);
-
 #[derive(Debug)]
-struct Name {
-    state: Mutex<State>,
-    /// Held while the resolver is asked, so that one question serves all requests.
-    asking: Arc<tokio::sync::Mutex<()>>,
-}
-
-#[derive(Debug)]
-struct State {
-    /// None: the resolver has not answered yet.
-    addresses: Option<Arc<[IpAddr]>>,
-    fresh_until: Instant,
-    used: Instant,
+pub(crate) struct Names {
+    records: Mutex<BTreeMap<Arc<str>, watch::Sender<Record>>>,
+    pace: Mutex<Pace>,
+    threads: Semaphore,
+    clock: Arc<dyn Clock>,
 }
 
 impl Names {
-    /// The addresses of `name`. None if they must be [learned](Self::learn) first. Old addresses are used while the resolver is asked
-    /// again.
-    pub(super) fn get(&self, name: &Arc<str>, clock: &Arc<dyn Clock>) -> Option<Arc<[IpAddr]>> {
-        let now = clock.now().into_std();
-        let known = self.entry(name, now);
-        let (addresses, is_fresh) = {
-            let mut state = known.state.lock();
-            state.used = now;
-            (state.addresses.clone()?, now < state.fresh_until)
-        };
-        if !is_fresh && let Ok(turn) = Arc::clone(&known.asking).try_lock_owned() {
-            let (name, clock) = (Arc::clone(name), Arc::clone(clock));
-            tokio::spawn(async move {
-                known.ask(&name, clock.as_ref()).await;
-                drop(turn);
-            });
-        }
-        Some(addresses)
+    pub(super) fn new(clock: &Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            records: Mutex::default(),
+            pace: Mutex::default(),
+            threads: Semaphore::new(QUESTIONS_MAX),
+            clock: Arc::clone(clock),
+        })
     }
 
-    /// Waits for the first answer about `name`.
-    pub(super) async fn learn(&self, name: &Arc<str>, clock: &Arc<dyn Clock>) {
-        let known = self.entry(name, clock.now().into_std());
-        let _turn = known.asking.lock().await;
-        let is_known = known.state.lock().addresses.is_some();
-        if !is_known {
-            known.ask(name, clock.as_ref()).await;
+    /// The answer for `name`. None if there is none, or if it has expired. One that will expire soon is renewed meanwhile.
+    pub(super) fn cached(self: &Arc<Self>, name: &Arc<str>) -> Option<Answer> {
+        let now = self.now();
+        let record = self.record(name, now);
+
+        if record.borrow().needs_refresh(now) {
+            self.ask(name, &record);
+        }
+        record.borrow().valid_answer(now)
+    }
+
+    /// A valid answer for `name`. It is recent if it was asked for at `since` or later.
+    pub(crate) async fn valid(self: &Arc<Self>, name: &Arc<str>, since: Instant) -> Answer {
+        match self.cached(name) {
+            Some(answer) => Answer {
+                is_recent: self.record(name, self.now()).borrow().is_recent(since),
+                ..answer
+            },
+            None => self.recent(name, self.now()).await,
         }
     }
 
-    fn entry(&self, name: &Arc<str>, now: Instant) -> Arc<Name> {
-        let mut names = self.0.lock();
-        if !names.contains_key(name) && names.len() >= NAMES_MAX {
-            let oldest = names.iter().min_by_key(|(_, known)| known.state.lock().used);
-            if let Some(oldest) = oldest.map(|(name, _)| Arc::clone(name)) {
-                names.remove(&oldest);
+    /// An answer that was asked for at `since` or later. While the resolver is silent, it is the last one.
+    pub(crate) async fn recent(self: &Arc<Self>, name: &Arc<str>, since: Instant) -> Answer {
+        let record = self.record(name, self.now());
+        let mut changes = record.subscribe();
+
+        // A question that runs already may be too old. The next one is not.
+        while !changes.borrow_and_update().is_recent(since) {
+            self.ask(name, &record);
+            if changes.changed().await.is_err() {
+                break;
             }
         }
-        let new = || {
-            Arc::new(Name {
-                state: Mutex::new(State {
-                    addresses: None,
-                    fresh_until: now,
-                    used: now,
-                }),
-                asking: Arc::default(),
-            })
-        };
-        Arc::clone(names.entry(Arc::clone(name)).or_insert_with(new))
+
+        let answer = record.borrow().answer();
+        Answer {
+            is_recent: true,
+            ..answer
+        }
     }
 
     /// Forgets names that were last used at an old time.
     pub(super) fn sweep(&self, is_old: impl Fn(Instant) -> bool) {
-        self.0.lock().retain(|_, name| !is_old(name.state.lock().used));
+        self.records
+            .lock()
+            .retain(|_, record| !is_old(record.borrow().used));
     }
-}
 
-impl Name {
-    async fn ask(&self, name: &str, clock: &dyn Clock) {
-        let answer = timeout(LOOKUP_TIMEOUT, lookup(name)).await;
-        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let now = clock.now().into_std();
-        let mut state = self.state.lock();
-        match answer {
-            Ok(addresses) => {
-                state.addresses = Some(addresses);
-                state.fresh_until = now + FRESH;
-            }
-            Err(error) => {
-                tracing::warn!(%name, %error, "the address of a host is unknown");
-                // Old addresses are better than none.
-                state.addresses.get_or_insert_default();
-                state.fresh_until = now + FAILED;
+    fn record(&self, name: &Arc<str>, now: Instant) -> watch::Sender<Record> {
+        let mut records = self.records.lock();
+        if !records.contains_key(name) && records.len() >= NAMES_MAX {
+            let oldest = records.iter().min_by_key(|(_, record)| record.borrow().used);
+            if let Some(oldest) = oldest.map(|(name, _)| Arc::clone(name)) {
+                records.remove(&oldest);
             }
         }
+
+        let new = || watch::Sender::new(Record::new(now));
+        let record = records.entry(Arc::clone(name)).or_insert_with(new);
+        record.send_if_modified(|record| {
+            record.used = now;
+            false
+        });
+        record.clone()
+    }
+
+    /// Begins a question, unless one runs. It has a task of its own, because it serves all calls that wait.
+    fn ask(self: &Arc<Self>, name: &Arc<str>, record: &watch::Sender<Record>) {
+        if record.send_if_modified(|record| !std::mem::replace(&mut record.is_asking, true)) {
+            tokio::spawn(Arc::clone(self).question(Arc::clone(name), record.clone()));
+        }
+    }
+
+    async fn question(self: Arc<Self>, name: Arc<str>, record: watch::Sender<Record>) {
+        let pause = self.pace.lock().pause(self.now());
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+
+        let began = self.now();
+        let wait = match record.borrow().has_answer() {
+            true => LATER_WAIT,
+            false => FIRST_WAIT,
+        };
+        let mut replying = pin!(self.reply(&name));
+        let reply = match timeout(wait, &mut replying).await {
+            Ok(reply) => {
+                record.send_modify(|record| record.is_silent = false);
+                reply
+            }
+            Err(_) => {
+                record.send_modify(|record| record.is_silent = true);
+                replying.await
+            }
+        };
+
+        if let Reply::Failure(error) = &reply {
+            tracing::warn!(%name, error, "the resolver has failed; the host keeps its last addresses");
+        }
+        record.send_modify(|record| record.learn(reply, began));
+    }
+
+    async fn reply(&self, name: &Arc<str>) -> Reply {
+        let _thread = self.threads.acquire().await;
+        let name = Arc::clone(name);
+
+        let replied = tokio::task::spawn_blocking(move || look_up(&name)).await;
+        replied.unwrap_or_else(|error| Reply::Failure(error.to_string()))
+    }
+
+    fn now(&self) -> Instant {
+        self.clock.now().into_std()
     }
 }
 
-/// The addresses of `name` in the family that the resolver prefers. Pods often have no route for the other one.
-async fn lookup(name: &str) -> io::Result<Arc<[IpAddr]>> {
-    let found = lookup_host((name, 0)).await?;
-    let mut found = found.map(|address| address.ip()).peekable();
-    let is_ipv4 = found.peek().is_some_and(IpAddr::is_ipv4);
-    let mut addresses: Vec<IpAddr> = found
-        .filter(|address| address.is_ipv4() == is_ipv4)
-        .take(ADDRESSES_MAX)
-        .collect();
-    // Many servers change the order with each answer.
-    addresses.sort_unstable();
-    Ok(addresses.into())
+/// It blocks.
+fn look_up(name: &str) -> Reply {
+    let hints = AddrInfoHints {
+        flags: AI_CANONNAME,
+        socktype: SockType::Stream.into(),
+        ..AddrInfoHints::default()
+    };
+
+    match getaddrinfo(Some(name), None, Some(hints)) {
+        Ok(found) => {
+            // Only addresses of other families cannot be read.
+            let found: Vec<_> = found.flatten().collect();
+            Reply::Addresses {
+                addresses: found.iter().map(|one| one.sockaddr.ip().to_canonical()).collect(),
+                canonical: found.into_iter().find_map(|one| one.canonname),
+            }
+        }
+        Err(error) if matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData) => {
+            Reply::NoName
+        }
+        Err(error) => Reply::Failure(std::io::Error::from(error).to_string()),
+    }
 }

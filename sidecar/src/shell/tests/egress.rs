@@ -13,17 +13,19 @@ use nix::unistd::{Uid, setfsuid};
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
-use serde_json::{Value, json};
+use serde_json::json;
 use tombolo_capture::Exclusions;
+use tombolo_clusterset::calls::CallsAnswer;
+use tombolo_clusterset::egress::EgressCount;
 use tombolo_clusterset::mesh::SIDECAR_UID;
 use tombolo_clusterset::snapshot::known_addresses;
 use tombolo_test_support::fixtures::{self, key};
 use tombolo_traffic::Kind;
 
 use super::external::{Pod, snapshot_with};
-use super::site::ask_admin;
+use super::site::{ask_admin, in_time};
 
-const APPLICATION_UID: u32 = 1000;
+pub(super) const APPLICATION_UID: u32 = 1000;
 
 pub(super) const LISTED: &str = "192.0.2.1";
 pub(super) const UNLISTED: &str = "192.0.2.2";
@@ -44,18 +46,10 @@ fn in_pod(mode: &'static str, test: impl AsyncFnOnce(Pod, Reached) + Send + 'sta
 
 /// Runs `test` as the sidecar's user, in a network with the servers and with the rules of a pod.
 pub(super) fn in_network(test: impl AsyncFnOnce(Reached) + Send + 'static) {
-    let run = move || {
-        let hosts = tempfile::NamedTempFile::new().unwrap();
-        let names = format!(
-            "{LISTED} listed.example a.wild.example\n{UNLISTED} unlisted.example foreign.example\n{ENDPOINT} inner.wild.example\n127.0.0.1 own.wild.example\n"
-        );
-        std::fs::write(&hosts, names).unwrap();
-        std::fs::set_permissions(&hosts, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
-        // It concerns this thread and those that it starts.
-        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("namespaces need root");
-        execute("mount --make-rprivate /");
-        execute(&format!("mount --bind {} /etc/hosts", hosts.path().display()));
-        execute("ip link set lo up");
+    let hosts = format!(
+        "{LISTED} listed.example a.wild.example\n{UNLISTED} unlisted.example foreign.example\n{ENDPOINT} inner.wild.example\n127.0.0.1 own.wild.example\n"
+    );
+    let start_servers = || {
         let reached = Reached::default();
         for address in [LISTED, UNLISTED, IN_RANGE, ENDPOINT, CLUSTER_IP] {
             execute(&format!("ip address add {address}/32 dev lo"));
@@ -63,19 +57,42 @@ pub(super) fn in_network(test: impl AsyncFnOnce(Reached) + Send + 'static) {
                 serve(address, port, Arc::clone(&reached));
             }
         }
+        reached
+    };
+    in_namespaces(("/etc/hosts", hosts), start_servers, test);
+}
+
+/// Runs `prepare` in a new network in which the file `path` has `content`. Then runs `test` as the sidecar's user, with the rules of a pod.
+pub(super) fn in_namespaces<T>(
+    (path, content): (&'static str, String),
+    prepare: impl FnOnce() -> T + Send + 'static,
+    test: impl AsyncFnOnce(T) + Send + 'static,
+) {
+    let run = move || {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+
+        // It concerns this thread and those that it starts.
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("namespaces need root");
+        execute("mount --make-rprivate /");
+        execute(&format!("mount --bind {} {path}", file.path().display()));
+        execute("ip link set lo up");
+        let prepared = prepare();
+
         tombolo_capture::load(&Exclusions::default()).unwrap();
         let own = setfsuid(Uid::from_raw(SIDECAR_UID));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build();
-        runtime.unwrap().block_on(test(reached));
+        runtime.unwrap().block_on(test(prepared));
         setfsuid(own);
     };
     thread::spawn(run).join().unwrap();
 }
 
-fn execute(line: &str) {
+pub(super) fn execute(line: &str) {
     let mut words = line.split(' ');
     assert!(
         Command::new(words.next().unwrap())
@@ -113,12 +130,14 @@ pub(super) fn snapshot(mode: &str) -> tombolo_clusterset::Snapshot {
     let web = [port(80, "HTTP"), port(443, "TLS")];
     let detour = json!([{ "match": [{ "uri": { "prefix": "/detour" } }], "route": [{ "destination": { "host": "foreign.example" } }] },
                         { "route": [{ "destination": { "host": "listed.example" } }] }]);
+    // In other modes, the entry would decide about all calls to this address.
+    let claimed = Vec::from_iter((mode == "Registered").then_some(UNLISTED));
     let mut snapshot = snapshot_with(&[
         // Another team tries to open its server, also under the name of a listed one.
         (
             "bank",
             Kind::ServiceEntry,
-            json!({ "hosts": ["foreign.example", "a.wild.example"], "ports": web, "addresses": [UNLISTED],
+            json!({ "hosts": ["foreign.example", "a.wild.example"], "ports": web, "addresses": claimed,
                                             "resolution": "STATIC", "endpoints": [{ "address": UNLISTED }] }),
         ),
         (
@@ -199,16 +218,33 @@ pub(super) fn hello(name: &'static str) -> Vec<u8> {
 
 pub(super) const BINARY: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
-/// The rows of `tombolo get egress`.
-async fn counted(pod: &Pod) -> Vec<String> {
-    let answer = ask_admin(pod.admin, "/calls").await;
-    let answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
-    let row = |row: &Value| {
-        ["host", "port", "protocol", "outcome", "calls"]
-            .map(|field| row[field].to_string().replace('"', ""))
-            .join(" ")
+/// The rows of `tombolo get egress`, when they have this number of `calls`. A count can wait for the resolver.
+pub(super) async fn counts(pod: &Pod, calls: u64) -> Vec<EgressCount> {
+    let complete = async {
+        loop {
+            let answer = ask_admin(pod.admin, "/calls").await;
+            let answer: CallsAnswer = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+            let sum: u64 = answer.egress.iter().map(|row| row.calls).sum();
+            assert!(sum <= calls, "{calls} calls were made: {:#?}", answer.egress);
+            if sum == calls {
+                return answer.egress;
+            }
+        }
     };
-    answer["egress"].as_array().unwrap().iter().map(row).collect()
+    in_time(complete).await
+}
+
+async fn counted(pod: &Pod, calls: u64) -> Vec<String> {
+    let row = |EgressCount { call, calls, .. }| {
+        format!(
+            "{} {} {} {} {calls}",
+            call.host,
+            call.port,
+            call.protocol.as_str(),
+            call.outcome.as_str()
+        )
+    };
+    counts(pod, calls).await.into_iter().map(row).collect()
 }
 
 #[test]
@@ -286,9 +322,10 @@ fn no_connection_reaches_an_unlisted_server() {
             );
         }
         assert_eq!(*reached.lock(), [LISTED, IN_RANGE, ENDPOINT, CLUSTER_IP].into());
-        let rows = counted(&pod).await;
+        let rows = counted(&pod, 30).await;
         for row in [
-            "unlisted.example 443 TLS refused 2",
+            "unlisted.example 443 TLS refused 1",
+            "192.0.2.1 443 TLS refused 1",
             "listed.example 443 TLS listed 2",
             "192.0.2.2 25 TCP refused 1",
         ] {
@@ -297,19 +334,26 @@ fn no_connection_reaches_an_unlisted_server() {
     });
 }
 
-/// Calls the unlisted server in every way, also with the name of the listed one.
+/// Calls the address of the unlisted server in every way. The name of the listed one leads to that.
 fn every_call_passes() {
-    for (port, bytes) in [
-        (80, get("unlisted.example")),
-        (80, get("listed.example")),
-        (443, hello("unlisted.example")),
-        (443, hello("listed.example")),
-        (5432, BINARY.to_vec()),
-        (SMTP, Vec::new()),
+    for (port, bytes, server) in [
+        (80, get("unlisted.example"), UNLISTED),
+        (80, get("listed.example"), LISTED),
+        (80, get("not.in.dns.example"), UNLISTED),
+        (80, request("GET /a b", "unlisted.example"), UNLISTED),
+        (443, hello("unlisted.example"), UNLISTED),
+        (443, hello("listed.example"), LISTED),
+        (
+            5432,
+            request("GET http://listed.example/", "listed.example"),
+            UNLISTED,
+        ),
+        (5432, BINARY.to_vec(), UNLISTED),
+        (SMTP, Vec::new(), UNLISTED),
     ] {
         let answer = call(UNLISTED, port, &bytes);
         assert!(
-            answer.ends_with(&format!("from {UNLISTED}.")),
+            answer.ends_with(&format!("from {server}.")),
             "{port} {}: {answer}",
             bytes.escape_ascii()
         );
@@ -317,19 +361,21 @@ fn every_call_passes() {
 }
 
 #[test]
-fn audit_counts_by_host_and_changes_no_destination() {
+fn audit_counts_by_host_if_that_leads_to_the_called_address() {
     in_pod("Audit", async |pod, _| {
         every_call_passes();
         assert!(call(ENDPOINT, 80, &get("checkout")).ends_with(&format!("from {ENDPOINT}.")));
         let expected = [
             "192.0.2.2 25 TCP unlisted 1",
-            "192.0.2.2 5432 TCP unlisted 1",
+            "192.0.2.2 80 HTTP unlisted 1",
+            "192.0.2.2 80 TCP unlisted 1",
+            "192.0.2.2 5432 TCP unlisted 2",
             "listed.example 80 HTTP listed 1",
             "listed.example 443 TLS listed 1",
             "unlisted.example 80 HTTP unlisted 1",
             "unlisted.example 443 TLS unlisted 1",
         ];
-        assert_eq!(counted(&pod).await, expected);
+        assert_eq!(counted(&pod, 9).await, expected);
         let series = r#"tombolo_sidecar_egress_calls_total{host="unlisted.example",port="443",protocol="TLS",outcome="unlisted"} 1"#;
         let metrics = ask_admin(pod.admin, "/metrics").await;
         assert!(metrics.contains(series), "{metrics}");
@@ -337,9 +383,9 @@ fn audit_counts_by_host_and_changes_no_destination() {
 }
 
 #[test]
-fn any_neither_reads_nor_refuses() {
+fn any_neither_counts_nor_refuses() {
     in_pod("Any", async |pod, _| {
         every_call_passes();
-        assert_eq!(counted(&pod).await, [""; 0]);
+        assert_eq!(counted(&pod, 0).await, [""; 0]);
     });
 }

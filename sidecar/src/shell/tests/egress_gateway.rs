@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_daemon::Seams;
 use tombolo_proxy::edge::Edge;
 use tombolo_test_support::fixtures::key;
 use tombolo_traffic::edge::{Document, Settings, gateways};
@@ -33,12 +34,16 @@ fn entries() -> Vec<Value> {
     specs.iter().enumerate().map(entry).collect()
 }
 
-/// The snapshot with these entries, the egress `mode` and `others`. The pod of the gateway is at 127.0.0.1.
 fn snapshot_of(mode: &str, others: &[(Kind, Value)]) -> Snapshot {
+    snapshot_with_entries(mode, &entries(), others)
+}
+
+/// The snapshot with `entries`, the egress `mode` and `others`. The pod of the gateway is at 127.0.0.1.
+pub(super) fn snapshot_with_entries(mode: &str, entries: &[Value], others: &[(Kind, Value)]) -> Snapshot {
     let mut snapshot = snapshot(mode);
     snapshot.policies.clear();
     let mode = json!({ "metadata": { "name": "mode", "namespace": "shop" }, "spec": { "egress": mode } });
-    let all = entries().into_iter().map(|entry| (Kind::ServiceEntry, entry));
+    let all = entries.iter().cloned().map(|entry| (Kind::ServiceEntry, entry));
     for (kind, document) in all
         .chain([(Kind::AccessPolicy, mode)])
         .chain(others.iter().cloned())
@@ -65,17 +70,27 @@ fn snapshot_of(mode: &str, others: &[(Kind, Value)]) -> Snapshot {
     snapshot
 }
 
-/// Starts the gateway in `namespace`. Its listener takes the entries of the namespaces `from`.
 async fn gateway(snapshot: Snapshot, namespace: &str, from: &str) -> impl Sized + use<> {
+    gateway_of(snapshot, &entries(), (namespace, from), Seams::host()).await
+}
+
+/// Starts the gateway in `namespace`. Its listener takes the `entries` of the namespaces `from`.
+pub(super) async fn gateway_of(
+    snapshot: Snapshot,
+    entries: &[Value],
+    (namespace, from): (&str, &str),
+    seams: Seams,
+) -> impl Sized + use<> {
     let listener = json!({ "name": "mesh", "protocol": "TCP", "port": PORT, "allowedRoutes": { "namespaces": { "from": from } } });
     let spec = json!({ "gatewayClassName": "tombolo-egress", "listeners": [listener] });
     let own = json!({ "metadata": { "name": "exit", "namespace": "infra" }, "spec": spec });
     let own = Document::read("gateway.networking.k8s.io/v1", "Gateway", || Some(own));
-    let entries = entries().into_iter();
+    let entries = entries.iter().cloned();
     let entries =
         entries.filter_map(|entry| Document::read("networking.istio.io/v1", "ServiceEntry", || Some(entry)));
     let mut served = gateways(&entries.chain(own).collect::<Vec<_>>());
-    let Process { core, feeds, .. } = Process::start(snapshot, (namespace, "exit-tombolo-egress")).await;
+    let Process { core, feeds, .. } =
+        Process::start(snapshot, (namespace, "exit-tombolo-egress"), seams).await;
     let edge = Edge::new(Arc::clone(&core.proxy), Settings::default());
     edge.set(&served, None);
     let mut listeners = edge.listeners();
@@ -97,6 +112,7 @@ fn listed_calls() -> Vec<(&'static str, u16, Vec<u8>, &'static str)> {
         (LISTED, SMTP, Vec::new(), LISTED),
         (IN_RANGE, 5432, BINARY.to_vec(), IN_RANGE),
         (IN_RANGE, 443, hello("other.example"), IN_RANGE),
+        (IN_RANGE, 443, get("other.example"), IN_RANGE),
         // The gateway resolves the name itself.
         (UNLISTED, 80, get("a.wild.example"), LISTED),
         (UNLISTED, 443, hello("a.wild.example"), LISTED),
@@ -148,7 +164,6 @@ fn calls_pass_the_gateway_in_every_mode() {
                     "inner.wild.example",
                     "leads to 10.1.0.7, which is local or belongs to the cluster",
                 ),
-                (IN_RANGE, 443, "other.example", "has no HTTP port"),
             ] {
                 let answer = call(address, port, &get(host));
                 assert!(

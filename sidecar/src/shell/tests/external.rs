@@ -1,6 +1,6 @@
 //! Requests of a pod to hosts outside the clusterset, which ServiceEntries describe.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub(super) struct Pod {
     /// Where the application's connections arrive.
     listen: SocketAddr,
     pub(super) admin: SocketAddr,
+    pub(super) snapshots: watch::Sender<Option<Arc<Snapshot>>>,
     _feeds: Box<dyn std::any::Any>,
 }
 
@@ -65,12 +66,13 @@ pub(super) fn snapshot_with(policies: &[(&str, Kind, Value)]) -> Snapshot {
 pub(super) struct Process {
     pub(super) core: Core,
     snapshots: SnapshotFeed,
+    agent: watch::Sender<Option<Arc<Snapshot>>>,
     admin: SocketAddr,
     pub(super) feeds: Box<dyn std::any::Any>,
 }
 
 impl Process {
-    pub(super) async fn start(snapshot: Snapshot, (namespace, account): (&str, &str)) -> Self {
+    pub(super) async fn start(snapshot: Snapshot, (namespace, account): (&str, &str), seams: Seams) -> Self {
         static WORLD: LazyLock<World> = LazyLock::new(World::new);
         static PODS: AtomicU8 = AtomicU8::new(1);
         let number = PODS.fetch_add(1, Ordering::Relaxed);
@@ -104,13 +106,14 @@ impl Process {
             probed: [].into(),
             gateways: None,
         };
-        let (seams, shutdown) = (Seams::host(), Shutdown::new(Duration::from_millis(500)));
+        let shutdown = Shutdown::new(Duration::from_millis(500));
         let core = Core::start(setup, feeds, async { Ok(identity) }, seams, shutdown);
         let (core, has_snapshot) = core.await.unwrap().unwrap();
         has_snapshot.mark_ready();
         Self {
             core,
             snapshots: feed,
+            agent: snapshots.clone(),
             admin,
             feeds: Box::new((snapshots, links, drills)),
         }
@@ -132,36 +135,45 @@ impl Pod {
     }
 
     async fn serving(snapshot: Snapshot, called: Option<SocketAddr>) -> Self {
-        let process = Process::start(snapshot, ("shop", "client")).await;
+        let process = Process::start(snapshot, ("shop", "client"), Seams::host()).await;
         let Process {
             mut core,
             snapshots,
+            agent,
             admin,
             feeds,
         } = process;
-        let (destinations, seams) = (
-            Destinations::new(snapshots, OwnConnections::default()),
-            Seams::host(),
-        );
-        let listener = seams
-            .network
-            .listen(([127, 0, 0, 1], called.map_or(OUTBOUND_PORT, |_| 0)).into())
-            .await
-            .unwrap();
-        let listen = listener.local_addr().unwrap();
-        let proxy = Arc::clone(&core.proxy);
-        core.accept(("outbound", listener), async {}, move |stream, client| {
-            let destination = match called {
-                Some(called) => Box::pin(std::future::ready(Destination::Address(called, None))),
-                None => destinations.find(&stream, client)?,
-            };
-            let proxy = Arc::clone(&proxy);
-            Ok(async move { proxy.serve(stream, client, destination.await).await })
-        });
+        let destinations = Destinations::new(snapshots, OwnConnections::default());
+
+        let addresses = match called {
+            Some(_) => vec![(Ipv4Addr::LOCALHOST, 0).into()],
+            None => vec![
+                (Ipv6Addr::LOCALHOST, OUTBOUND_PORT).into(),
+                (Ipv4Addr::LOCALHOST, OUTBOUND_PORT).into(),
+            ],
+        };
+        let mut listen = admin;
+        for address in addresses {
+            let listener = Seams::host().network.listen(address).await.unwrap();
+            listen = listener.local_addr().unwrap();
+
+            let proxy = Arc::clone(&core.proxy);
+            let destinations = destinations.clone();
+            core.accept(("outbound", listener), async {}, move |stream, client| {
+                let destination = match called {
+                    Some(called) => Box::pin(std::future::ready(Destination::Address(called, None))),
+                    None => destinations.find(&stream, client)?,
+                };
+                let proxy = Arc::clone(&proxy);
+                Ok(async move { proxy.serve(stream, client, destination.await).await })
+            });
+        }
+
         tokio::spawn(core.run());
         Self {
             listen,
             admin,
+            snapshots: agent,
             _feeds: feeds,
         }
     }
@@ -273,7 +285,7 @@ async fn connections_to_other_hosts_pass_unchanged() {
     let pod = Pod::start(echo, &[entry(echo.port(), json!({}))]).await;
     let hello = [22, 3, 1, 0, 4, 1, 0, 0, 0];
     let requests: [&[u8]; 4] = [
-        b"GET / HTTP/1.1\r\nhOsT:  other.example\r\nA:1\r\n\r\nGET / HTTP/1.1\r\n",
+        b"GET / HTTP/1.1\r\nhOsT:  other.example\r\nA:1\r\n\r\nGET /  HTTP/1.0\n\n",
         b"CONNECT api.payments.example:443 HTTP/1.1\r\nHost: api.payments.example\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n",
         &hello,

@@ -9,6 +9,7 @@ mod end_to_end;
 mod external;
 mod faults;
 mod gateways;
+mod generated_egress;
 mod inbound;
 mod lifecycle;
 mod log;

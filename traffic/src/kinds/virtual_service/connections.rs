@@ -52,7 +52,7 @@ pub(super) fn entries(
                 .iter()
                 .any(|parent| matches!(parent.host, Host::External(_)))
         {
-            let text = "has no effect on hosts outside the clusterset, whose connections pass unchanged";
+            let text = "has no effect on hosts outside the clusterset; give their ServiceEntry `endpoints` or an egress gateway";
             findings.warning(&format!("spec.{field}"), text);
         }
         for (at, route) in routes.iter().enumerate() {

@@ -1,0 +1,123 @@
+//! Counts calls for `tombolo get egress`. An entry for the counted host must allow the call.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tombolo_clusterset::ServiceName;
+use tombolo_clusterset::egress::{EgressCall, EgressProtocol, Outcome};
+use tombolo_traffic::Policies;
+use tombolo_traffic::egress::{Call, Egress, Evidence, Way, host_name};
+
+use super::Outside;
+use crate::upstream::Upstream;
+
+/// A call that is not counted yet.
+#[derive(Debug)]
+struct Row {
+    call: EgressCall,
+    has_cluster_policy: bool,
+}
+
+impl Outside<'_> {
+    /// Counts and logs `call`, if a policy sets a mode. It does not wait.
+    pub(in crate::outbound) fn count(self, policies: &Policies, call: &Call<'_>, way: &Way<'_>) {
+        let Some(egress) = policies.egress() else {
+            return;
+        };
+        let address = self.to.ip().to_canonical().to_string();
+        let row = |host, outcome| Row::new(egress, host, self.to.port(), call.protocol, outcome);
+
+        let outcome = match way {
+            Way::Inside => return,
+            Way::Listed(listing) => {
+                let host = match (&listing.evidence, &listing.host) {
+                    (Evidence::Range | Evidence::NameNowhere { .. }, _) | (_, None) => address,
+                    (_, Some(host)) => host.to_string(),
+                };
+                let outcome = match egress.allows(listing, call) {
+                    true => Outcome::Listed,
+                    false => Outcome::Unlisted,
+                };
+                return row(host, outcome).add(self.upstream);
+            }
+            Way::Unlisted => Outcome::Unlisted,
+            Way::Refused | Way::Unresolved => Outcome::Refused,
+        };
+
+        self.log(egress, call, outcome);
+        match call.name.and_then(host_name) {
+            Some(host) => self.count_by_name(row(host.to_string(), outcome)),
+            None => row(address, outcome).add(self.upstream),
+        }
+    }
+
+    /// A call counts under its address if its name does not lead there.
+    fn count_by_name(self, mut row: Row) {
+        let upstream = Arc::clone(self.upstream);
+        let Some((names, permit)) = upstream.audited_names() else {
+            return row.add(&upstream);
+        };
+        let ip = self.to.ip().to_canonical();
+        let opened = self.opened;
+
+        let mut counting = Box::pin(async move {
+            let name = row.call.host.as_str().into();
+            if !names.valid(&name, opened).await.has_led_to(ip)
+                && !names.recent(&name, opened).await.has_led_to(ip)
+            {
+                row.call.host = ip.to_string();
+            }
+            row.add(&upstream);
+            drop(permit);
+        });
+        if (&mut counting).now_or_never().is_none() {
+            tokio::spawn(counting);
+        }
+    }
+
+    fn log(self, egress: &Egress, call: &Call<'_>, outcome: Outcome) {
+        let now = self.upstream.process.seams.clock.now();
+
+        self.upstream.telemetry.access_lines.write(now, |suppressed| {
+            let host = shown_host(call);
+            let protocol = call.protocol.as_str();
+            let outcome = outcome.as_str();
+            tracing::warn!(host, address = %self.to, protocol, outcome, policy = %egress.object, suppressed, "no ServiceEntry lists an outgoing call");
+        });
+    }
+}
+
+/// Counts a request to a service that a route sends to `host`. With `Registered`, routes only find listed hosts.
+pub(in crate::outbound) fn count_routed(upstream: &Upstream, egress: &Egress, host: &ServiceName, port: u16) {
+    let outcome = match egress.listed.of_host(host, port, None) {
+        Some(_) => Outcome::Listed,
+        None => Outcome::Unlisted,
+    };
+    Row::new(egress, host.to_string(), port, EgressProtocol::Http, outcome).add(upstream);
+}
+
+/// The name in `call` if it is a valid one, and otherwise its address.
+pub(super) fn shown_host(call: &Call<'_>) -> String {
+    let host = call.name.and_then(host_name);
+    host.map_or_else(|| call.to.ip().to_string(), |host| host.to_string())
+}
+
+impl Row {
+    fn new(egress: &Egress, host: String, port: u16, protocol: EgressProtocol, outcome: Outcome) -> Self {
+        Self {
+            call: EgressCall {
+                caller: String::new(),
+                host,
+                port,
+                protocol,
+                outcome,
+            },
+            has_cluster_policy: egress.is_for_cluster(),
+        }
+    }
+
+    fn add(self, upstream: &Upstream) {
+        let log = &upstream.telemetry.observer.egress;
+        log.count(self.call, self.has_cluster_policy, upstream.process.now_unix());
+    }
+}
