@@ -9,6 +9,9 @@ use tombolo_clusterset::{ClusterId, shortened_list};
 /// Most clusters in one line.
 const NAMED_MAX: usize = 10;
 
+/// The limit of every verdict about connections.
+pub(super) const BLINDNESS: &str = "Tombolo cannot see errors inside these connections";
+
 /// The calls of one step of a drain, or of one phase of a drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Counts {
@@ -75,8 +78,8 @@ pub(super) fn evidence<'c>(judged: impl Iterator<Item = &'c Counts> + Clone) -> 
     let requests: u64 = judged.clone().map(|counts| counts.requests).sum();
     let connections: u64 = judged.map(|counts| counts.connections).sum();
     let blind = match connections {
-        0 => "",
-        _ => "; Tombolo cannot see errors inside these connections",
+        0 => String::new(),
+        _ => format!("; {BLINDNESS}"),
     };
 
     format!(

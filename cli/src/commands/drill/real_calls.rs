@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use tombolo_clusterset::evidence::DrillCalls;
 use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, shortened_list};
 
-use crate::commands::counts::{Counts, evidence};
+use crate::commands::counts::{BLINDNESS, Counts, evidence};
 use crate::operator::BrokerConnector;
 use crate::operator::callers::Callers;
 use crate::operator::view::View;
@@ -115,7 +115,7 @@ impl RealCalls {
         ];
 
         RealCallsResult {
-            notes: self.notes(drill, &failure),
+            notes: self.notes(drill, &transition, &failure),
             resets: calls.resets,
             unheard: self.unheard.iter().map(ToString::to_string).collect(),
             figures,
@@ -125,10 +125,10 @@ impl RealCalls {
         }
     }
 
-    fn notes(&self, drill: &Drill, failure: &Counts) -> Vec<String> {
+    fn notes(&self, drill: &Drill, transition: &Counts, failure: &Counts) -> Vec<String> {
         let judged = match (failure.calls(), &drill.http_get) {
-            (0, None) => "no real call was seen during the failure, and the drill's own calls only connect; --http-get judges answers".to_owned(),
-            (0, Some(_)) => "no real call was seen during the failure, so the verdict rests on the drill's own calls".to_owned(),
+            (0, None) => "no real call began after the first second, and the drill's own calls only connect; --http-get judges answers".to_owned(),
+            (0, Some(_)) => "no real call began after the first second, so the verdict rests on the drill's own calls".to_owned(),
             _ => evidence([failure].into_iter()),
         };
         let unknown = match &self.failure {
@@ -139,7 +139,13 @@ impl RealCalls {
             }),
         };
 
-        [judged].into_iter().chain(unknown).collect()
+        // A pool connects again at once, and then opens no further connection.
+        let moved = (transition.connections > 0 && failure.connections == 0).then(|| {
+            let connections = transition.connections;
+            format!("{connections} real connections began in the first second; {BLINDNESS}")
+        });
+
+        [judged].into_iter().chain(moved).chain(unknown).collect()
     }
 }
 
