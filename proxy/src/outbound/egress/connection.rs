@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::time::sleep;
 use tombolo_clusterset::egress::EgressProtocol;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_traffic::egress::{Attention, Call, Names, Way};
+use tombolo_traffic::egress::{Attention, Call, Evidence, Names, Way};
 
 use super::path::Path;
 use super::watch::Watch;
@@ -223,6 +223,7 @@ impl<'c> Connection<'c> {
         match self.outside.way(&compiled.policies, &call).await {
             Way::Refused => Ok(None),
             Way::Unlisted if self.attention.has_effects => Ok(None),
+            Way::Listed(listing) if self.attention.has_effects && listing.evidence == Evidence::Range => Ok(None),
             way => self.outside.path(&compiled.policies, &call, &way).map(Some),
         }
     }

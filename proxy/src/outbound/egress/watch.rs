@@ -20,9 +20,12 @@ use super::path::Path;
 use super::{Outside, call_of};
 use crate::codec::Version;
 use crate::http::HEAD_TIMEOUT;
-use crate::stream::{layer, rewound};
+use crate::stream::{layer, rewound, unconnected};
 use crate::telemetry::{End, FlowError, FlowRecord};
 use crate::upstream::Backend;
+
+/// Size of the reads for the first head.
+const READ_SIZE: usize = 8 * 1024;
 
 /// A client whose requests are watched.
 pub(super) struct Watch<'w> {
@@ -72,7 +75,7 @@ impl<'w> Watch<'w> {
 
     /// The path of the first request of HTTP/1. None: this process must serve it.
     pub(super) async fn first_path(&mut self) -> Result<Option<Path>, FlowError> {
-        let mut unread = BytesMut::new();
+        let mut unread = BytesMut::with_capacity(READ_SIZE);
         let reading = async {
             tokio::select! {
                 head = next_head(&self.state) => Ok(Some(head)),
@@ -85,7 +88,7 @@ impl<'w> Watch<'w> {
             .flatten();
         let head = read.map_err(|_| FlowError::abandoned())?;
 
-        let client = std::mem::replace(&mut self.client, crate::stream::unconnected());
+        let client = std::mem::replace(&mut self.client, unconnected());
         self.client = rewound(unread, client);
         let path = path_of(self.outside, &head.unwrap_or(Head::Unreadable(None)), None).await?;
         if path.is_some() {
