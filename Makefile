@@ -215,8 +215,8 @@ transparency: build release ## 2,000 generated scripts of clients and a server, 
 
 .PHONY: egress-seeds
 egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, with a sidecar and an egress gateway; needs root
-	printf '%s\n' 0..50 50..100 100..150 150..200 | xargs -P 4 -I SEEDS \
-	    env TOMBOLO_EGRESS_SEEDS=SEEDS cargo test --workspace --locked --lib generated_egress
+	printf '%s\n' 0..50 50..100 100..150 150..200 | xargs -P 4 -I {} \
+	    env TOMBOLO_EGRESS_SEEDS={} cargo test --workspace --locked --lib generated_egress
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak

@@ -223,7 +223,9 @@ impl<'c> Connection<'c> {
         match self.outside.way(&compiled.policies, &call).await {
             Way::Refused => Ok(None),
             Way::Unlisted if self.attention.has_effects => Ok(None),
-            Way::Listed(listing) if self.attention.has_effects && listing.evidence == Evidence::Range => Ok(None),
+            Way::Listed(listing) if self.attention.has_effects && listing.evidence == Evidence::Range => {
+                Ok(None)
+            }
             way => self.outside.path(&compiled.policies, &call, &way).map(Some),
         }
     }

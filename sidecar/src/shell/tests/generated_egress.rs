@@ -22,8 +22,6 @@ use super::external::Pod;
 struct Run {
     plan: Plan,
     outside: Outside,
-    /// The calls that the sidecar must have counted.
-    counted: u64,
 }
 
 #[test]
@@ -55,11 +53,7 @@ async fn run(plan: Plan) {
     let pod = Pod::capturing(snapshot(plan.mode, &[])).await;
     let seams = outside::gateway_seams();
     let _gateway = gateway_of(snapshot(plan.mode, &[]), &entries, ("infra", "All"), seams).await;
-    let mut run = Run {
-        plan,
-        outside,
-        counted: 0,
-    };
+    let mut run = Run { plan, outside };
 
     run.round(run.plan.mode, false);
     run.plan.move_sites();
@@ -67,7 +61,7 @@ async fn run(plan: Plan) {
     run.round(run.plan.mode, false);
 
     if run.plan.mode == "Audit" {
-        let printed = service_entries(&counts(&pod, run.counted).await);
+        let printed = service_entries(&counts(&pod, 2 * run.plan.counted_calls()).await);
         let printed: Vec<_> = printed
             .into_iter()
             .map(|entry| (Kind::ServiceEntry, entry))
@@ -80,8 +74,8 @@ async fn run(plan: Plan) {
 
 impl Run {
     /// Makes all calls at once, and judges what the servers have seen. `has_printed_entries`: all calls have an entry by now.
-    fn round(&mut self, mode: &str, has_printed_entries: bool) {
-        let Self { plan, outside, .. } = &*self;
+    fn round(&self, mode: &str, has_printed_entries: bool) {
+        let Self { plan, outside } = self;
         outside.forget();
 
         let answers: Vec<Vec<bool>> = thread::scope(|scope| {
@@ -111,12 +105,6 @@ impl Run {
                 );
             }
         }
-        self.counted += self
-            .plan
-            .calls
-            .iter()
-            .map(|call| call.messages.len() as u64)
-            .sum::<u64>();
     }
 }
 

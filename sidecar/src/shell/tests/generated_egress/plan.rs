@@ -216,6 +216,22 @@ impl Plan {
         }
     }
 
+    /// How many calls the sidecar counts in one round. It does not read a connection whose address alone decides.
+    pub(super) fn counted_calls(&self) -> u64 {
+        let entries: Vec<_> = self
+            .entries
+            .iter()
+            .filter(|entry| entry.ports.contains(&HTTP))
+            .collect();
+        let is_unread = matches!(entries[..], [only] if only.hosts == Hosts::Range && !only.has_gateway);
+
+        let counts = self
+            .calls
+            .iter()
+            .map(|call| if is_unread { 1 } else { call.messages.len() as u64 });
+        counts.sum()
+    }
+
     fn named_entry(&self, site: usize, port: u16) -> Option<&Entry> {
         let wildcard = || {
             self.entry(Hosts::Wildcard, port)
