@@ -97,6 +97,9 @@ pub struct EgressCount {
     /// Whether an AccessPolicy for the whole cluster has set the mode of the last one. Only entries beside that policy count then.
     #[serde(default)]
     pub has_cluster_policy: bool,
+    /// The ServiceEntry that gives the calls TLS, a gateway or other servers, although it does not count for the mode. Usually empty.
+    #[serde(default)]
+    pub misplaced_entry: String,
 }
 
 /// Counted calls, with a limit.
@@ -106,11 +109,12 @@ pub struct EgressCalls {
     max: usize,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Sum {
     calls: u64,
     last_unix: u64,
     has_cluster_policy: bool,
+    misplaced_entry: String,
 }
 
 impl EgressCalls {
@@ -135,6 +139,7 @@ impl EgressCalls {
         if row.last_unix >= sum.last_unix {
             sum.last_unix = row.last_unix;
             sum.has_cluster_policy = row.has_cluster_policy;
+            sum.misplaced_entry = row.misplaced_entry;
         }
     }
 
@@ -157,6 +162,7 @@ impl EgressCalls {
             calls: sum.calls,
             last_unix: sum.last_unix,
             has_cluster_policy: sum.has_cluster_policy,
+            misplaced_entry: sum.misplaced_entry.clone(),
         };
         self.rows.iter().map(row).collect()
     }
@@ -187,6 +193,7 @@ mod tests {
                 calls: 1,
                 last_unix,
                 has_cluster_policy: false,
+                misplaced_entry: String::new(),
             });
         }
         let shown = |rows: Vec<EgressCount>| -> Vec<String> {

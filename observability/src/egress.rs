@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
-use tombolo_clusterset::egress::{EgressCall, EgressCalls, EgressCount};
+use tombolo_clusterset::egress::{EgressCalls, EgressCount};
 
 /// Most rows and series. The application chooses the hosts, so a crawler would have no end of them.
 const ROWS_MAX: usize = 500;
@@ -32,14 +32,8 @@ impl Default for EgressLog {
 }
 
 impl EgressLog {
-    /// Counts a call. Its host must be a valid name or an address.
-    pub fn count(&self, call: EgressCall, has_cluster_policy: bool, now_unix: u64) {
-        let row = EgressCount {
-            call,
-            calls: 1,
-            last_unix: now_unix,
-            has_cluster_policy,
-        };
+    /// Counts the calls of `row`. Their host must be a valid name or an address.
+    pub fn count(&self, row: EgressCount) {
         let mut tables = self.0.lock();
         tables.since_start.add(row.clone());
         tables.unreported.add(row);

@@ -342,6 +342,7 @@ impl Inbound {
             mtls: !caller.is_authenticated(),
             any_tls: policy.as_ref().is_some_and(|policy| policy.ends_all_tls),
             expects_http: policy.is_some_and(|policy| policy.expects_http),
+            is_patient: false,
         }
     }
 

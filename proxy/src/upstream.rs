@@ -10,6 +10,7 @@ mod alt_names;
 pub(crate) mod app_protocol;
 pub(crate) mod backend_tls;
 pub mod backends;
+pub(crate) mod called;
 mod client_pods;
 mod connect;
 pub(crate) mod connection;

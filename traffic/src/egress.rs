@@ -17,7 +17,7 @@ use tombolo_clusterset::egress::EgressProtocol;
 pub use self::attention::{Attention, Names};
 pub use self::facts::{Answer, Facts, Question};
 pub use self::gateway::{GATEWAY_LABEL, GatewayName};
-pub use self::proposal::service_entries;
+pub use self::proposal::{Proposal, propose};
 pub use self::way::{Call, Evidence, Listing, Way, way};
 use crate::external::{Address, Endpoint};
 use crate::hosts::external_name;
@@ -86,6 +86,12 @@ impl Egress {
         self.object.kind == Kind::AccessPolicy && self.object.namespace.as_str() == ROOT_NAMESPACE
     }
 
+    /// Whether `entry` counts for the mode.
+    #[must_use]
+    pub fn counts(&self, entry: &ListedPort) -> bool {
+        self.listed.at(entry.number).any(|own| own.object == entry.object)
+    }
+
     /// Whether `Registered` would let `call` pass. With `Audit`, its `listing` can be an entry that does not count.
     #[must_use]
     pub fn allows(&self, listing: &Listing<'_>, call: &Call<'_>) -> bool {
@@ -93,6 +99,7 @@ impl Egress {
         let has_host = |host| self.listed.of_host(host, port, None).is_some();
 
         match listing.evidence {
+            _ if listing.entry.has_effect() && !self.counts(listing.entry) => false,
             _ if self.listed.of_address(call.to, call.protocol).is_some() => true,
             Evidence::NameNowhere { is_allowed } => is_allowed,
             Evidence::Range => false,
@@ -185,8 +192,8 @@ impl ListedPort {
     }
 
     /// Whether its hosts may be called without a name. Not so for HTTP and TLS, because many sites can share an address.
-    fn is_known_by_resolution(&self) -> bool {
-        self.addresses.is_empty() && self.protocol.is_none_or(|own| own == EgressProtocol::Tcp)
+    fn has_plain_tcp(&self) -> bool {
+        self.protocol.is_none_or(|own| own == EgressProtocol::Tcp)
     }
 
     fn concerns(&self, protocol: EgressProtocol) -> bool {
@@ -194,7 +201,7 @@ impl ListedPort {
     }
 
     /// The narrowest of its `addresses` that contains `ip`.
-    fn range_of(&self, ip: IpAddr) -> Option<IpNet> {
+    pub(crate) fn range_of(&self, ip: IpAddr) -> Option<IpNet> {
         let containing = self
             .addresses
             .iter()

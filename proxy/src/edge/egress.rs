@@ -17,6 +17,7 @@ use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::Request;
 use tombolo_traffic::edge::{Exit, Payload};
+use tombolo_traffic::external::Address;
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_tunnel::ReadAhead;
 
@@ -30,6 +31,7 @@ use crate::flow::{self, detect::HELLO_TIMEOUT};
 use crate::http::answer;
 use crate::stream::rewound;
 use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
+use crate::upstream::called::{CALLED_HEADER, Called, Choice};
 use crate::upstream::egress_gateway::{CONTENT_HEADER, TLS, TLS_HEADER, VERSIONS};
 use crate::upstream::{Attempt, Fallback, Peer, Route, Upstream};
 use crate::{access, mtls};
@@ -50,7 +52,7 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
     let host = head.authority().to_owned();
     let log_refusal =
         |reason: &str| tracing::warn!(%caller, client = %client.ip(), host, reason, "egress call failed");
-    let (route, exit) = match Box::pin(route(edge, connection, &caller, &mut head)).await {
+    let (route, fallback, exit) = match Box::pin(route(edge, connection, &caller, &mut head)).await {
         Ok(route) => route,
         Err(refusal) => {
             log_refusal(&refusal.1);
@@ -63,7 +65,6 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
         route.callee.clone(),
         client,
     );
-    let fallback = Fallback::new(&exit.servers, server_of(&exit));
     let connecting = upstream.connect_to_host(&route, &fallback, |to| allows(upstream, &exit, to));
     let connected = match Box::pin(connecting).await {
         Ok(connected) => connected,
@@ -112,7 +113,7 @@ async fn route(
     connection: &Connection,
     caller: &SpiffeId,
     head: &mut RequestHead,
-) -> Result<(Route, Exit), Refusal> {
+) -> Result<(Route, Fallback, Exit), Refusal> {
     let Subject::Workload { namespace, .. } = caller.subject() else {
         return Err((403, "only workloads may use an egress gateway".to_owned()));
     };
@@ -144,13 +145,17 @@ async fn route(
             format!("the access rules of {entry} deny it; the log of the gateway names the rule"),
         ));
     }
-    let attempts = attempts(&edge.outbound.upstream, &exit, &host).await?;
+
+    let upstream = &edge.outbound.upstream;
+    let called = head.headers.get(CALLED_HEADER).and_then(Called::parse);
+    let (servers, fallback) = servers(upstream, &exit, called).await?;
+    let attempts = attempts(upstream, &exit, &servers, &host).await?;
     let callee = Callee::Service(PortId::tcp(Scope::Cluster, exit.service.clone(), port));
     let route = Route {
         version,
         ..Route::new(callee, connection.client, attempts)
     };
-    Ok((route, exit))
+    Ok((route, fallback, exit))
 }
 
 /// Host and port of a CONNECT, and what will follow it.
@@ -172,8 +177,39 @@ fn wish(head: &RequestHead) -> Option<(String, u16, Payload, Option<Version>)> {
     ))
 }
 
-async fn attempts(upstream: &Upstream, exit: &Exit, host: &str) -> Result<Vec<Attempt>, Refusal> {
-    let mut addresses = upstream.addresses_of_servers(&exit.servers, None).await;
+/// The servers that get a call first, and those after them.
+async fn servers(
+    upstream: &Upstream,
+    exit: &Exit,
+    called: Option<Called>,
+) -> Result<(Vec<(Address, u16)>, Fallback), Refusal> {
+    let by_name = Fallback::new(&exit.servers, server_of(exit));
+    let Some((called, (name, port))) = called.zip(exit.name()) else {
+        return Ok((exit.servers.clone(), by_name));
+    };
+
+    let now = upstream.process.now();
+    let mut answer = upstream.names().valid(name, now).await;
+    if !answer.leads_to(called.ip) {
+        answer = upstream.names().recent(name, now).await;
+    }
+
+    let own = vec![(Address::Ip(called.ip), port)];
+    match called.choice(&answer, exit.lists(called.ip)) {
+        Choice::CalledFirst => Ok((own, by_name)),
+        Choice::CalledOnly => Ok((own, Fallback::new(&[], server_of(exit)))),
+        Choice::Name => Ok((exit.servers.clone(), by_name)),
+        Choice::Nowhere => Err((502, format!("{name} no longer has the address {}", called.ip))),
+    }
+}
+
+async fn attempts(
+    upstream: &Upstream,
+    exit: &Exit,
+    servers: &[(Address, u16)],
+    host: &str,
+) -> Result<Vec<Attempt>, Refusal> {
+    let mut addresses = upstream.addresses_of_servers(servers, None).await;
     let Some(first) = addresses.first().map(SocketAddr::ip) else {
         return Err((502, format!("it finds no address for {host}")));
     };

@@ -61,10 +61,14 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    pub(crate) fn new(stream: Stream) -> Self {
+    /// `is_patient`: a pause within the first line does not hide a request.
+    pub(crate) fn new(stream: Stream, is_patient: bool) -> Self {
         Self {
             stream,
-            first: FirstBytes::new(Expectation::default()),
+            first: FirstBytes::new(Expectation {
+                is_patient,
+                ..Expectation::default()
+            }),
         }
     }
 

@@ -99,30 +99,25 @@ impl Outside<'_> {
 
 /// The call of a request that has arrived at `to`.
 pub(super) fn call_of(head: &RequestHead, to: SocketAddr) -> Call<'_> {
-    if is_for_proxy(head, to.port()) {
+    if head.is("CONNECT") {
         return Call::nameless(to);
     }
 
-    Call {
-        to,
-        protocol: EgressProtocol::Http,
-        name: Some(host_of(head.authority())),
-    }
-}
-
-/// A proxy gets CONNECT, and whole URLs. Servers accept those too, but only with their own port.
-fn is_for_proxy(head: &RequestHead, called: u16) -> bool {
     let authority = head.authority();
-    let port = authority
-        .strip_prefix(host_of(authority))
-        .and_then(|rest| rest.get(1..)?.parse().ok());
+    let host = host_of(authority);
+    let port = authority.get(host.len() + 1..).and_then(|port| port.parse().ok());
     let default = if head.prefix.starts_with(b"https") {
         443
     } else {
         80
     };
 
-    head.is("CONNECT") || (!head.prefix.is_empty() && port.unwrap_or(default) != called)
+    Call {
+        to,
+        protocol: EgressProtocol::Http,
+        name: Some(host),
+        url_port: (!head.prefix.is_empty()).then(|| port.unwrap_or(default)),
+    }
 }
 
 /// Whether `to` is known to belong to the clusterset.

@@ -19,6 +19,7 @@ use tombolo_traffic::egress::GatewayName;
 use tombolo_wire::local::Need;
 
 use super::Upstream;
+use super::called::{CALLED_HEADER, Called};
 use super::route::{Attempt, EgressTarget, NoRoute, Peer};
 use crate::codec::Version;
 use crate::codec::h1::head::{Search, take_response};
@@ -99,6 +100,7 @@ fn unreachable_gateway(gateway: &GatewayName) -> NoRoute {
 pub(crate) fn peer(
     gateway: &GatewayName,
     authority: String,
+    called: Option<Called>,
     server: Option<Peer>,
     is_tls: bool,
 ) -> Result<Peer, NoRoute> {
@@ -107,6 +109,7 @@ pub(crate) fn peer(
     Ok(Peer::Gateway(Arc::new(EgressTarget {
         namespace,
         authority,
+        called,
         is_tls: is_tls || server.as_ref().is_some_and(|server| *server != Peer::Anyone),
         server,
     })))
@@ -153,6 +156,9 @@ async fn ask(
     let http = VERSIONS.into_iter().find(|(own, _)| Some(*own) == version);
     if let Some(content) = target.is_tls.then_some(TLS).or(http.map(|(_, name)| name)) {
         request.extend([CONTENT_HEADER, ": ", content, "\r\n"]);
+    }
+    if let Some(called) = target.called {
+        request.extend([CALLED_HEADER, ": ", &called.to_string(), "\r\n"]);
     }
     if target.server.is_none() {
         request.extend([TLS_HEADER, ": required\r\n"]);

@@ -4,6 +4,7 @@
 //! egress gateway, the pods of that gateway are the endpoints.
 
 mod fallback;
+mod first_calls;
 mod names;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use tombolo_traffic::external::{Address, ExternalPort};
 use tombolo_traffic::model::HostTrust;
 
 pub(crate) use self::fallback::Fallback;
+use self::first_calls::FirstCalls;
 use self::names::Names;
 use super::backends::{Backends, unlisted};
 use super::health::{Health, Members};
@@ -50,6 +52,7 @@ pub(crate) struct External {
     /// The names of unlisted calls. They have limits of their own, so that counting delays no call.
     audited_names: Arc<Names>,
     audits: Arc<Semaphore>,
+    first_calls: Mutex<FirstCalls>,
 }
 
 /// A port of a host. If requests go to the address that the client called, each address has an entry of its own.
@@ -127,7 +130,7 @@ impl Upstream {
                     Some(ip) => SocketAddr::new(ip, id.port).to_string(),
                     None => format!("{}:{}", key.host, id.port),
                 };
-                egress_gateway::peer(gateway, authority, server, false)?
+                egress_gateway::peer(gateway, authority, None, server, false)?
             }
             // The settings refuse the requests of a Secret without a gateway. TLS stays required nevertheless.
             (None, server) => server.unwrap_or_else(|| Peer::Host(key.host.as_str().into())),
@@ -197,6 +200,11 @@ impl Upstream {
         )
     }
 
+    /// Notes a call to `ip`. Answers of DNS since the returned time are recent enough for it.
+    pub(crate) fn first_recent_call(&self, ip: IpAddr) -> Instant {
+        self.external.first_calls.lock().note(ip, self.process.now())
+    }
+
     /// The resolver for listed hosts.
     pub(crate) fn names(&self) -> &Arc<Names> {
         &self.external.names
@@ -255,6 +263,7 @@ impl External {
             ports: Mutex::default(),
             names: Names::new(clock),
             audited_names: Names::new(clock),
+            first_calls: Mutex::default(),
             audits: Arc::new(Semaphore::new(AUDITS_MAX)),
         }
     }
@@ -315,6 +324,7 @@ impl External {
         for port in left {
             port.sweep(now);
         }
+        self.first_calls.lock().sweep(now);
         self.names.sweep(is_old);
         self.audited_names.sweep(is_old);
     }

@@ -11,6 +11,7 @@ use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
 
+use super::called::Called;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
@@ -119,6 +120,8 @@ pub struct EgressTarget {
     pub(crate) namespace: Namespace,
     /// `HOST:PORT`, where the host is a name or an IP address.
     pub(crate) authority: String,
+    /// None if the connection serves several clients.
+    pub(crate) called: Option<Called>,
     /// The identity that the server must prove to this process. None: the gateway begins TLS.
     pub(crate) server: Option<Peer>,
     /// Whether the gateway gets TLS, from this process or from the application.

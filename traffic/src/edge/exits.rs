@@ -223,6 +223,21 @@ impl Exit {
         &self.listed.object
     }
 
+    /// The name that the gateway resolves. None if it connects to an address, or to endpoints.
+    #[must_use]
+    pub fn name(&self) -> Option<(&Arc<str>, u16)> {
+        match &self.servers[..] {
+            [(Address::Name(name), port)] if self.listed.endpoints.is_empty() => Some((name, *port)),
+            _ => None,
+        }
+    }
+
+    /// Whether `ip` is among the `addresses` of the entry.
+    #[must_use]
+    pub fn lists(&self, ip: IpAddr) -> bool {
+        self.listed.range_of(ip).is_some()
+    }
+
     /// Whether the gateway may connect to `ip`. The owner of a name chooses its addresses. So an address of the gateway's own host, link or
     /// cluster needs an entry that names exactly this address.
     #[must_use]

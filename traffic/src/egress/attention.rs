@@ -42,10 +42,7 @@ impl Attention {
             has_effects: entries().any(ListedPort::has_effect),
         };
 
-        let is_concerned = match is_inside {
-            true => false,
-            false => policies.egress().is_some() || attention.names >= Names::Possible,
-        };
+        let is_concerned = !is_inside && (policies.egress().is_some() || attention.names >= Names::Possible);
         if is_inside {
             attention.names = attention.names.min(Names::Possible);
         }
@@ -55,12 +52,10 @@ impl Attention {
 
 impl Names {
     fn of(entry: &ListedPort) -> Self {
-        let is_protected = entry.gateway.is_some() || entry.has_tls_rule;
-
         match entry.protocol {
             Some(EgressProtocol::Http | EgressProtocol::Tls) if entry.gateway.is_some() => Self::Gated,
             Some(EgressProtocol::Http | EgressProtocol::Tls) => Self::Expected,
-            Some(EgressProtocol::Tcp) if !is_protected && !entry.has_wildcard() => Self::Optional,
+            Some(EgressProtocol::Tcp) if !entry.has_effect() && !entry.has_wildcard() => Self::Optional,
             Some(EgressProtocol::Tcp) | None => Self::Possible,
         }
     }

@@ -1,6 +1,6 @@
 //! Writes the ServiceEntries that allow counted calls. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
@@ -12,9 +12,17 @@ use crate::kinds::access_policy::ROOT_NAMESPACE;
 /// Characters of a host that the name of its entry keeps. A name may have 253, and a namespace 63.
 const NAME_MAX: usize = 160;
 
-/// An entry for each namespace, host and port whose last call had none. One for further ports could take calls from the gateway of another
-/// entry. It is in the namespace whose entries count for the policy.
-pub fn service_entries<'r>(rows: impl IntoIterator<Item = &'r EgressCount>) -> Vec<Value> {
+/// What `Registered` needs, so that the counted calls keep working.
+#[derive(Debug, Default)]
+pub struct Proposal {
+    /// One for each namespace, host and port. One for further ports could take calls from the gateway of another entry.
+    pub entries: Vec<Value>,
+    /// Entries that the user must move, each with the namespace in which it would count. A new entry would lose their TLS or their gateway.
+    pub moves: BTreeSet<(String, String)>,
+}
+
+/// The proposal for the hosts and ports whose last call had no entry.
+pub fn propose<'r>(rows: impl IntoIterator<Item = &'r EgressCount>) -> Proposal {
     let is_unlisted = |row: &EgressCount| row.call.outcome != Outcome::Listed;
     let mut last = BTreeMap::new();
 
@@ -30,10 +38,22 @@ pub fn service_entries<'r>(rows: impl IntoIterator<Item = &'r EgressCount>) -> V
         *known = std::cmp::max_by_key(*known, row, |row| (row.last_unix, is_unlisted(row)));
     }
 
-    let missing = last.into_iter().filter(|(_, row)| is_unlisted(row));
-    missing
-        .map(|((namespace, ..), row)| service_entry(namespace, row))
-        .collect()
+    let mut proposal = Proposal::default();
+    for ((caller, ..), row) in last.into_iter().filter(|(_, row)| is_unlisted(row)) {
+        if row.misplaced_entry.is_empty() {
+            proposal.entries.push(service_entry(caller, row));
+        } else {
+            let namespace = if row.has_cluster_policy {
+                ROOT_NAMESPACE
+            } else {
+                caller
+            };
+            proposal
+                .moves
+                .insert((row.misplaced_entry.clone(), namespace.to_owned()));
+        }
+    }
+    proposal
 }
 
 fn service_entry(caller: &str, row: &EgressCount) -> Value {

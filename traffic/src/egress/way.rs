@@ -25,6 +25,8 @@ pub struct Call<'c> {
     pub protocol: EgressProtocol,
     /// The host in `Host` or SNI.
     pub name: Option<&'c str>,
+    /// The port of the URL, if the request has a whole one. Proxies get such requests, but servers accept them too.
+    pub url_port: Option<u16>,
 }
 
 /// What happens to a call.
@@ -56,7 +58,7 @@ pub struct Listing<'p> {
 /// Why a call belongs to an entry. Without a gateway and endpoints, this also decides which address gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Evidence {
-    /// It names the host, and the entry says where it goes: by a gateway, by endpoints, or by having the called address.
+    /// It names the host, and the entry says where it goes: by a gateway, by endpoints, or because an entry has the called address.
     Name,
     /// It names the host, which leads to the called address in this spelling.
     NameThere(Arc<str>),
@@ -69,18 +71,21 @@ pub enum Evidence {
     },
     /// The host resolves to the called address.
     Resolution,
+    /// It did so in the last minutes. The address may belong to another server by now.
+    FormerResolution,
     /// The called address is among the `addresses` of the entry.
     Range,
 }
 
 impl Call<'_> {
-    /// A connection that shows no name. A request for a proxy counts as one, because it names another server.
+    /// A connection that shows no name. A CONNECT counts as one, because it names another server.
     #[must_use]
     pub fn nameless(to: SocketAddr) -> Self {
         Self {
             to,
             protocol: EgressProtocol::Tcp,
             name: None,
+            url_port: None,
         }
     }
 }
@@ -97,7 +102,7 @@ impl Listing<'_> {
     #[must_use]
     pub fn is_for_requests(&self, call: &Call<'_>) -> bool {
         let is_meant = match self.evidence {
-            Evidence::Resolution => false,
+            Evidence::Resolution | Evidence::FormerResolution => false,
             Evidence::Range => self.entry.has_requests() && self.host.is_some(),
             _ => true,
         };
@@ -116,7 +121,9 @@ pub fn way<'p>(policies: &'p Policies, call: &Call<'_>, facts: &Facts) -> Result
         facts,
     };
 
-    if let Some((entry, host)) = decision.named_entry()? {
+    if let Some((entry, host)) = decision.named_entry()?
+        && !decision.is_for_proxy(entry, &host)?
+    {
         return decision.by_name(entry, host);
     }
     if let Some(listing) = decision.by_address()? {
@@ -167,11 +174,16 @@ impl<'p> Decision<'p, '_> {
 
     /// A Service of the type ExternalName is another name of its host. DNS gives both the same canonical name.
     fn entry_of_alias(&self, name: &str) -> Result<Option<NamedEntry<'p>>, Question> {
-        let mut entries = self.policies.listings().at(self.call.to.port()).peekable();
-        let alias = service_domain_name(name, self.policies.caller());
-        // No certificate has the name of a Service, and most names with one dot belong to public sites.
-        let is_public_site = self.call.protocol == EgressProtocol::Tls && host_name(name).is_some();
-        let Some(alias) = alias.filter(|_| entries.peek().is_some() && !is_public_site) else {
+        let entries = || self.policies.listings().at(self.call.to.port());
+        let caller = self.policies.caller();
+        // Most names with one dot belong to public sites, and their calls should not wait for DNS.
+        let is_public_site = |entry: &ListedPort| {
+            let namespace = name.rsplit('.').next().unwrap_or_default();
+            let is_known = namespace == caller.as_str() || namespace == entry.object.namespace.as_str();
+            self.call.protocol == EgressProtocol::Tls && host_name(name).is_some() && !is_known
+        };
+
+        let Some(alias) = service_domain_name(name, caller).filter(|_| !entries().all(is_public_site)) else {
             return Ok(None);
         };
         if self.facts.is_inside()? {
@@ -189,7 +201,7 @@ impl<'p> Decision<'p, '_> {
             return Ok(Some(found));
         }
 
-        let hosts: Vec<_> = entries.flat_map(ListedPort::resolvable_hosts).collect();
+        let hosts: Vec<_> = entries().flat_map(ListedPort::resolvable_hosts).collect();
         self.facts.require(hosts.iter().map(|(_, spelling)| spelling))?;
         let is_same = |spelling| {
             self.facts
@@ -200,12 +212,24 @@ impl<'p> Decision<'p, '_> {
         Ok(same.find_map(|(host, _)| self.entry_of(host.as_str())))
     }
 
+    fn is_for_proxy(&self, entry: &ListedPort, host: &ServiceName) -> Result<bool, Question> {
+        let Some(port) = self.call.url_port else {
+            return Ok(false);
+        };
+        if entry.range_of(self.ip()).is_some() || self.spelling_that_leads_there(entry, host)?.is_some() {
+            return Ok(false);
+        }
+
+        Ok(port != self.call.to.port() || self.by_address()?.is_some())
+    }
+
     fn by_name(&self, entry: &'p ListedPort, host: ServiceName) -> Result<Way<'p>, Question> {
         let mut evidence = self.evidence(entry, &host)?;
 
         match &mut evidence {
             // A proxy in the cluster passes the names of outside hosts on to pods.
             Evidence::NameElsewhere(_) if self.facts.is_inside()? => return Ok(Way::Inside),
+            Evidence::NameElsewhere(_) if self.has_own_entry() => evidence = Evidence::Name,
             Evidence::NameNowhere { is_allowed } => {
                 let of_address = self.by_address()?;
                 if let Some(listing) = of_address.clone().filter(|other| other.entry.has_effect())
@@ -235,22 +259,40 @@ impl<'p> Decision<'p, '_> {
             return Ok(Evidence::Name);
         }
 
-        // The client may have written a final dot, which SNI never shows.
-        let written = entry.spelling(host);
-        let absolute: Arc<str> = format!("{host}.").into();
-        for spelling in [&written, &absolute] {
-            let answer = self.facts.answer(spelling)?;
-            if !answer.leads_to(self.ip()) {
-                self.facts.renew([spelling])?;
-                continue;
-            }
-            return Ok(Evidence::NameThere(Arc::clone(spelling)));
+        if let Some(spelling) = self.spelling_that_leads_there(entry, host)? {
+            return Ok(Evidence::NameThere(spelling));
         }
 
+        let written = entry.spelling(host);
         Ok(match self.facts.answer(&written)?.addresses.is_empty() {
             true => Evidence::NameNowhere { is_allowed: false },
             false => Evidence::NameElsewhere(written),
         })
+    }
+
+    /// The client may have written a final dot, which SNI never shows.
+    fn spelling_that_leads_there(
+        &self,
+        entry: &ListedPort,
+        host: &ServiceName,
+    ) -> Result<Option<Arc<str>>, Question> {
+        for spelling in [entry.spelling(host), format!("{host}.").into()] {
+            if self.facts.answer(&spelling)?.leads_to(self.ip()) {
+                return Ok(Some(spelling));
+            }
+            self.facts.renew([&spelling])?;
+        }
+        Ok(None)
+    }
+
+    /// Whether an entry allows exactly the called address, such as that of one server behind a name.
+    fn has_own_entry(&self) -> bool {
+        let found = self
+            .policies
+            .listings()
+            .of_address(self.call.to, self.call.protocol);
+        found
+            .is_some_and(|(entry, range)| range.prefix_len() == range.max_prefix_len() && !entry.has_effect())
     }
 
     fn by_address(&self) -> Result<Option<Listing<'p>>, Question> {
@@ -274,7 +316,23 @@ impl<'p> Decision<'p, '_> {
             return Ok(None);
         }
 
-        let protected = entry.hosts.iter().find(|host| self.is_protected(entry, host));
+        // The host gives TLS its name.
+        let mut hosts = Vec::from_iter(
+            entry
+                .resolvable_hosts()
+                .filter(|_| entry.has_tls_rule && entry.hosts.len() > 1),
+        );
+        self.facts.require(hosts.iter().map(|(_, spelling)| spelling))?;
+        hosts.retain(|(_, spelling)| {
+            self.facts
+                .answer(spelling)
+                .is_ok_and(|answer| answer.has_led_to(self.ip()))
+        });
+
+        let resolved = hosts.iter().map(|(host, _)| *host);
+        let protected = resolved
+            .chain(&*entry.hosts)
+            .find(|host| self.is_protected(entry, host));
         Ok(Some(Listing {
             entry,
             host: protected.or(entry.hosts.first()).cloned(),
@@ -285,28 +343,46 @@ impl<'p> Decision<'p, '_> {
     /// An old answer never refuses a call, and never lets it avoid the TLS, the gateway or the endpoints of its entry.
     fn by_resolution(&self, is_in_range: bool) -> Result<Option<Listing<'p>>, Question> {
         let entries = self.policies.listings().at(self.call.to.port());
-        let entries =
-            entries.filter(|entry| entry.is_known_by_resolution() && entry.concerns(self.call.protocol));
+        let entries = entries.filter(|entry| entry.concerns(self.call.protocol));
+        // `addresses` replace the hosts. But a call by name must not lose its TLS or its gateway for that.
+        let is_protective = |entry: &ListedPort| {
+            (entry.gateway.is_some() || entry.has_tls_rule) && entry.range_of(self.ip()).is_none()
+        };
+        let entries = entries.filter(|entry| entry.addresses.is_empty() || is_protective(entry));
+        let entries = entries.filter(|entry| entry.has_plain_tcp() || entry.has_tls_rule);
         let hosts: Vec<_> = entries
             .flat_map(|entry| {
                 entry
                     .resolvable_hosts()
                     .map(move |(host, spelling)| (entry, host, spelling))
             })
+            .filter(|(entry, host, _)| entry.has_plain_tcp() || self.is_plain_call_to_tls(entry, host))
             .collect();
         self.facts.require(hosts.iter().map(|(.., spelling)| spelling))?;
 
-        let best = |has: fn(&Answer, IpAddr) -> bool| {
-            let matching = hosts.iter().filter(|(.., spelling)| {
-                self.facts
-                    .answer(spelling)
-                    .is_ok_and(|answer| has(answer, self.ip()))
+        // Of several hosts, the one with the fewest addresses means this one most exactly.
+        let best = |has: fn(&Answer, IpAddr) -> bool, evidence: Evidence| {
+            let answers = hosts.iter().filter_map(|(entry, host, spelling)| {
+                Some((*entry, *host, self.facts.answer(spelling).ok()?))
             });
-            matching.min_by_key(|(entry, host, _)| (entry.gateway.is_none(), !self.is_protected(entry, host)))
+            let (entry, host, _) = answers.filter(|(.., answer)| has(answer, self.ip())).min_by_key(
+                |(entry, host, answer)| {
+                    (
+                        entry.gateway.is_none(),
+                        !self.is_protected(entry, host),
+                        answer.addresses.len(),
+                    )
+                },
+            )?;
+            Some((entry, host, evidence))
         };
-        let found = best(Answer::leads_to).or_else(|| best(Answer::has_led_to));
+        let found = best(Answer::leads_to, Evidence::Resolution)
+            .or_else(|| best(Answer::has_led_to, Evidence::FormerResolution));
 
-        if !found.is_some_and(|(entry, host, _)| self.is_protected(entry, host)) {
+        let is_certain = |(entry, host, evidence): &(&ListedPort, &ServiceName, Evidence)| {
+            *evidence == Evidence::Resolution && self.is_protected(entry, host)
+        };
+        if !found.as_ref().is_some_and(is_certain) {
             let needs_entry = found.is_none() && !is_in_range && self.policies.egress().is_some();
             let doubtful = hosts
                 .iter()
@@ -318,23 +394,33 @@ impl<'p> Decision<'p, '_> {
             }
         }
 
-        Ok(found.map(|(entry, host, _)| Listing {
+        Ok(found.map(|(entry, host, evidence)| Listing {
             entry,
-            host: Some((*host).clone()),
-            evidence: Evidence::Resolution,
+            host: Some(host.clone()),
+            evidence,
         }))
+    }
+
+    /// Some entries declare a port as TLS because their rule begins it there.
+    fn is_plain_call_to_tls(&self, entry: &ListedPort, host: &ServiceName) -> bool {
+        entry.protocol == Some(EgressProtocol::Tls)
+            && self.call.protocol == EgressProtocol::Tcp
+            && self.needs_tls(entry, host)
     }
 
     /// Whether the call must pass a gateway, or get TLS that it does not have.
     fn is_protected(&self, entry: &ListedPort, host: &ServiceName) -> bool {
-        let needs_tls = || {
-            let service = ServiceKey::new(entry.object.namespace.clone(), host.clone());
-            let policy = self.policies.settings(&service, entry.number).policy;
-            policy.tls.is_some() || policy.refusal.is_some()
-        };
+        entry.gateway.is_some() || self.needs_tls(entry, host)
+    }
 
-        entry.gateway.is_some()
-            || (entry.has_tls_rule && self.call.protocol != EgressProtocol::Tls && needs_tls())
+    fn needs_tls(&self, entry: &ListedPort, host: &ServiceName) -> bool {
+        if !entry.has_tls_rule || self.call.protocol == EgressProtocol::Tls {
+            return false;
+        }
+
+        let service = ServiceKey::new(entry.object.namespace.clone(), host.clone());
+        let policy = self.policies.settings(&service, entry.number).policy;
+        policy.tls.is_some() || policy.refusal.is_some()
     }
 
     fn ip(&self) -> IpAddr {

@@ -123,6 +123,10 @@ pub(crate) fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
             "spec.resolution",
             "is STATIC without `endpoints`; requests go to the address that the application called",
         ),
+        ("DNS" | "DNS_ROUND_ROBIN", true) if !spec.addresses.is_empty() => findings.warning(
+            "spec.resolution",
+            "has no effect on calls to `addresses`, which keep their address; to send them to a name, add it to `endpoints`",
+        ),
         _ => {}
     }
     let endpoints = spec.endpoints.iter().enumerate().filter_map(|(at, endpoint)| {

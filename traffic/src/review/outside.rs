@@ -63,7 +63,11 @@ pub fn changed_ways(objects: &[&Object]) -> Vec<ChangedWay> {
             let rule = outside
                 .tls_rule(port)
                 .filter(|(_, rule)| rule.credentials().next().is_none());
-            let is_plain = port.protocol != Some(EgressProtocol::Tls);
+            // Beside a port for HTTP, one for TLS is meant for applications that begin it themselves.
+            let has_http = outside
+                .ports()
+                .any(|other| other.object == port.object && other.has_requests());
+            let is_plain = port.protocol != Some(EgressProtocol::Tls) || !has_http;
             changes.extend(
                 rule.filter(|_| is_plain)
                     .map(|(rule, _)| WayChange::Tls(rule.name.clone())),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tombolo_clusterset::egress::EgressProtocol::{self, Http, Tcp, Tls};
 use tombolo_clusterset::egress::{EgressCall, EgressCount, Outcome};
 use tombolo_traffic::Kind::{AccessPolicy, DestinationRule, ServiceEntry, VirtualService};
-use tombolo_traffic::egress::{Answer, Call, Facts, Question, Way, service_entries, way};
+use tombolo_traffic::egress::{Answer, Call, Facts, Question, Way, propose, way};
 use tombolo_traffic::review::review;
 use tombolo_traffic::{Object, Policies};
 
@@ -30,7 +30,11 @@ fn dns(name: &str) -> (&'static [&'static str], &str) {
 
 /// The entry and the evidence of a call. Each name had the address 192.0.2.200 when the sidecar last asked.
 fn decide(policies: &Policies, to: &str, protocol: EgressProtocol, name: &str) -> String {
+    let (name, url_port) = name
+        .split_once(" in a URL with ")
+        .map_or((name, None), |(name, port)| (name, port.parse().ok()));
     let call = Call {
+        url_port,
         to: to.parse().unwrap(),
         protocol,
         name: Some(name).filter(|name| !name.is_empty()),
@@ -132,7 +136,20 @@ fn a_listed_call_has_the_same_way_in_every_mode() {
             &web,
             &json!({ "addresses": ["192.0.2.50"] }),
         ),
-        tls_rule("inner.vendor.example"),
+        entry(
+            "proxy",
+            "c.invalid",
+            &[(80, "TCP")],
+            &json!({ "addresses": ["192.0.2.60"] }),
+        ),
+        entry(
+            "virtual",
+            "db.vendor.example",
+            &[(6381, "TCP")],
+            &json!({ "addresses": ["198.18.0.1"] }),
+        ),
+        entry("redis", "db.vendor.example", &[(6380, "TLS")], &none),
+        tls_rule("*.vendor.example"),
     ];
     let there = r#"api NameThere("api.vendor.example")"#;
     let table = [
@@ -152,6 +169,22 @@ fn a_listed_call_has_the_same_way_in_every_mode() {
         ),
         ("192.0.2.1:80", Http, "payments", there),
         ("192.0.2.1:80", Http, "payments.shop", there),
+        ("192.0.2.3:443", Tls, "files.shop", "gated-files Name"),
+        (
+            "192.0.2.1:80",
+            Http,
+            "api.vendor.example in a URL with 443",
+            there,
+        ),
+        (
+            "192.0.2.60:80",
+            Http,
+            "api.vendor.example in a URL with 80",
+            "proxy Range",
+        ),
+        ("192.0.2.60:80", Http, "api.vendor.example", "api Name"),
+        ("192.0.2.2:6381", Tcp, "", "virtual Resolution"),
+        ("192.0.2.2:6380", Tcp, "", "redis Resolution"),
         ("192.0.2.3:80", Http, "files.shop.svc", "gated-files Name"),
         (
             "192.0.2.3:443",
@@ -266,10 +299,20 @@ fn printed_entries_count_for_their_policy_and_take_no_listed_call() {
             calls: 1,
             last_unix: u64::from(outcome == Outcome::Listed),
             has_cluster_policy,
+            misplaced_entry: String::new(),
         });
 
         let mut objects = vec![mode(namespace, "Registered")];
-        for document in service_entries(&rows) {
+        let mut misplaced = rows[0].clone();
+        misplaced.misplaced_entry = "ServiceEntry/egress/files".to_owned();
+        let proposal = propose([&misplaced]);
+        assert!(proposal.entries.is_empty());
+        assert_eq!(
+            proposal.moves,
+            [(misplaced.misplaced_entry, namespace.to_owned())].into()
+        );
+
+        for document in propose(&rows).entries {
             let (entry, findings) = Object::read(ServiceEntry, document).unwrap();
             assert_eq!(findings.all(), []);
             objects.push(entry);

@@ -8,6 +8,9 @@ use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressProtocol, OTHER_
 use super::{CALLS_PER_REPORT, InvalidField, check_count};
 use crate::v1;
 
+/// Longest name of an entry with its kind and its namespace, bytes.
+const ENTRY_MAX: usize = 340;
+
 /// The rows of a report by the pod `caller`. Those with a protocol or an outcome of a later release are left out.
 ///
 /// # Errors
@@ -27,6 +30,14 @@ pub fn reported_egress(
                 "is neither a name nor an address",
             ));
         }
+        let entry = &row.misplaced_entry;
+        if entry.len() > ENTRY_MAX || !entry.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(InvalidField::new(
+                "egress.misplaced_entry",
+                "is no name of an object",
+            ));
+        }
+
         let port = u16::try_from(row.port).map_err(|_| InvalidField::new("egress.port", "is no port"))?;
         let protocol = EgressProtocol::ALL
             .into_iter()
@@ -45,6 +56,7 @@ pub fn reported_egress(
             calls: row.calls,
             last_unix: now_unix,
             has_cluster_policy: row.has_cluster_policy,
+            misplaced_entry: row.misplaced_entry.clone(),
         }));
     }
     Ok(rows)
@@ -61,6 +73,7 @@ impl From<&EgressCount> for v1::EgressCall {
             outcome: call.outcome.as_str().to_owned(),
             calls: row.calls,
             has_cluster_policy: row.has_cluster_policy,
+            misplaced_entry: row.misplaced_entry.clone(),
         }
     }
 }
@@ -88,6 +101,7 @@ mod tests {
                 calls: 3,
                 last_unix: 7,
                 has_cluster_policy: true,
+                misplaced_entry: "ServiceEntry/egress/bank".to_owned(),
             };
             let report = v1::CallReport {
                 egress: vec![(&row("ns/bank/sa/vault")).into()],

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use tombolo_clusterset::calls::CallsAnswer;
 use tombolo_clusterset::egress::{EgressCalls, EgressCount, OTHER_HOSTS, Outcome};
-use tombolo_traffic::egress::service_entries;
+use tombolo_traffic::egress::{Proposal, propose};
 
 use super::text_or_dash;
 use crate::args::{Counted, Format, Target};
@@ -53,10 +53,18 @@ pub(crate) async fn run(target: &Target, args: Counted, as_entries: bool) -> Res
     if items.iter().any(|item| item.row.call.host == OTHER_HOSTS) {
         warn("a table was full; the host * stands for the calls that had no place in it");
     }
+
+    let Proposal { entries, moves } = propose(items.iter().map(|item| &item.row));
+    for (entry, namespace) in moves {
+        warn(&format!(
+            "{} gives calls their TLS, their gateway or their servers, but `Registered` would not count it; move it and its DestinationRule to {namespace}",
+            entry.escape_debug()
+        ));
+    }
+
     if !as_entries {
         return print(target.output, "egress", &items, |items| as_table(items));
     }
-    let entries = service_entries(items.iter().map(|item| &item.row));
     if target.output == Format::Json {
         return print(target.output, "service-entries", &entries, |_| String::new());
     }

@@ -42,6 +42,8 @@ pub(crate) struct Expectation {
     pub(crate) any_tls: bool,
     /// Everything counts as a request that a server could read as one.
     pub(crate) expects_http: bool,
+    /// No other protocol is likely, so the rest of a first line may take its time.
+    pub(crate) is_patient: bool,
 }
 
 /// The first bytes of a client.
@@ -75,7 +77,8 @@ impl FirstBytes {
             if let Some(detected) = self.detected(is_over) {
                 return Ok(detected);
             }
-            let is_patient = self.expectation.expects_http || is_promising(&self.head);
+            let is_patient =
+                self.expectation.is_patient || self.expectation.expects_http || is_promising(&self.head);
             let limit = if is_patient { REST } else { DOUBT };
             is_over = match timeout(limit, stream.read_buf(&mut self.head)).await {
                 Ok(read) => read? == 0,

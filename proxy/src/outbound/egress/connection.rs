@@ -24,6 +24,9 @@ use crate::http::HEAD_TIMEOUT;
 use crate::telemetry::{End, ErrorKind, FlowError, FlowRecord};
 use crate::upstream::{Backend, BackendConnection};
 
+/// How long a client may be late after a failure, if it may also wait for its server. Such a client learns of the failure only then.
+const LATE_CLIENT: Duration = Duration::from_secs(2);
+
 /// How a connection goes on.
 pub(in crate::outbound) enum Passage {
     /// Its bytes are copied.
@@ -55,7 +58,10 @@ impl<'c> Connection<'c> {
         Attention::of(policies, port, false)?;
         Some(Self {
             attention: Attention::of(policies, port, is_inside(process, outside.to))?,
-            outside,
+            outside: Outside {
+                opened: outside.upstream.first_recent_call(outside.to.ip()),
+                ..outside
+            },
             client,
             early: None,
         })
@@ -72,7 +78,7 @@ impl<'c> Connection<'c> {
             return Box::pin(self.pass(&nameless, stream, record)).await;
         }
 
-        let mut opening = Opening::new(stream);
+        let mut opening = Opening::new(stream, self.attention.names >= Names::Expected);
         let mut protocol = opening.read(sleep(silence(self.attention.names))).await?;
         if protocol == Protocol::Silent {
             let speaks = Box::pin(self.await_speaker(&mut opening));
@@ -277,6 +283,7 @@ fn patience(names: Names, refusal: Option<&FlowError>) -> Duration {
     match names {
         Names::Expected | Names::Gated => HEAD_TIMEOUT,
         Names::Optional | Names::Possible if refusal.is_some() => HELLO_TIMEOUT,
-        Names::Counted | Names::Optional | Names::Possible => PATIENCE,
+        Names::Possible => LATE_CLIENT,
+        Names::Counted | Names::Optional => PATIENCE,
     }
 }

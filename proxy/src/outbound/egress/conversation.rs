@@ -17,6 +17,9 @@ use crate::flow::detect::{Guess, guess};
 /// Most requests without a response. Beyond that, responses are not followed.
 const PENDING_MAX: usize = 1024;
 
+/// So many bytes are read while a request waits for its approval.
+const HELD_MAX: usize = 64 * 1024;
+
 /// So many bytes of HTTP/2 are searched for the first request.
 const HTTP2_PREFIX_MAX: usize = 32 * 1024;
 
@@ -88,6 +91,11 @@ impl Conversation {
         matches!(self.step, Step::Approval(_))
     }
 
+    /// Whether no further bytes of the client can be kept until the next approval.
+    pub(super) fn is_full(&self) -> bool {
+        self.awaits_approval() && self.held >= HELD_MAX
+    }
+
     pub(super) fn is_released(&self) -> bool {
         matches!(self.step, Step::Released)
     }
@@ -127,6 +135,8 @@ impl Conversation {
 
     pub(super) fn on_server(&mut self, bytes: &[u8]) {
         match self.responses.as_mut().map(|responses| responses.read(bytes)) {
+            // The request that waits must not pass, and its turn will never come.
+            Some(Err(Break::Upgrade)) if self.awaits_approval() => {}
             Some(Err(Break::Upgrade)) => self.release(),
             Some(Err(Break::Unreadable)) => self.responses = None,
             Some(Ok(())) | None => {}
@@ -229,6 +239,7 @@ impl Conversation {
 
 /// Why no further response can be found.
 enum Break {
+    /// This one lasts until the connection ends. The client may speak another protocol meanwhile.
     Upgrade,
     Unreadable,
 }
@@ -254,7 +265,12 @@ impl Responses {
             let taken = take_response(&mut self.unparsed, &mut self.search, method);
             match taken.map_err(|_| Break::Unreadable)? {
                 None => break,
-                Some((head, _)) if head.status == 101 => return Err(Break::Upgrade),
+                Some((head, connection))
+                    if head.status == 101 || (head.length == Length::Unknown && !connection.is_chunked) =>
+                {
+                    self.body = Some(BodyDecoder::All);
+                    return Err(Break::Upgrade);
+                }
                 Some((head, _)) if head.status < 200 => {}
                 Some((head, connection)) => {
                     self.body = Some(BodyDecoder::new(head.length, connection.is_chunked))
@@ -403,7 +419,11 @@ mod tests {
 
     #[test]
     fn other_protocols_pass_after_an_upgrade_and_a_connect() {
-        for (request, response) in [("GET /", "HTTP/1.1 101 OK\r\n\r\n"), ("CONNECT a:22", "")] {
+        for (request, response) in [
+            ("GET /", "HTTP/1.1 101 OK\r\n\r\n"),
+            ("POST /attach", "HTTP/1.1 200 OK\r\n\r\n"),
+            ("CONNECT a:22", ""),
+        ] {
             let mut conversation = Conversation::new(Version::Http1);
             watch(
                 &mut conversation,

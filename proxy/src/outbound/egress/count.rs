@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tombolo_clusterset::ServiceName;
-use tombolo_clusterset::egress::{EgressCall, EgressProtocol, Outcome};
+use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressProtocol, Outcome};
 use tombolo_traffic::Policies;
 use tombolo_traffic::egress::{Call, Egress, Evidence, Way, host_name};
 
@@ -13,10 +13,7 @@ use crate::upstream::Upstream;
 
 /// A call that is not counted yet.
 #[derive(Debug)]
-struct Row {
-    call: EgressCall,
-    has_cluster_policy: bool,
-}
+struct Row(EgressCount);
 
 impl Outside<'_> {
     /// Counts and logs `call`, if a policy sets a mode. It does not wait.
@@ -34,11 +31,14 @@ impl Outside<'_> {
                     (Evidence::Range | Evidence::NameNowhere { .. }, _) | (_, None) => address,
                     (_, Some(host)) => host.to_string(),
                 };
-                let outcome = match egress.allows(listing, call) {
-                    true => Outcome::Listed,
-                    false => Outcome::Unlisted,
-                };
-                return row(host, outcome).add(self.upstream);
+                let mut row = row(host, Outcome::Listed);
+                if !egress.allows(listing, call) {
+                    row.0.call.outcome = Outcome::Unlisted;
+                    if listing.entry.has_effect() && !egress.counts(listing.entry) {
+                        row.0.misplaced_entry = listing.entry.object.to_string();
+                    }
+                }
+                return row.add(self.upstream);
             }
             Way::Unlisted => Outcome::Unlisted,
             Way::Refused | Way::Unresolved => Outcome::Refused,
@@ -46,13 +46,13 @@ impl Outside<'_> {
 
         self.log(egress, call, outcome);
         match call.name.and_then(host_name) {
-            Some(host) => self.count_by_name(row(host.to_string(), outcome)),
+            Some(host) => self.count_by_name(row(host.to_string(), outcome), call.url_port.is_some()),
             None => row(address, outcome).add(self.upstream),
         }
     }
 
-    /// A call counts under its address if its name does not lead there.
-    fn count_by_name(self, mut row: Row) {
+    /// A call counts under its address if its name does not lead there. If it `has_url`, that is the address of a proxy.
+    fn count_by_name(self, mut row: Row, has_url: bool) {
         let upstream = Arc::clone(self.upstream);
         let Some((names, permit)) = upstream.audited_names() else {
             return row.add(&upstream);
@@ -61,11 +61,24 @@ impl Outside<'_> {
         let opened = self.opened;
 
         let mut counting = Box::pin(async move {
-            let name = row.call.host.as_str().into();
-            if !names.valid(&name, opened).await.has_led_to(ip)
-                && !names.recent(&name, opened).await.has_led_to(ip)
-            {
-                row.call.host = ip.to_string();
+            let name = row.0.call.host.as_str().into();
+            let mut answer = names.valid(&name, opened).await;
+            if !answer.has_led_to(ip) {
+                answer = names.recent(&name, opened).await;
+            }
+
+            if !answer.has_led_to(ip) {
+                if has_url {
+                    row.0.call.protocol = EgressProtocol::Tcp;
+                } else if !answer.addresses.is_empty() {
+                    // Some names give other addresses with each answer. Their next calls need an entry for the name.
+                    Row(EgressCount {
+                        calls: 0,
+                        ..row.0.clone()
+                    })
+                    .add(&upstream);
+                }
+                row.0.call.host = ip.to_string();
             }
             row.add(&upstream);
             drop(permit);
@@ -104,7 +117,7 @@ pub(super) fn shown_host(call: &Call<'_>) -> String {
 
 impl Row {
     fn new(egress: &Egress, host: String, port: u16, protocol: EgressProtocol, outcome: Outcome) -> Self {
-        Self {
+        Self(EgressCount {
             call: EgressCall {
                 caller: String::new(),
                 host,
@@ -112,12 +125,15 @@ impl Row {
                 protocol,
                 outcome,
             },
+            calls: 1,
+            last_unix: 0,
             has_cluster_policy: egress.is_for_cluster(),
-        }
+            misplaced_entry: String::new(),
+        })
     }
 
-    fn add(self, upstream: &Upstream) {
-        let log = &upstream.telemetry.observer.egress;
-        log.count(self.call, self.has_cluster_policy, upstream.process.now_unix());
+    fn add(mut self, upstream: &Upstream) {
+        self.0.last_unix = upstream.process.now_unix();
+        upstream.telemetry.observer.egress.count(self.0);
     }
 }

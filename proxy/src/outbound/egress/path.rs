@@ -11,6 +11,7 @@ use tombolo_traffic::external::Address;
 use super::Outside;
 use crate::callee::Callee;
 use crate::telemetry::{ErrorKind, FlowError};
+use crate::upstream::called::{Binding, Called};
 use crate::upstream::{
     Attempt, BackendConnection, Fallback, NoRoute, Peer, Route, egress_gateway, server_peer,
 };
@@ -59,7 +60,16 @@ impl Path {
                 (Evidence::Range, _) | (_, None) => call.to.to_string(),
                 (_, Some(host)) => format!("{host}:{port}"),
             };
-            let peer = egress_gateway::peer(gateway, authority, server, is_tls)?;
+            let called = Called {
+                ip: call.to.ip().to_canonical(),
+                binding: match listing.evidence {
+                    Evidence::Resolution => Binding::Server,
+                    Evidence::FormerResolution => Binding::FormerServer,
+                    _ => Binding::Preference,
+                },
+            };
+
+            let peer = egress_gateway::peer(gateway, authority, Some(called), server, is_tls)?;
             return Ok(Self::Gateway(gateway.clone(), peer));
         }
 

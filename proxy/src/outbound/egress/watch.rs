@@ -161,19 +161,19 @@ async fn path_of(
     let compiled = outside.policies()?;
     let policies = &compiled.policies;
     let named = |name| Call {
-        to: outside.to,
         protocol: EgressProtocol::Http,
         name,
+        ..Call::nameless(outside.to)
     };
 
     let call = match head {
         Head::Request(head) => call_of(head, outside.to),
         Head::Http2(name) => named(name.as_deref()),
-        // The server may understand it. But its host must not lose TLS or a gateway.
+        // The server may understand it. But its host must not lose its routes, its TLS or its gateway.
         Head::Unreadable(name) => {
             let call = named(name.as_deref());
             match outside.way(policies, &call).await {
-                Way::Listed(listing) if listing.entry.has_effect() && listing.is_for_requests(&call) => {
+                Way::Listed(listing) if listing.is_for_requests(&call) => {
                     return Ok(None);
                 }
                 _ => Call::nameless(outside.to),
@@ -245,7 +245,7 @@ impl AsyncRead for Gate {
                 buffer.put_slice(&approved);
                 return Poll::Ready(Ok(()));
             }
-            if state.conversation.awaits_approval() {
+            if state.conversation.is_full() {
                 return state.wait(cx);
             }
             if state.conversation.is_released() {
@@ -253,10 +253,18 @@ impl AsyncRead for Gate {
             }
 
             let before = buffer.filled().len();
-            ready!(Pin::new(&mut *client).poll_read(cx, buffer))?;
-            state.conversation.on_client(&buffer.filled()[before..]);
+            let awaited_approval = state.conversation.awaits_approval();
+            // A client that waits is read too, so that its reset is noticed. Its end can be read again later.
+            match Pin::new(&mut *client).poll_read(cx, buffer)? {
+                Poll::Pending => return state.wait(cx),
+                Poll::Ready(()) if awaited_approval && buffer.filled().len() == before => {
+                    return state.wait(cx);
+                }
+                Poll::Ready(()) => state.conversation.on_client(&buffer.filled()[before..]),
+            }
+
             buffer.set_filled(before);
-            if state.conversation.awaits_approval() {
+            if state.conversation.awaits_approval() && !awaited_approval {
                 state.wake();
             }
         }

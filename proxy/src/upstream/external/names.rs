@@ -17,11 +17,8 @@ use tombolo_traffic::egress::Answer;
 
 use self::record::{Pace, Record, Reply};
 
-/// How long calls wait for the first answer. The resolver itself asks again after 5 s (resolv.conf(5)).
-const FIRST_WAIT: Duration = Duration::from_secs(8);
-
-/// How long they wait while there is an old one.
-const LATER_WAIT: Duration = Duration::from_secs(2);
+/// How long calls wait for an answer. The resolver itself asks again after 5 s (resolv.conf(5)).
+const ANSWER_WAIT: Duration = Duration::from_secs(8);
 
 /// Most questions at once. Each takes a thread.
 const QUESTIONS_MAX: usize = 64;
@@ -129,16 +126,9 @@ impl Names {
         }
 
         let began = self.now();
-        let wait = match record.borrow().has_answer() {
-            true => LATER_WAIT,
-            false => FIRST_WAIT,
-        };
         let mut replying = pin!(self.reply(&name));
-        let reply = match timeout(wait, &mut replying).await {
-            Ok(reply) => {
-                record.send_modify(|record| record.is_silent = false);
-                reply
-            }
+        let reply = match timeout(ANSWER_WAIT, &mut replying).await {
+            Ok(reply) => reply,
             Err(_) => {
                 record.send_modify(|record| record.is_silent = true);
                 replying.await
@@ -148,7 +138,7 @@ impl Names {
         if let Reply::Failure(error) = &reply {
             tracing::warn!(%name, error, "the resolver has failed; the host keeps its last addresses");
         }
-        record.send_modify(|record| record.learn(reply, began));
+        record.send_modify(|record| record.learn(reply, began..self.now()));
     }
 
     async fn reply(&self, name: &Arc<str>) -> Reply {

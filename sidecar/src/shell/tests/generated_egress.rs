@@ -10,7 +10,7 @@ use std::thread;
 
 use serde_json::Value;
 use tombolo_traffic::Kind;
-use tombolo_traffic::egress::service_entries;
+use tombolo_traffic::egress::propose;
 
 use self::outside::{Outside, RESOLVER, Sighting};
 use self::plan::{Call, Expectation, Message, Plan};
@@ -61,7 +61,7 @@ async fn run(plan: Plan) {
     run.round(run.plan.mode, false);
 
     if run.plan.mode == "Audit" {
-        let printed = service_entries(&counts(&pod, 2 * run.plan.counted_calls()).await);
+        let printed = propose(&counts(&pod, 2 * run.plan.counted_calls()).await).entries;
         let printed: Vec<_> = printed
             .into_iter()
             .map(|entry| (Kind::ServiceEntry, entry))

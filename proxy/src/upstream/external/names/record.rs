@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tombolo_traffic::egress::Answer;
@@ -14,6 +15,9 @@ const REFRESH: Duration = Duration::from_secs(15);
 
 /// The same after a question that has brought no address.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// After a failure that has taken so long, calls do not wait for the next question.
+const SLOW_FAILURE: Duration = Duration::from_millis(250);
 
 /// How long an address is remembered after its last answer.
 const REMEMBERED: Duration = Duration::from_secs(300);
@@ -50,7 +54,7 @@ pub(super) struct Record {
     asked: Option<Instant>,
     has_failed: bool,
     pub(super) is_asking: bool,
-    /// Whether the last question is or was overdue. Calls do not wait for the next one then.
+    /// Whether the last question is overdue, or has failed slowly. Calls do not wait for the next one then.
     pub(super) is_silent: bool,
     pub(super) used: Instant,
 }
@@ -79,10 +83,6 @@ impl Record {
         self.answer.clone()
     }
 
-    pub(super) fn has_answer(&self) -> bool {
-        self.asked.is_some()
-    }
-
     pub(super) fn valid_answer(&self, now: Instant) -> Option<Answer> {
         let is_valid = self.asked.is_some_and(|asked| now < asked + VALID);
         (is_valid || self.is_silent).then(|| self.answer())
@@ -101,12 +101,13 @@ impl Record {
         self.asked.is_some_and(|asked| now >= asked + pause)
     }
 
-    /// Ends the question that began at `asked`. After a failure, the old addresses stay.
-    pub(super) fn learn(&mut self, reply: Reply, asked: Instant) {
+    /// Ends the question that has taken `time`. After a failure, the old addresses stay.
+    pub(super) fn learn(&mut self, reply: Reply, time: Range<Instant>) {
+        let asked = time.start;
         self.asked = Some(asked);
         self.is_asking = false;
         self.has_failed = matches!(reply, Reply::Failure(_));
-        self.is_silent &= self.has_failed;
+        self.is_silent = self.has_failed && time.end >= asked + SLOW_FAILURE;
 
         match reply {
             Reply::Addresses { addresses, canonical } => self.replace(addresses, canonical, asked),
@@ -158,6 +159,10 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
+    fn at_once(now: Instant) -> Range<Instant> {
+        now..now
+    }
+
     fn found(texts: &[&str]) -> Reply {
         Reply::Addresses {
             addresses: ips(texts),
@@ -169,14 +174,14 @@ mod tests {
     fn addresses_outlast_a_failure_but_not_their_name() {
         let now = Instant::now();
         let mut record = Record::new(now);
-        record.learn(found(&["2001:db8::2", "192.0.2.1", "2001:db8::1"]), now);
+        record.learn(found(&["2001:db8::2", "192.0.2.1", "2001:db8::1"]), at_once(now));
         let all = ips(&["2001:db8::1", "2001:db8::2", "192.0.2.1"]);
         assert_eq!(*record.answer().addresses, all);
 
-        record.learn(Reply::Failure("SERVFAIL".to_owned()), now + VALID);
+        record.learn(Reply::Failure("SERVFAIL".to_owned()), at_once(now + VALID));
         assert_eq!(*record.valid_answer(now + VALID).unwrap().addresses, all);
 
-        record.learn(Reply::NoName, now + VALID);
+        record.learn(Reply::NoName, at_once(now + VALID));
         assert_eq!(record.answer(), Answer::default());
     }
 
@@ -184,10 +189,10 @@ mod tests {
     fn a_former_address_is_remembered_for_a_while() {
         let now = Instant::now();
         let mut record = Record::new(now);
-        record.learn(found(&["192.0.2.1"]), now);
+        record.learn(found(&["192.0.2.1"]), at_once(now));
 
         for (after, former) in [(REMEMBERED / 2, ips(&["192.0.2.1"])), (REMEMBERED, Vec::new())] {
-            record.learn(found(&["192.0.2.2"]), now + after);
+            record.learn(found(&["192.0.2.2"]), at_once(now + after));
             assert_eq!(*record.answer().former, former);
         }
     }
@@ -196,16 +201,21 @@ mod tests {
     fn calls_wait_for_an_expired_answer_unless_the_resolver_is_silent() {
         let now = Instant::now();
         let mut record = Record::new(now);
-        record.learn(found(&["192.0.2.1"]), now);
+        record.learn(found(&["192.0.2.1"]), at_once(now));
         assert!(!record.needs_refresh(now + RETRY) && record.needs_refresh(now + REFRESH));
         assert!(record.valid_answer(now + REFRESH).is_some());
         assert!(record.valid_answer(now + VALID).is_none() && !record.is_recent(now + VALID));
 
-        record.is_silent = true;
-        record.learn(Reply::Failure("timeout".to_owned()), now + VALID);
+        record.learn(Reply::Failure("SERVFAIL".to_owned()), at_once(now + VALID));
+        assert!(!record.is_recent(now + VALID * 9));
+
+        record.learn(
+            Reply::Failure("timeout".to_owned()),
+            now + VALID..now + VALID + SLOW_FAILURE,
+        );
         assert!(record.valid_answer(now + VALID * 9).is_some() && record.is_recent(now + VALID * 9));
 
-        record.learn(found(&["192.0.2.1"]), now + VALID);
+        record.learn(found(&["192.0.2.1"]), at_once(now + VALID));
         assert!(!record.is_recent(now + VALID * 9));
     }
 

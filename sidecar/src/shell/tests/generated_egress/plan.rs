@@ -199,7 +199,9 @@ impl Plan {
             Some(Entry {
                 endpoint: Some(ip), ..
             }) => vec![*ip],
-            Some(entry) if entry.has_gateway || !of_name.contains(&called.ip()) => of_name,
+            Some(entry) if (entry.has_gateway && call.port == HTTP) || !of_name.contains(&called.ip()) => {
+                of_name
+            }
             _ => vec![called.ip()],
         };
         let port = entry.map_or(call.port, |entry| entry.target(call.port));
