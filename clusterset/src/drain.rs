@@ -19,7 +19,7 @@ use crate::evidence::{StepTally, Tally};
 use crate::name::{ClusterId, ServiceKey};
 use crate::steering::{ALL_PERCENT, DrainStep};
 
-pub use arrivals::{ARRIVALS_MAX, ARRIVALS_WINDOW, Arrival, Arrivals, Reason, Volume};
+pub use arrivals::{ARRIVALS_MAX, ARRIVALS_WINDOW, Arrival, Arrivals, Reason, SUCCESSOR_WAIT, Volume};
 pub use outlook::{Obstacle, Outlook, outlook, outlook_without};
 
 /// Most steps after the baseline. They allow steps of two points.
@@ -201,10 +201,22 @@ impl Drain {
 
     /// Ends the drain.
     pub fn finish(&mut self, end: End) {
+        let unproven = match end == End::Completed && self.schedule.judges_all_answers {
+            true => judge::unproven(self),
+            false => BTreeSet::new(),
+        };
+
         for tally in &mut self.tallies {
-            tally.retain_services(|_| false);
+            tally.retain_services(|service| unproven.contains(service));
         }
         self.end = Some(end);
+    }
+
+    /// The services that a completed drain had to move, although none of their calls has succeeded in its last step.
+    #[must_use]
+    pub fn unproven(&self) -> BTreeSet<&ServiceKey> {
+        let kept = self.tallies.iter().filter(|_| self.end == Some(End::Completed));
+        kept.flat_map(|tally| tally.services.keys()).collect()
     }
 }
 

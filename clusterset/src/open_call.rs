@@ -10,6 +10,10 @@ use crate::steering::{Closing, spread};
 /// How often a call is looked at while it may become unwanted.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 
+/// A call that has left a ready cluster would probably leave it again. Its failback waits so many times longer, and at least this long.
+const REFUSED_FACTOR: u32 = 10;
+const REFUSED_WAIT_MIN: Duration = Duration::from_secs(60);
+
 /// What a caller knows about the place of an open call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
@@ -69,6 +73,8 @@ pub struct OpenCall {
     is_new: bool,
     /// Whether it began although its cluster was drained.
     is_late: bool,
+    /// Whether it went to another cluster although the own one looked ready.
+    was_refused: bool,
     /// The request to close that held when it began. It would only come back.
     survives: Option<Closing>,
     /// When it ends, and on which request.
@@ -83,6 +89,7 @@ impl OpenCall {
             turn,
             is_new,
             is_late: false,
+            was_refused: false,
             survives: None,
             end: None,
         }
@@ -105,6 +112,12 @@ impl OpenCall {
                 ..Review::default()
             },
             Standing::Abroad { after, is_home_ready } => {
+                self.was_refused = is_home_ready && (is_new || self.was_refused);
+                let after = match self.was_refused {
+                    true => after.saturating_mul(REFUSED_FACTOR).max(REFUSED_WAIT_MIN),
+                    false => after,
+                };
+
                 self.ending(is_home_ready.then_some((None, after)), Closure::Failback, now)
             }
             Standing::Drained { reason, closing } => {
@@ -228,5 +241,6 @@ mod tests {
         });
         let phases = [(away, 20), (ready, 9), (away, 1), (ready, 60)];
         assert_eq!(ends_at(OpenCall::new(true, 0.0), &phases), Some(40));
+        assert_eq!(ends_at(OpenCall::new(true, 0.0), &[(ready, 200)]), Some(100));
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
@@ -123,6 +124,9 @@ pub(crate) async fn closure(
     }
 
     let closure = upstream.until_closure(|| placement, || record.progress()).await;
+    if closure == Closure::Drill {
+        record.ends_for_drill();
+    }
     End::ResetByLocal(closure.to_string())
 }
 

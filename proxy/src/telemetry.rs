@@ -8,6 +8,7 @@ mod flow;
 mod ledger;
 mod metrics;
 mod record;
+mod successors;
 
 use std::sync::Arc;
 use std::time::Duration;

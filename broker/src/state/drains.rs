@@ -103,8 +103,13 @@ impl Entry<'_> {
             }
         } else {
             drain.receivers.insert(cluster.clone());
+            // They stay again after a roll-back.
+            let last = self.state.drains.get(&cluster);
+            if let Some(last) = last.filter(|_| drain.schedule.judges_all_answers) {
+                drain.staying.clone_from(&last.staying);
+            }
         }
-        if !force && !drain.staying.is_empty() {
+        if drain.lowers_share() && !force && !drain.staying.is_empty() {
             let services = drain.staying.into_iter().collect();
             return Err(Refusal::DrainLeavesCalls { cluster, services });
         }

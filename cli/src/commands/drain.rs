@@ -23,7 +23,7 @@ use super::status;
 use crate::args::{self, Format, Target};
 use crate::operator::callers::Callers;
 use crate::operator::view::{From, View};
-use crate::operator::{BrokerConnector, status_error};
+use crate::operator::{BrokerConnector, status_error, stragglers};
 use crate::output::{eprint_line, print, print_line, warn};
 
 /// How often the progress is read.
@@ -230,10 +230,13 @@ impl DrainTarget {
             self.last = Some(drain);
         }
         if has_succeeded && self.accepted_percent == 0 {
-            let remainder = match self.close_after {
+            let mut remainder = match self.close_after {
                 Some(after) => self.close(after).await?,
                 None => self.remainder().await,
             };
+            let cut_off = stragglers::sidecars(&self.view.observed).await;
+            remainder.unheard_sidecars = cut_off.into_iter().map(|sidecar| sidecar.name).collect();
+
             has_succeeded = self.close_after.is_none() || remainder.is_empty();
             outcome.remainder = Some(remainder);
         }

@@ -33,6 +33,8 @@ pub(super) struct Remainder {
     pub(super) arrivals: Vec<ArrivalItem>,
     /// Members whose callers are unknown.
     pub(super) unheard: Vec<String>,
+    /// Sidecars of this machine that have lost their agent.
+    pub(super) unheard_sidecars: Vec<String>,
     /// Members in which kube-proxy can route connections that Tombolo does not see.
     pub(super) with_kube_proxy: Vec<String>,
     /// Why no broker has answered; else null.
@@ -78,6 +80,7 @@ impl Remainder {
                 .filter(is_unheard)
                 .map(ToString::to_string)
                 .collect(),
+            unheard_sidecars: Vec::new(),
             with_kube_proxy: with_kube_proxy.into_iter().collect(),
             failure: callers.failure.clone(),
         }
@@ -85,7 +88,18 @@ impl Remainder {
 
     /// Whether all members have reported, and nothing arrives but the exceptions.
     pub(super) fn is_empty(&self) -> bool {
-        self.unheard.is_empty() && !self.has_unwanted()
+        self.has_heard_all() && !self.has_unwanted()
+    }
+
+    fn has_heard_all(&self) -> bool {
+        self.unheard.is_empty() && self.unheard_sidecars.is_empty()
+    }
+
+    /// Whether the calls fail that replace ended connections.
+    pub(super) fn has_unserved(&self) -> bool {
+        self.arrivals
+            .iter()
+            .any(|arrival| arrival.cause == Reason::Unserved && arrival.calls > 0)
     }
 
     pub(super) fn has_unwanted(&self) -> bool {
@@ -101,7 +115,10 @@ impl Remainder {
 
     /// The state of the cluster in a few words.
     pub(super) fn headline(&self, cluster: &str) -> String {
-        match (self.has_unwanted(), self.unheard.is_empty()) {
+        match (self.has_unwanted(), self.has_heard_all()) {
+            _ if self.has_unserved() => {
+                format!("{cluster} accepts 0 % of its calls, but some fail elsewhere")
+            }
             (true, _) => format!("{cluster} accepts 0 % of its calls, but some still arrive"),
             (false, false) => format!("{cluster} accepts 0 % of its calls, but some may still arrive"),
             (false, true) => format!("{cluster} is drained"),
@@ -120,6 +137,12 @@ impl Remainder {
         let hidden = self.arrivals.len().saturating_sub(NAMED_MAX);
         lines.extend((hidden > 0).then(|| format!("  and {hidden} more; `-o json` has all")));
 
+        if !self.unheard_sidecars.is_empty() {
+            lines.push(format!(
+                "  no report of the {}: it has lost its agent, so it does not follow the drain",
+                shortened_list(&self.unheard_sidecars, NAMED_MAX)
+            ));
+        }
         match &self.failure {
             Some(failure) => lines.push(format!("  the callers are unknown: {failure}")),
             None if self.unheard.is_empty() => {}
@@ -136,7 +159,7 @@ impl Remainder {
         (!self.with_kube_proxy.is_empty()).then(|| {
             format!(
                 "Tombolo cannot see or close: connections in {} that only kube-proxy has routed, to a pod of the same network; \
-                 calls to cluster.local; calls of sidecars before 0.4",
+                 calls to cluster.local; calls of sidecars before 0.4, and of those that have lost `mesh` (`tombolo check --context` names them)",
                 shortened_list(&self.with_kube_proxy, NAMED_MAX)
             )
         })
@@ -182,6 +205,9 @@ impl ArrivalItem {
         };
 
         let from = shortened_list(&self.from, NAMED_MAX);
+        if self.cause == Reason::Unserved && self.calls == 0 {
+            return format!("  {} from {from}: connections have just ended", self.service);
+        }
         format!("  {} from {from}: {volume}; {}", self.service, self.cause.text())
     }
 }

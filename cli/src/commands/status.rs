@@ -18,6 +18,8 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::time::timeout;
 use tombolo_clusterset::Drill;
+use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 
@@ -25,6 +27,7 @@ use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use crate::args::{self, Target};
 use crate::operator::callers::Callers;
 use crate::operator::pods::query_each_context;
+use crate::operator::stragglers::{self, Straggler};
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
@@ -154,9 +157,17 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     );
     let mut view = view?;
     view.query_listeners().await;
+    let (forced, sidecars, dns_servers) = tokio::join!(
+        forced_services(target, &groups, &view),
+        stragglers::sidecars(&view.observed),
+        stragglers::dns_servers(&view.observed)
+    );
+    let as_finding = |one: Straggler| Finding::problem(one.name, one.failure, "see its log, or restart it");
+    let mut external = external;
+    external.extend(sidecars.into_iter().chain(dns_servers).map(as_finding));
 
     let mut status = Status::of(&view, &groups, rotation.as_ref(), processes);
-    status.drains = Drains::of(&view.records, &callers);
+    status.drains = Drains::of(&view.records, &callers, &forced);
     status.healthy &= !external.iter().any(Finding::is_problem);
     status.findings.extend(external);
     status.findings.sort_by_key(|finding| finding.severity);
@@ -192,6 +203,30 @@ pub(super) fn all_brokers(target: &Target, groups: &[v1::GroupStatusReply]) -> R
     others.retain(|api| !connector.brokers.contains(api));
     connector.brokers.extend(others);
     Ok(connector)
+}
+
+/// The services that `drain --force` has left in each drained cluster. Without an answer, their calls show as unwanted.
+async fn forced_services(
+    target: &Target,
+    groups: &[v1::GroupStatusReply],
+    view: &View,
+) -> BTreeMap<ClusterId, BTreeSet<ServiceKey>> {
+    let members = view.records.members.values().map(|member| &member.view);
+    let drained = members.filter(|member| member.steering.is_drained() && !groups.is_empty());
+
+    let asked = drained.map(|member| async {
+        let request = v1::DrainRequest {
+            cluster: member.id.to_string(),
+        };
+        let last = async {
+            let mut client = all_brokers(target, groups).ok()?.connect().await.ok()?;
+            client.drain_status(request).await.ok()?.into_inner().drain
+        };
+
+        let drain = Drain::try_from(&timeout(QUERY_TIMEOUT, last).await.ok()??).ok()?;
+        Some((drain.cluster, drain.staying))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 async fn callers(target: &Target, groups: &[v1::GroupStatusReply]) -> Callers {

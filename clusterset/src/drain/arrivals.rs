@@ -8,12 +8,17 @@ use crate::name::{ClusterId, ServiceKey};
 /// The time over which new calls are counted.
 pub const ARRIVALS_WINDOW: Duration = Duration::from_secs(10);
 
+/// How long callers wait for the calls that replace those which a drain has ended.
+pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
+
 /// Most rows of one table. The exceptions of the user are the first to go, so that a table never looks better than it is.
 pub const ARRIVALS_MAX: usize = 200;
 
 /// Why a call goes to a drained cluster. The exceptions that users set come last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
+    /// The drain has ended calls, and the new ones fail in the other clusters. Open calls stand for those that are not judged yet.
+    Unserved,
     /// It began before the drain, and a new one would go elsewhere.
     OpenConnection,
     /// Another cluster was tried first.
@@ -33,6 +38,7 @@ impl Reason {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::Unserved => "unserved",
             Self::OpenConnection => "open connection",
             Self::Fallback => "fallback",
             Self::NamedPod => "named pod",
@@ -46,6 +52,7 @@ impl Reason {
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
+            Self::Unserved => "they replace ended connections, and the other clusters do not serve them",
             Self::OpenConnection => "they began before the drain",
             Self::Fallback => "the other clusters refuse or delay connections",
             Self::NamedPod => "clients ask for a pod of this headless service",

@@ -2,8 +2,10 @@
 //!
 //! Every broker must come to the same result, so there are only whole numbers here.
 
+use std::collections::BTreeSet;
+
 use super::{Drain, compat};
-use crate::evidence::{self, CALLS_MIN, Count};
+use crate::evidence::{self, CALLS_MIN, Count, Outcome};
 use crate::name::ServiceKey;
 use crate::select::SHARE_ALL;
 use crate::steering::ALL_PERCENT;
@@ -17,6 +19,9 @@ const KEPT_TOLERANCE: u32 = 500;
 /// A returning cluster must take this much of its share, in 0.01 %. It passes some calls on while one of its endpoints is ejected.
 const TAKEN_MIN: u32 = 7_500;
 
+/// Most unproven services that a drain names.
+const UNPROVEN_MAX: usize = 50;
+
 /// Why the current step must be rolled back, as far as `services` show.
 pub(super) fn harm<'a>(drain: &Drain, mut services: impl Iterator<Item = &'a ServiceKey>) -> Option<String> {
     let [baseline, .., current] = drain.tallies.as_slice() else {
@@ -28,9 +33,34 @@ pub(super) fn harm<'a>(drain: &Drain, mut services: impl Iterator<Item = &'a Ser
     };
 
     services.find_map(|service| {
+        let now = current.services.get(service)?;
+        // Long polls and one-way messages get no answer anywhere. Only a baseline shows that a service is different.
+        let is_unknown = !baseline.services.contains_key(service) && now.unsuccessful() == now.unanswered;
+
         judge(service, baseline, current, drain.schedule.error_budget)
-            .or_else(|| wrong_share(drain, service, current.services.get(service)?))
+            .filter(|_| !is_unknown)
+            .or_else(|| wrong_share(drain, service, now))
     })
+}
+
+/// The services without a success in the last step, if that is suspect. Workers that hang make no further calls, so they cannot roll
+/// a drain back.
+pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
+    let [baseline, .., last] = drain.tallies.as_slice() else {
+        return BTreeSet::new();
+    };
+    let is_unproven = |service: &&ServiceKey| {
+        let now = last.services.get(*service).copied().unwrap_or_default();
+        let is_suspect = match baseline.services.get(*service) {
+            Some(before) => before.of(Outcome::Success) >= CALLS_MIN,
+            None => now.unanswered > 0,
+        };
+
+        is_suspect && now.of(Outcome::Success) == 0 && !drain.staying.contains(*service)
+    };
+
+    let services = baseline.services.keys().chain(last.services.keys());
+    services.filter(is_unproven).take(UNPROVEN_MAX).cloned().collect()
 }
 
 fn wrong_share(drain: &Drain, service: &ServiceKey, now: &Count) -> Option<String> {

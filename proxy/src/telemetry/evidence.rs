@@ -6,6 +6,7 @@ use rand::Rng;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::evidence::CallerReport;
 use tombolo_clusterset::steering::DrainStep;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::local::AgentConnection;
 use tombolo_wire::v1;
 use tonic::{Code, Status};
@@ -23,8 +24,14 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Telemetry {
-    /// Begins to count `call`.
-    pub(super) fn begin_judged(&self, call: JudgedCall, is_request: bool) -> Ticket {
+    /// A drain has ended a call to `service` in `cluster`. The next calls show whether it works elsewhere.
+    pub(crate) fn note_closed(&self, service: &ServiceKey, cluster: &ClusterId, was_answered: bool) {
+        let successors = &mut self.ledger.lock().successors;
+        successors.note_closed(service, cluster, was_answered, self.process.now());
+    }
+
+    /// Begins to count `call`. None if it does not count.
+    pub(super) fn begin_judged(&self, call: JudgedCall, is_request: bool) -> Option<Ticket> {
         self.ledger.lock().begin(call, is_request, self.process.now())
     }
 
@@ -104,6 +111,10 @@ impl Telemetry {
             is_due |= drill.is_some() || !report.arrivals.is_empty();
             report.drill = drill.or(report.drill);
             report.arrivals = self.arrivals.lock().current(now);
+            // An ended call is noted here before it leaves the arrivals, so no report misses it.
+            report
+                .arrivals
+                .add_all(&self.ledger.lock().successors.current(now));
 
             if is_due || !report.arrivals.is_empty() {
                 is_due = !self.send_callers(agent, &report).await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::evidence::Outcome;
@@ -74,7 +75,18 @@ impl<'t> FlowRecord<'t> {
 
     /// Counts the flow for a running drain or drill. Its outcome is whether its client gets an answer.
     pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
-        self.judged = call.map(|call| self.telemetry.begin_judged(call, false));
+        self.judged = call.and_then(|call| self.telemetry.begin_judged(call, false));
+    }
+
+    /// The failure of a drill ends the flow.
+    pub(crate) fn ends_for_drill(&self) {
+        let is_unanswered = self.call.as_ref().is_some_and(|call| {
+            call.awaits_answer.load(Ordering::Relaxed) && call.bytes[1].load(Ordering::Relaxed) == 0
+        });
+
+        if let (None, true, Some((service, _))) = (self.judged, is_unanswered, self.service_port()) {
+            self.telemetry.ledger.lock().note_long_wait(&service, false);
+        }
     }
 
     /// The bytes that the flow has carried. None while its client waits for an answer.
@@ -110,9 +122,15 @@ impl<'t> FlowRecord<'t> {
             .connected(&self.info, path, attempts, after);
         self.info.path = path;
         if let Some(ticket) = self.judged {
+            let greets = |port| self.telemetry.ledger.lock().greeters.contains(&port);
+            let outcome = match self.service_port().is_some_and(greets) {
+                true => Outcome::Silence,
+                false => Outcome::Success,
+            };
+
             self.telemetry.note_judged(ticket, |call| {
                 call.served_by = Some(endpoint.cluster.clone());
-                call.outcome = Outcome::Success;
+                call.outcome = outcome;
             });
         }
         if self.info.direction == Direction::Outbound {
@@ -163,9 +181,13 @@ impl<'t> FlowRecord<'t> {
         }
 
         match self.judged.filter(|_| received == 0) {
-            Some(ticket) if to_client > 0 => self
-                .telemetry
-                .end_judged(ticket, |call| call.outcome = Outcome::Success),
+            Some(ticket) if to_client > 0 => {
+                if sent + from_client == 0 {
+                    self.telemetry.ledger.lock().greeters.extend(self.service_port());
+                }
+                self.telemetry
+                    .end_judged(ticket, |call| call.outcome = Outcome::Success);
+            }
             Some(ticket) if sent == 0 && from_client > 0 => {
                 self.telemetry
                     .note_judged(ticket, |call| call.outcome = Outcome::Silence);
@@ -247,6 +269,11 @@ impl<'t> FlowRecord<'t> {
                 }
             }),
         }
+    }
+
+    fn service_port(&self) -> Option<(ServiceKey, u16)> {
+        let id = self.info.callee.service()?;
+        Some((id.service.clone(), id.port))
     }
 
     fn outbound(&self) -> Record<'t> {

@@ -2,22 +2,25 @@
 //!
 //! A call counts once: when it ends, or when it has run for the patience of the drain or drill.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::drill::Phase;
+use tombolo_clusterset::drill::{FAILOVER_TIME, Phase};
 use tombolo_clusterset::evidence::{Count, CountedCall, DrillCalls, Outcome, StepTally};
 use tombolo_clusterset::steering::DrainStep;
 use tombolo_clusterset::{ClusterId, Drill, ServiceKey};
+
+use super::successors::{self, Successors};
 
 /// A service whose calls are counted.
 #[derive(Debug)]
 pub(crate) struct JudgedService {
     pub(crate) service: ServiceKey,
-    /// None during a drill.
+    /// None unless a drain runs.
     pub(crate) drain: Option<DrainedCluster>,
+    pub(crate) is_drilled: bool,
 }
 
 /// A running drain, as the calls to one service port see it.
@@ -50,6 +53,8 @@ pub(super) struct RunningCall {
     call: JudgedCall,
     began: Instant,
     is_request: bool,
+    /// Whether it may replace a call that a drain has ended.
+    is_successor: bool,
     /// The cluster of its last try.
     pub(super) served_by: Option<ClusterId>,
     /// What it counts as if its time ends now.
@@ -79,6 +84,9 @@ pub(super) struct Ledger {
     drill: Option<DrillCounts>,
     /// Most services with their own count in a drill.
     drill_services_max: usize,
+    pub(super) successors: Successors,
+    /// The service ports whose servers have spoken first during this drain or drill.
+    pub(super) greeters: BTreeSet<(ServiceKey, u16)>,
 }
 
 impl Ledger {
@@ -89,11 +97,16 @@ impl Ledger {
             step: None,
             drill: None,
             drill_services_max,
+            successors: Successors::default(),
+            greeters: BTreeSet::new(),
         }
     }
 
     /// Calls count for `step` from now on, unless a later one has begun.
     pub(super) fn enter_step(&mut self, step: DrainStep, now: Instant) {
+        if self.step.is_none() {
+            self.greeters.clear();
+        }
         if self.step.as_ref().is_none_or(|known| known.counted.step < step) {
             self.step = Some(Step {
                 counted: StepTally::new(step),
@@ -110,6 +123,7 @@ impl Ledger {
     /// Calls count for `drill` from now on.
     pub(super) fn enter_drill(&mut self, drill: &Drill, began: Instant) {
         if self.drill.as_ref().is_none_or(|known| known.drill.id != drill.id) {
+            self.greeters.clear();
             self.drill = Some(DrillCounts {
                 drill: drill.clone(),
                 began,
@@ -119,9 +133,13 @@ impl Ledger {
         }
     }
 
-    pub(super) fn begin(&mut self, call: JudgedCall, is_request: bool, now: Instant) -> Ticket {
-        if let Some(drain) = &call.to.drain {
-            self.enter_step(drain.step, now);
+    /// None if the call does not count.
+    pub(super) fn begin(&mut self, call: JudgedCall, is_request: bool, now: Instant) -> Option<Ticket> {
+        let is_successor = self.successors.are_awaited(&call.to.service, now);
+        match &call.to.drain {
+            Some(drain) => self.enter_step(drain.step, now),
+            None if call.to.is_drilled || is_successor => {}
+            None => return None,
         }
 
         let ticket = Ticket(self.next);
@@ -130,11 +148,12 @@ impl Ledger {
             call,
             began: now,
             is_request,
+            is_successor,
             served_by: None,
             outcome: Outcome::Silence,
         };
         self.running.insert(ticket, running);
-        ticket
+        Some(ticket)
     }
 
     /// None if the call is counted already.
@@ -175,14 +194,39 @@ impl Ledger {
         }
     }
 
+    /// The failure of a drill has ended a call to `service` that had no answer during the whole baseline.
+    pub(super) fn note_long_wait(&mut self, service: &ServiceKey, is_request: bool) {
+        let Some(counts) = &mut self.drill else {
+            return;
+        };
+
+        let has_room = counts.has_room_for(service, self.drill_services_max);
+        counts.calls.baseline.count(CountedCall {
+            service: has_room.then_some(service),
+            served_by: Some(&counts.drill.target),
+            is_request,
+            count: Count::one(Outcome::Silence),
+        });
+        counts.has_news = true;
+    }
+
     /// Counts the calls whose time is over.
     pub(super) fn sweep(&mut self, now: Instant) {
-        while let Some((&ticket, oldest)) = self.running.first_key_value() {
-            let until = oldest.began + self.patience(oldest);
-            if now < until {
-                break;
+        let ends = self.running.iter();
+        let overdue: Vec<(Ticket, Instant)> = ends
+            .map(|(ticket, running)| (*ticket, running.began + self.patience(running)))
+            .filter(|(_, until)| *until <= now)
+            .collect();
+
+        for (ticket, until) in overdue {
+            let drill = self.drill.as_ref();
+            let running = self.running.get_mut(&ticket);
+
+            match running.filter(|running| drill.is_some_and(|counts| counts.hangs_after_failover(running))) {
+                // It counts like a new call. A worker that hangs makes no other.
+                Some(running) => running.began = drill.map_or(until, DrillCounts::failover_end).max(until),
+                None => self.end(ticket, until),
             }
-            self.end(ticket, until);
         }
     }
 
@@ -205,12 +249,16 @@ impl Ledger {
     fn patience(&self, running: &RunningCall) -> Duration {
         match (&running.call.to.drain, &self.drill) {
             (Some(drain), _) => drain.step.patience(),
-            (None, Some(counts)) => counts.drill.patience(),
-            (None, None) => Duration::ZERO,
+            (None, Some(counts)) if running.call.to.is_drilled => counts.drill.patience(),
+            (None, _) => successors::PATIENCE,
         }
     }
 
     fn count(&mut self, running: &RunningCall, now: Instant) {
+        if running.is_successor {
+            self.successors.count(&running.call.to.service, running.outcome);
+        }
+
         let patience = self.patience(running);
         let early = |since: Instant| u64::from(running.outcome != Outcome::Silence && now < since + patience);
         let mut counted = CountedCall {
@@ -232,18 +280,15 @@ impl Ledger {
                 }
                 step.counted.tally.count(counted);
             }
-            (None, _, Some(counts)) => {
+            (None, _, Some(counts)) if running.call.to.is_drilled => {
                 let age = |at: Instant| at.saturating_duration_since(counts.began);
                 let Some(phase) = counts.drill.phase_of(age(running.began), age(now)) else {
                     return;
                 };
 
-                let known = &counts.calls.baseline.services;
-                counted.service = counted.service.filter(|service| {
-                    known.len() < self.drill_services_max
-                        || known.contains_key(*service)
-                        || **service == counts.drill.service
-                });
+                counted.service = counted
+                    .service
+                    .filter(|service| counts.has_room_for(service, self.drill_services_max));
                 let tally = match phase {
                     Phase::Baseline => {
                         counted.count.early = early(counts.began);
@@ -260,6 +305,31 @@ impl Ledger {
             }
             _ => {}
         }
+    }
+}
+
+impl DrillCounts {
+    fn has_room_for(&self, service: &ServiceKey, services_max: usize) -> bool {
+        let known = &self.calls.baseline.services;
+        known.len() < services_max || known.contains_key(service) || *service == self.drill.service
+    }
+
+    fn failover_end(&self) -> Instant {
+        self.began + self.drill.baseline + FAILOVER_TIME
+    }
+
+    /// Whether an overdue call of the transition waits for another cluster, although its service had no such calls before.
+    fn hangs_after_failover(&self, running: &RunningCall) -> bool {
+        let began = running.began.saturating_duration_since(self.began);
+        let phase = self.drill.phase_of(began, began + self.drill.patience());
+        let before = self.calls.baseline.services.get(&running.call.to.service);
+        let served_by = running.served_by.as_ref();
+
+        running.call.to.is_drilled
+            && phase == Some(Phase::Transition)
+            && running.outcome == Outcome::Silence
+            && served_by.is_some_and(|cluster| *cluster != self.drill.target)
+            && before.is_none_or(|count| count.unanswered == 0)
     }
 }
 
@@ -307,6 +377,7 @@ mod tests {
         JudgedCall {
             to: Arc::new(JudgedService {
                 service: "shop/web".parse().unwrap(),
+                is_drilled: drain.is_none(),
                 drain,
             }),
             is_balanced: false,
@@ -315,7 +386,7 @@ mod tests {
     }
 
     fn answer(ledger: &mut Ledger, call: JudgedCall, [began, ended]: [Instant; 2]) {
-        let ticket = ledger.begin(call, true, began);
+        let ticket = ledger.begin(call, true, began).unwrap();
         let running = ledger.running(ticket).unwrap();
         running.served_by = Some(west());
         running.outcome = Outcome::Success;
@@ -326,7 +397,7 @@ mod tests {
     fn an_overdue_call_counts_once_and_in_the_current_step() {
         let begin = Instant::now();
         let mut ledger = Ledger::new(10);
-        let ticket = ledger.begin(call(Some(step(1)), true), true, begin);
+        let ticket = ledger.begin(call(Some(step(1)), true), true, begin).unwrap();
         ledger.enter_step(step(2), begin);
 
         ledger.sweep(begin + SECOND);
@@ -352,9 +423,8 @@ mod tests {
         assert_eq!((total.calls, total.kept), (3, 1));
     }
 
-    #[test]
-    fn the_calls_of_a_drill_count_in_their_phase() {
-        let drill = Drill {
+    fn drill() -> Drill {
+        Drill {
             id: DrillId(1),
             kind: DrillKind::ClusterDown,
             target: west(),
@@ -367,10 +437,36 @@ mod tests {
             duration: 10 * SECOND,
             recovery: SECOND,
             real: false,
-        };
+        }
+    }
+
+    #[test]
+    fn a_call_that_hangs_in_its_new_place_counts_unless_the_service_has_long_polls() {
+        for (has_long_polls, expected) in [(false, [0, 1]), (true, [1, 0])] {
+            let begin = Instant::now();
+            let mut ledger = Ledger::new(10);
+            ledger.enter_drill(&drill(), begin);
+            if has_long_polls {
+                ledger.note_long_wait(&drill().service, true);
+            }
+
+            let ticket = ledger.begin(call(None, true), true, begin + 3 * SECOND).unwrap();
+            ledger.running(ticket).unwrap().served_by = Some(drill().from);
+            for second in 4..8 {
+                ledger.sweep(begin + second * SECOND);
+            }
+
+            let calls = ledger.drill_news().unwrap();
+            let unanswered = [calls.transition, calls.failure].map(|tally| tally.total.unanswered);
+            assert_eq!(unanswered, expected);
+        }
+    }
+
+    #[test]
+    fn the_calls_of_a_drill_count_in_their_phase() {
         let begin = Instant::now();
         let mut ledger = Ledger::new(10);
-        ledger.enter_drill(&drill, begin);
+        ledger.enter_drill(&drill(), begin);
 
         for seconds in [[0, 0], [2, 2], [2, 3], [3, 3], [4, 4], [12, 13], [13, 13]] {
             answer(

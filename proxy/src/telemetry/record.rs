@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
@@ -21,13 +21,19 @@ use super::ledger::Ticket;
 use super::{JudgedCall, Telemetry};
 use crate::callee::UNKNOWN;
 use crate::codec::body::CopyError;
-use crate::codec::message::{Frame, Headers, REASON_HEADER, RequestHead, ResponseHead};
+use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 use crate::faults::DrillFault;
 
 /// The methods that reports name. Clients can send any text.
 const METHODS: [&str; 9] = [
     "GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE",
 ];
+
+/// A client that only half-closes does so at once. A later end means that it has given up.
+const HALF_CLOSE_MAX: Duration = Duration::from_millis(100);
+
+/// A longer body may take its time, also from a healthy server.
+const SHORT_BODY_MAX: u64 = 1 << 20;
 
 /// One call. The record of a request is complete when it is dropped.
 #[derive(Debug)]
@@ -62,6 +68,8 @@ pub(crate) struct Record<'t> {
     pub(crate) faulted: FaultedRequest,
     /// Set if a running drain or drill concerns the request.
     judged: Option<Ticket>,
+    /// Whether the response is no stream and no large download. Only its end is an answer then.
+    ends_soon: bool,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
 }
@@ -113,6 +121,7 @@ impl<'t> Record<'t> {
         (self.is_counted, self.labels.status) = (true, CLIENT_GONE);
         if head.is_grpc() {
             self.labels.protocol = Protocol::Grpc;
+            self.ends_soon = head.headers.get("grpc-timeout").is_some();
         }
         let span = settings.and_then(|settings| {
             let tracing = settings.tracing.as_ref()?;
@@ -158,13 +167,31 @@ impl<'t> Record<'t> {
             fault: None,
             faulted: FaultedRequest::default(),
             judged: None,
+            ends_soon: false,
             admission: None,
         }
     }
 
     /// Counts the request for a running drain or drill.
     pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
-        self.judged = call.map(|call| self.telemetry.begin_judged(call, true));
+        self.judged = call.and_then(|call| self.telemetry.begin_judged(call, true));
+    }
+
+    /// The failure of a drill ends a try that has no response yet.
+    pub(crate) fn ends_for_drill(&self) {
+        if let (None, Some(service)) = (self.judged, &self.labels.service) {
+            self.telemetry.ledger.lock().note_long_wait(service, true);
+        }
+    }
+
+    /// The client has ended its side of the connection `at` this time, before the response.
+    pub(crate) fn client_ended(&mut self, at: Instant) {
+        let has_given_up = at >= self.began + HALF_CLOSE_MAX;
+
+        if let Some(ticket) = self.judged.take_if(|_| has_given_up) {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = Outcome::Silence);
+        }
     }
 
     fn outcome(&self) -> Outcome {
@@ -172,6 +199,7 @@ impl<'t> Record<'t> {
         match labels.status {
             CLIENT_GONE => Outcome::Failure,
             _ if labels.is_failure() => Outcome::Failure,
+            _ if self.ends_soon && labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
             status => Outcome::of_response(status, labels.grpc_status),
         }
     }
@@ -266,8 +294,13 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
         if let Some(ticket) = self.judged {
-            self.telemetry
-                .note_judged(ticket, |call| call.outcome = self.outcome());
+            self.ends_soon |= matches!(head.length, Length::Known(..=SHORT_BODY_MAX));
+            let outcome = match self.outcome() {
+                Outcome::Success if self.ends_soon => Outcome::Silence,
+                outcome => outcome,
+            };
+
+            self.telemetry.note_judged(ticket, |call| call.outcome = outcome);
         }
         if self.is_from_sidecar() {
             head.headers

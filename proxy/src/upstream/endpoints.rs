@@ -58,6 +58,8 @@ pub struct Endpoints {
     pub(super) warmup: Option<Warmup>,
     /// Whether a policy has selected the endpoints. The gateway of another cluster must not choose others then.
     pub(super) is_selection: bool,
+    /// Whether the service has endpoints in several clusters, also those that a policy has left out.
+    pub(super) has_choice: bool,
 }
 
 /// How one flow or request is balanced.
@@ -118,6 +120,7 @@ impl Endpoints {
             turn: AtomicUsize::new(0),
             warmup: None,
             is_selection: subset.is_some(),
+            has_choice: false,
         }
     }
 
@@ -138,9 +141,11 @@ impl Endpoints {
             .any(|endpoint| endpoint.labels.cluster != *cluster)
     }
 
-    /// Whether a policy has selected only endpoints of `cluster`.
+    /// Whether a policy has selected only endpoints of `cluster`, although another cluster has some.
     pub(super) fn are_held_in(&self, cluster: &ClusterId) -> bool {
-        self.is_selection && self.iter().all(|endpoint| endpoint.labels.cluster == *cluster)
+        self.is_selection
+            && self.has_choice
+            && self.iter().all(|endpoint| endpoint.labels.cluster == *cluster)
     }
 
     /// Whether all new calls go to healthy endpoints of this cluster.

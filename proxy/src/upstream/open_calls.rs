@@ -73,8 +73,13 @@ impl Upstream {
             match review.closure {
                 Some(Closure::Drill) => return Closure::Drill,
                 Some(closure) => {
-                    if timeout(PAUSE_WAIT_MAX, pause(progress)).await.is_err() {
-                        tracing::debug!(?placement, "a call ends although it has not paused");
+                    let has_paused = timeout(PAUSE_WAIT_MAX, pause(progress)).await.is_ok();
+                    tracing::debug!(?placement, has_paused, %closure, "an open call ends");
+
+                    if closure == Closure::Drain {
+                        let service = &placement.port.service;
+                        self.telemetry
+                            .note_closed(service, &placement.cluster, has_paused);
                     }
                     return closure;
                 }

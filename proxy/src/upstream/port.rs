@@ -74,6 +74,11 @@ impl Port {
         };
         let (routes, settings) = policies.map(of_policies).unwrap_or_default();
         let mut known = old.map(|old| old.known.clone()).unwrap_or_default();
+        let clusters = || {
+            let candidates = backends.plan.tiers.iter().flat_map(|tier| &tier.candidates);
+            candidates.map(|one| &one.cluster)
+        };
+        let has_choice = clusters().min() != clusters().max();
         let mut endpoints = |subset: Option<&Subset>, policy: &ServicePolicy| {
             let arranged = policy
                 .localities
@@ -82,6 +87,7 @@ impl Port {
             let mut endpoints = Endpoints::new(arranged.as_ref().unwrap_or(backends), subset, &mut known);
             endpoints.warmup = policy.warmup;
             endpoints.is_selection |= arranged.is_some();
+            endpoints.has_choice = has_choice;
             endpoints
         };
         let all = endpoints(None, &settings.policy);
@@ -138,9 +144,11 @@ impl Port {
                 .is_some_and(|drain| all.are_held_in(&drain.cluster))
         };
 
+        let can_move = !endpoints.is_some_and(is_held);
+
         Some(JudgedCall {
-            is_balanced: !has_key && endpoints.is_some_and(|all| !all.is_selection),
-            can_move: !endpoints.is_some_and(is_held),
+            is_balanced: can_move && !has_key && subset.is_none(),
+            can_move,
             to,
         })
     }

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
 use tombolo_clusterset::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
 use tombolo_clusterset::snapshot::{LocalExport, Scope};
-use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, ServicePort, Snapshot};
+use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 use tombolo_traffic::model::{Balancing, HashOn};
 
 use super::app_protocol::is_http2;
@@ -229,42 +229,56 @@ impl Upstream {
         let policies = (view.policies).map(|compiled| (&compiled.policies, Some(port.name.as_str())));
         let mut new = Port::new(id, &backends, policies, old, now);
         new.is_http2 = is_http2(port);
-        new.judged = self.judged(snapshot, (id.scope, import), port, from, signals);
+        let due = |cluster: &ClusterId| {
+            let all_healthy = Signals {
+                ejected: Members::new(),
+                ..signals.clone()
+            };
+            let usual = Backends {
+                plan: plan_in(snapshot, (id.scope, import), port, None, from, &all_healthy),
+                ..backends.clone()
+            };
+            let rules = new.settings.policy.localities.as_ref();
+            let arranged = rules.and_then(|rules| usual.arranged(rules));
+
+            arranged.unwrap_or(usual).plan.share_of(cluster)
+        };
+        new.judged = self.judged(id.scope, import, due);
         if let Some(compiled) = view.policies {
             new.connections = compiled.policies.connection_routes(&id.service, port);
         }
         Ok(new)
     }
 
-    /// None unless a drain of one of the exporters runs, or a drill concerns the service.
+    /// None unless a drain of one of the exporters runs or ends connections, or a drill concerns the service. `due` gives the share
+    /// of a cluster whose endpoints all work.
     fn judged(
         &self,
-        snapshot: &Snapshot,
-        (scope, import): (Scope, &Import),
-        port: &ServicePort,
-        from: &Locality,
-        signals: &Signals,
+        scope: Scope,
+        import: &Import,
+        due: impl Fn(&ClusterId) -> u32,
     ) -> Option<Arc<JudgedService>> {
         let drain = import.clusters.iter().find_map(|(cluster, imported)| {
-            let step = imported.steering.step?;
-            let all_healthy = Signals {
-                ejected: Members::new(),
-                ..signals.clone()
-            };
             Some(DrainedCluster {
+                step: imported.steering.step?,
                 cluster: cluster.clone(),
-                step,
                 accepted_percent: imported.steering.accepted_percent,
-                due: plan_in(snapshot, (scope, import), port, None, from, &all_healthy).share_of(cluster),
+                due: due(cluster),
             })
         });
+        let is_closing = import.clusters.values().any(|one| one.steering.closing.is_some());
         let is_drilled = self.process.changes.drill().is_some_and(|active| {
             let is_at_target = import.clusters.contains_key(&active.drill.target);
             spans_clusters(scope, import) && active.drill.concerns(&import.key, is_at_target)
         });
 
-        let service = import.key.clone();
-        (drain.is_some() || is_drilled).then(|| Arc::new(JudgedService { service, drain }))
+        (drain.is_some() || is_closing || is_drilled).then(|| {
+            Arc::new(JudgedService {
+                service: import.key.clone(),
+                drain,
+                is_drilled,
+            })
+        })
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::sleep;
 use tombolo_clusterset::Lease;
-use tombolo_clusterset::drain::ARRIVALS_WINDOW;
-use tombolo_clusterset::steering::spread;
+use tombolo_clusterset::drain::{ARRIVALS_WINDOW, SUCCESSOR_WAIT};
+use tombolo_clusterset::steering::{CLOSE_AFTER_MAX, spread};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 
@@ -42,15 +42,9 @@ impl DrainTarget {
         }
     }
 
-    /// Ends the connections that are left after `after`. Returns as soon as nothing arrives.
+    /// Ends the connections that are left after `after`. Returns as soon as nothing arrives, or the new connections fail.
     pub(super) async fn close(&mut self, after: Duration) -> Result<Remainder> {
-        let request = v1::CloseConnectionsRequest {
-            cluster: self.cluster.to_string(),
-            after_ms: u64::try_from(after.as_millis()).unwrap_or(u64::MAX),
-        };
-        let committed = self.connector.connect().await?.close_connections(request).await;
-        committed.map_err(|status| status_error(&status))?;
-
+        self.request_closing(after).await?;
         self.tell(&format!(
             "connections that are still open in {} end, spread over {}",
             format_exact(after),
@@ -58,7 +52,8 @@ impl DrainTarget {
         ))?;
 
         let clock = Seams::host().clock;
-        let deadline = clock.now() + (after + spread(after)).max(ARRIVALS_WINDOW) + REPORT_DELAY;
+        let deadline =
+            clock.now() + (after + spread(after) + SUCCESSOR_WAIT).max(ARRIVALS_WINDOW) + REPORT_DELAY;
         loop {
             let remainder = self.remainder_in(&Callers::ask(&self.connector, None).await, true);
 
@@ -71,11 +66,30 @@ impl DrainTarget {
                 self.cluster
             );
 
+            if remainder.has_unserved() {
+                self.request_closing(CLOSE_AFTER_MAX).await?;
+                self.tell(&format!(
+                    "new connections fail, so those that are still open stay for {}",
+                    format_exact(CLOSE_AFTER_MAX)
+                ))?;
+                return Ok(remainder);
+            }
             if remainder.is_empty() || clock.now() >= deadline {
                 return Ok(remainder);
             }
             sleep(POLL_EVERY).await;
         }
+    }
+
+    /// It replaces an earlier request.
+    async fn request_closing(&self, after: Duration) -> Result<()> {
+        let request = v1::CloseConnectionsRequest {
+            cluster: self.cluster.to_string(),
+            after_ms: u64::try_from(after.as_millis()).unwrap_or(u64::MAX),
+        };
+
+        let committed = self.connector.connect().await?.close_connections(request).await;
+        committed.map(drop).map_err(|status| status_error(&status))
     }
 
     fn remainder_in(&self, callers: &Callers, is_closing: bool) -> Remainder {

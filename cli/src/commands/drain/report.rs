@@ -45,7 +45,7 @@ pub(super) struct Outcome {
     conclusive: bool,
     /// Why they do not.
     #[serde(skip)]
-    doubt: Option<&'static str>,
+    doubt: Option<String>,
     /// Services that had no other place.
     staying: Vec<String>,
     /// Members that keep sending calls.
@@ -175,7 +175,15 @@ impl Outcome {
             Some(End::Cancelled) => ("cancelled", None),
             Some(End::Completed) | None => ("completed", None),
         };
-        let doubt = doubt(&drain.cluster, drain.lowers_share(), &drain.tallies);
+        let unproven: Vec<String> = drain.unproven().iter().map(ToString::to_string).collect();
+        let of_services = (!unproven.is_empty()).then(|| {
+            let services = shortened_list(&unproven, NAMED_MAX);
+            format!("no call to {services} has succeeded in the last step; check whether the callers hang")
+        });
+        let doubt = doubt(&drain.cluster, drain.lowers_share(), &drain.tallies)
+            .map(str::to_owned)
+            .or(of_services);
+
         Self {
             result,
             reason,
@@ -214,7 +222,11 @@ impl Outcome {
         lines.extend(self.warnings().map(|warning| paint(Tone::Warn, &warning)));
         lines.extend(self.remainder.as_ref().and_then(Remainder::blind_spots));
 
-        if self.remainder.as_ref().is_some_and(Remainder::has_closable) {
+        if self.remainder.as_ref().is_some_and(Remainder::has_unserved) {
+            lines.push(
+                "repair these services in the other clusters before you end more connections".to_owned(),
+            );
+        } else if self.remainder.as_ref().is_some_and(Remainder::has_closable) {
             lines.push(format!(
                 "`tombolo drain {cluster} --close-after 60s` ends the open connections"
             ));
@@ -232,7 +244,7 @@ impl Outcome {
         };
 
         let warnings = [
-            self.doubt.map(|doubt| format!("inconclusive: {doubt}")),
+            self.doubt.as_ref().map(|doubt| format!("inconclusive: {doubt}")),
             (!self.judges_all_answers).then(|| {
                 "a broker is older than 0.4, so statuses below 500 and missing answers were not judged"
                     .to_owned()

@@ -1,9 +1,10 @@
 //! Drained clusters and roll-backs in the status. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tombolo_clusterset::drain::{Drain, End};
+use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::commands::remainder::{Question, Remainder};
 use crate::operator::BrokerRecords;
@@ -37,7 +38,13 @@ struct RollBack {
 }
 
 impl Drains {
-    pub(super) fn of(records: &BrokerRecords, callers: &Callers) -> Self {
+    /// `forced` has the services that an operator has left in each drained cluster.
+    pub(super) fn of(
+        records: &BrokerRecords,
+        callers: &Callers,
+        forced: &BTreeMap<ClusterId, BTreeSet<ServiceKey>>,
+    ) -> Self {
+        let none = BTreeSet::new();
         let members = records.members.values().map(|member| &member.view);
         let drained = members.filter(|view| view.steering.is_drained() && view.steering.step.is_none());
 
@@ -45,7 +52,7 @@ impl Drains {
             let question = Question {
                 cluster: &view.id,
                 members: records.members.keys().collect(),
-                forced: &BTreeSet::new(),
+                forced: forced.get(&view.id).unwrap_or(&none),
                 is_closing: false,
             };
             DrainedItem {

@@ -147,7 +147,7 @@ impl<'t> Try<'t> {
         let mut feedback = Feedback::begin(self.session, self.target, endpoint);
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
         let lost = |feedback: &mut Feedback<'_>, error: SendError| {
-            if upload.has_client_ended() {
+            if upload.client_end().is_some() {
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
             let outcome = error.outcome(is_reused);
@@ -156,7 +156,8 @@ impl<'t> Try<'t> {
         };
         let sent = lease.connection.send(head).await;
         let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
-        let mut uploading = pin!(upload.run(replay, body, sink, retries.running));
+        let now = || self.session.upstream.process.now();
+        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now));
         let mut closure = pin!(
             self.session
                 .upstream
@@ -172,6 +173,9 @@ impl<'t> Try<'t> {
                     Err(error) => return Err(lost(&mut feedback, error)),
                 },
                 closure = &mut closure => {
+                    if closure == Closure::Drill {
+                        record.ends_for_drill();
+                    }
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
@@ -190,6 +194,9 @@ impl<'t> Try<'t> {
             outcome
         }) {
             return Err(Failure::answered(response.status).retried(Some(again)));
+        }
+        if let Some(at) = upload.client_end() {
+            record.client_ended(at);
         }
         record.answered(&mut response);
         self.target.prepare(head, &mut response);

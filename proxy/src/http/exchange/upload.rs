@@ -4,6 +4,7 @@ use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -25,8 +26,8 @@ enum State {
     Whole,
     /// The backend reads no further. It may answer all the same.
     Refused,
-    /// The request is whole, and the client has ended its side of the connection.
-    ClientEnded,
+    /// The request is whole, and the client has ended its side of the connection at this time.
+    ClientEnded(Instant),
 }
 
 impl Upload {
@@ -48,6 +49,7 @@ impl Upload {
         body: &mut Body<'_>,
         mut sink: Sink<'_>,
         running: &RequestPermit<'_>,
+        now: impl FnOnce() -> Instant,
     ) -> io::Error {
         if self.runs() {
             let state = match replay.send(body, &mut sink).await {
@@ -64,7 +66,7 @@ impl Upload {
             if self.backend == Version::Http2 {
                 return io::ErrorKind::ConnectionAborted.into();
             }
-            *self.state.lock() = State::ClientEnded;
+            *self.state.lock() = State::ClientEnded(now());
             running.end();
             if let Err(error) = sink.end_connection().await {
                 tracing::trace!(%error, "the backend has closed the connection already");
@@ -98,7 +100,11 @@ impl Upload {
         *self.state.lock() == State::Refused
     }
 
-    pub(super) fn has_client_ended(&self) -> bool {
-        *self.state.lock() == State::ClientEnded
+    /// When the client has ended its side of the connection.
+    pub(super) fn client_end(&self) -> Option<Instant> {
+        match *self.state.lock() {
+            State::ClientEnded(at) => Some(at),
+            State::Running | State::Whole | State::Refused => None,
+        }
     }
 }
