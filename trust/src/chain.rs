@@ -178,7 +178,14 @@ fn path<'p, 'c>(
             None => return Err(ChainError::Signature { name, issuer }),
         };
         path.push(last);
-        if is_root(last) {
+
+        // An issuer can have the subject of its root.
+        let is_above = |cert: &X509Certificate<'_>| {
+            path.iter()
+                .all(|known| known.public_key().raw != cert.public_key().raw)
+                && has_signed(cert, last)
+        };
+        if is_root(last) && !all.iter().any(is_above) {
             return Ok(path);
         }
     }

@@ -289,3 +289,15 @@ fn the_key_of_a_ca_certifies_the_root_without_a_link() {
         );
     }
 }
+
+#[test]
+fn an_issuer_with_the_subject_of_its_root_does_not_end_the_chain() {
+    let clusterset = Clusterset::new();
+    let root = Authority::new("company", P384, AUTHORITY, None);
+    let issuer = Authority::new("company", P384, AUTHORITY, Some(&root));
+    let signed = issuer.sign(&clusterset.request, AUTHORITY, "");
+
+    let file = [&*signed, &issuer.certificate, &root.certificate].concat();
+    let bundle = clusterset.install(&file, SystemTime::now()).unwrap();
+    assert!(bundle.ends_with(&root.certificate), "{bundle}");
+}

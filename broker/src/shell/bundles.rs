@@ -55,7 +55,7 @@ pub(super) async fn fetch(
     // The error of the handshake has the verdict only in a form for programmers.
     let refusal = || Some(last.lock().as_ref()?.verdict()?.as_ref().err()?.to_string());
     let answer = answer.map_err(|failure| refusal().unwrap_or(failure))?;
-    Bundle::parse(answer.as_bytes()).map_err(|error| error.to_string())
+    Bundle::parse(answer.as_bytes(), seams.clock.wall()).map_err(|error| error.to_string())
 }
 
 /// The roots of a bundle as the state has them.

@@ -103,7 +103,8 @@ impl OwnIdentity {
             return Ok(());
         }
         let root = self.authority.root(&trust)?;
-        boot::issue_operator(&self.config, &self.seams, &root)?.save_roots(self.trust.load().roots())?;
+        boot::issue_operator(&self.config, &self.seams, &root, identity.id())?
+            .save_roots(self.trust.load().roots())?;
         tracing::info!(folder = %folder.path().display(), "renewed the first operator's certificate");
         Ok(())
     }

@@ -173,6 +173,7 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
         .unwrap_or_default()
         .as_secs();
     state.begin_incarnation(now, config.id, config.addresses());
+    let operator = state.restore_operator().map_err(BootError::from)?;
 
     // One entry after the back-up, in a new term.
     let index = state.applied + 1;
@@ -199,7 +200,7 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
     )
     .await
     .map_err(BootError::from)?;
-    write_operator(config, seams, &root).await?;
+    write_operator(config, seams, &root, operator).await?;
     issue_broker(config, seams, &root, &IdentityDir::new(config.identity_path()))?;
     record_started(config, seams)
         .await

@@ -1,9 +1,9 @@
 //! The operators that were created or revoked. An operator that is not listed has access too: the first one, and those that earlier
 //! releases have certified.
 
-use tombolo_trust::OperatorName;
+use tombolo_trust::{OperatorName, SpiffeError};
 
-use super::{Entry, Refusal, Verdict};
+use super::{Entry, Refusal, State, Verdict};
 use crate::command::Reply;
 use crate::limits::OPERATORS_MAX;
 
@@ -14,6 +14,23 @@ pub enum Standing {
     Active,
     /// They are not, and the name is never used again.
     Revoked,
+}
+
+impl State {
+    /// The operator to whom a restore gives access. If the first one is revoked, it stays so, and a new one is created.
+    ///
+    /// # Errors
+    /// If the name is not valid, which is a bug.
+    pub fn restore_operator(&mut self) -> Result<OperatorName, SpiffeError> {
+        let first = OperatorName::parse(OperatorName::FIRST)?;
+        if self.operators.get(&first) != Some(&Standing::Revoked) {
+            return Ok(first);
+        }
+
+        let name = OperatorName::parse(&format!("restored-{}", self.incarnation))?;
+        self.operators.insert(name.clone(), Standing::Active);
+        Ok(name)
+    }
 }
 
 impl Entry<'_> {
@@ -44,5 +61,22 @@ impl Entry<'_> {
         }
         operators.insert(name, Standing::Revoked);
         Ok(Reply::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_gives_access_without_undoing_a_revocation() {
+        let mut state = State::default();
+        let first = state.restore_operator().unwrap();
+        assert!(first.is_first() && state.operators.is_empty());
+
+        state.operators.insert(first.clone(), Standing::Revoked);
+        let new = state.restore_operator().unwrap();
+        let standings = [&first, &new].map(|name| state.operators[name]);
+        assert_eq!(standings, [Standing::Revoked, Standing::Active]);
     }
 }

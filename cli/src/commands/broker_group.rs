@@ -137,6 +137,17 @@ fn publish(file: &File, temporary: &Path, out: &Path) -> Result<()> {
         .with_context(|| format!("cannot write the folder {}", folder.display()))
 }
 
+/// Members follow the restored state as soon as they connect.
+const LOST_RESTRICTIONS: &str = "\
+Every change after the backup is lost. Repeat these restrictions before the members can reach the broker:
+  evictions                           `tombolo evict`
+  grants and reserved namespaces      `tombolo grant set`, `tombolo grant reserve`
+  confinements and their labels       `tombolo grant confine`, `tombolo cluster set`
+  drains                              `tombolo drain`
+  revoked operators                   `tombolo operator revoke`
+  removed trust domains               `tombolo trust remove`
+  steps of a rotation of the root     `tombolo ca rotate`";
+
 /// Restores a backup. This starts a new incarnation of the clusterset.
 pub(crate) async fn restore(from: &Path, config: &Path) -> Result<()> {
     let broker = crate::roles::broker_config(config)?;
@@ -161,13 +172,13 @@ pub(crate) async fn restore(from: &Path, config: &Path) -> Result<()> {
         ))?;
     }
     if !summary.members.is_empty() {
-        print_line(
-            "These clusters are members again. Evict those that were evicted after the backup was taken:",
-        )?;
-        for member in &summary.members {
-            print_line(&format!("  tombolo evict {member}"))?;
-        }
+        let members: Vec<&str> = summary.members.iter().map(AsRef::as_ref).collect();
+        print_line(&format!(
+            "these clusters are members again: {}",
+            members.join(", ")
+        ))?;
     }
+    print_line(LOST_RESTRICTIONS)?;
     Ok(())
 }
 

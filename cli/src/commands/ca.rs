@@ -5,14 +5,17 @@ mod sources;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use tombolo_trust::Subject;
+use tombolo_trust::shell::files::IdentityDir;
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
+use tonic::Code;
 
 pub(crate) use self::chain::Chain;
 use crate::args::{Ca, Target};
 use crate::operator::external::external_trust;
 use crate::operator::{BrokerConnector, status_error};
-use crate::output::{Tone, paint, print};
+use crate::output::{Tone, eprint_line, paint, print};
 
 /// State of the rotation. JSON kind `ca`.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -26,6 +29,10 @@ struct Rotation {
     next: &'static str,
     /// The chains from the user's CA.
     chains: Vec<Chain>,
+    /// During a rotation: the other operators. Each must renew its folder.
+    operators: Vec<String>,
+    /// During a rotation: the trusted domains. Each needs the new root.
+    domains: Vec<String>,
 }
 
 impl From<v1::RotateRootReply> for Rotation {
@@ -37,12 +44,15 @@ impl From<v1::RotateRootReply> for Rotation {
             lagging: reply.lagging,
             next,
             chains: Vec::new(),
+            operators: Vec::new(),
+            domains: Vec::new(),
         }
     }
 }
 
 pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
+    let is_step = matches!(command, Ca::Rotate { .. });
     let mut rotation = match command {
         Ca::Request => return chain::request(&connector, target.output).await,
         Ca::Install(args) => return chain::install(&connector, target.output, &args).await,
@@ -78,8 +88,46 @@ pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
             rotation
         }
     };
-    rotation.chains = Chain::all(&external_trust(&connector).await?.roots)?;
-    print(target.output, "ca", &rotation, text)
+
+    let external = external_trust(&connector).await?;
+    rotation.chains = Chain::all(&external.roots)?;
+    if rotation.stage != "steady" {
+        rotation.operators = other_operators(&connector).await?;
+        rotation.domains = external
+            .domains
+            .into_iter()
+            .map(|trusted| trusted.domain)
+            .collect();
+    }
+
+    print(target.output, "ca", &rotation, text)?;
+    if is_step {
+        eprint_line(
+            "take a new back-up now: members may not return to brokers that are restored from an older one",
+        );
+    }
+    Ok(())
+}
+
+/// Those with access. Brokers before release 0.3 list none.
+async fn other_operators(connector: &BrokerConnector) -> Result<Vec<String>> {
+    let own = IdentityDir::new(&connector.identity).load()?;
+    let is_own = |name: &str| matches!(own.id().subject(), Subject::Operator(own) if own.to_string() == name);
+
+    let operators = match connector
+        .connect()
+        .await?
+        .list_operators(v1::ListOperatorsRequest {})
+        .await
+    {
+        Ok(reply) => reply.into_inner().operators,
+        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
+        Err(status) => return Err(status_error(&status)),
+    };
+    let others = operators
+        .into_iter()
+        .filter(|one| !one.revoked && !is_own(&one.name));
+    Ok(others.map(|one| one.name).collect())
 }
 
 /// Fails if a broker has not applied the last step. The next step would lock that broker out: it would trust
@@ -149,6 +197,8 @@ fn text(rotation: &Rotation) -> String {
         lagging,
         next,
         chains,
+        operators,
+        domains,
     } = rotation;
     let meaning = match stage.as_str() {
         "steady" => "one root is trusted",
@@ -170,6 +220,14 @@ fn text(rotation: &Rotation) -> String {
         );
     } else if stage != "steady" {
         lines.push("all members have finished this stage".to_owned());
+    }
+    if !operators.is_empty() {
+        let names = operators.join(", ");
+        lines.push(format!("before the next step, these operators must run `tombolo status`, or they lose their access: {names}"));
+    }
+    if !domains.is_empty() && stage == "staged" {
+        let names = domains.join(", ");
+        lines.push(format!("before the next step, these trust domains need the output of `tombolo ca bundle`, or their calls fail: {names}"));
     }
     lines.push(format!("next: `tombolo ca rotate` {next}"));
     lines.join("\n")
@@ -220,5 +278,18 @@ mod tests {
              next: `tombolo ca rotate` removes the old root; certificates signed by it are rejected"
         );
         assert!(text(&rotation("staged", &[])).contains("all members have finished this stage"));
+    }
+
+    #[test]
+    fn text_names_those_whom_the_next_step_could_cut_off() {
+        let text = text(&Rotation {
+            operators: vec!["kim".to_owned()],
+            domains: vec!["partner.example".to_owned()],
+            ..rotation("staged", &[])
+        });
+        assert!(
+            text.contains("lose their access: kim\n") && text.contains("calls fail: partner.example\n"),
+            "{text}"
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::fs::{File, TryLockError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -28,6 +29,8 @@ use crate::up;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a single call. Streams have no timeout.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout of the question whether a rotation runs. It allows for two round trips around the world.
+const ROTATION_TIMEOUT: Duration = Duration::from_millis(700);
 /// Interval between attempts to take a lock that another command holds.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Largest gRPC message, bytes: a watch entry with the largest export fits.
@@ -96,9 +99,15 @@ impl BrokerConnector {
     /// even renew itself.
     pub(crate) async fn connect(&self) -> Result<OperatorClient<Channel>> {
         let client = self.dial().await?;
-        if self.is_renewal_due()
-            && let Err(error) = self.renew_with(client.clone(), Self::is_renewal_due).await
-        {
+        let renewed = match self.is_renewal_due() {
+            true => self.renew_with(client.clone(), Self::is_renewal_due).await,
+            false if has_rotation_begun(client.clone()).await => {
+                self.renew_with(client.clone(), |_| true).await
+            }
+            false => Ok(()),
+        };
+
+        if let Err(error) = renewed {
             let message = format!(
                 "cannot renew the operator certificate in {}: {error:#}",
                 self.identity.display()
@@ -181,6 +190,22 @@ impl BrokerConnector {
         folder.save(&[leaf], &key)?;
         Ok(())
     }
+}
+
+/// Whether the brokers have two roots. A command asks only once, and does not wait for brokers without a quorum.
+async fn has_rotation_begun(mut client: OperatorClient<Channel>) -> bool {
+    static HAS_ASKED: AtomicBool = AtomicBool::new(false);
+    if HAS_ASKED.swap(true, Ordering::Relaxed) {
+        return false;
+    }
+
+    let request = v1::RotateRootRequest {
+        step: v1::rotate_root_request::Step::Status.into(),
+        force: false,
+    };
+    // The command itself reports a broker that fails.
+    let reply = timeout(ROTATION_TIMEOUT, client.rotate_root(request)).await;
+    matches!(reply, Ok(Ok(reply)) if reply.get_ref().stage != "steady")
 }
 
 /// Waits for an exclusive lock on `folder`. The lock is released when the file is closed or the process

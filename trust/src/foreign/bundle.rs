@@ -1,6 +1,6 @@
 //! Reads the bundle of a trust domain: certificates, or the JSON of SPIFFE Trust Domain and Bundle §4.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
@@ -22,6 +22,8 @@ const RSA_BITS_MIN: usize = 2048;
 pub enum BundleError {
     #[error("the bundle is neither SPIFFE's JSON nor a file with certificates: {0}")]
     Unreadable(#[from] SavedError),
+    #[error("the JSON of the bundle has a mistake in line {line}, column {column}")]
+    Json { line: usize, column: usize },
     #[error(
         "a key of the bundle has the use x509-svid, but no certificate in `x5c`; export the bundle again"
     )]
@@ -48,9 +50,20 @@ impl Bundle {
     ///
     /// # Errors
     /// [`BundleError`].
-    pub fn parse(file: &[u8]) -> Result<Self, BundleError> {
-        let document = serde_json::from_str::<Value>(&saved::text(file)).unwrap_or_default();
-        let mut roots = match document["keys"].as_array() {
+    pub fn parse(file: &[u8], now: SystemTime) -> Result<Self, BundleError> {
+        let text = saved::text(file);
+        let document = match serde_json::from_str::<Value>(&text) {
+            Ok(document) => document,
+            Err(error) if text.trim_start().starts_with('{') => {
+                return Err(BundleError::Json {
+                    line: error.line(),
+                    column: error.column(),
+                });
+            }
+            Err(_) => Value::Null,
+        };
+
+        let mut roots: Vec<CertificateDer<'static>> = match document["keys"].as_array() {
             Some(keys) => keys
                 .iter()
                 .filter(|key| key["use"] == "x509-svid")
@@ -61,6 +74,11 @@ impl Bundle {
                 other => other.into(),
             })?,
         };
+
+        // SPIRE keeps the roots of each server for a day after their end.
+        if is_too_large(&roots) {
+            roots.retain(|root| !cert::validity(root).is_ok_and(|validity| validity.not_after < now));
+        }
         if is_too_large(&roots) {
             return Err(BundleError::TooLarge);
         }

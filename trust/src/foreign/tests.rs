@@ -16,6 +16,10 @@ fn bundles(domains: &[(&str, &Root)]) -> ForeignBundles {
     Arc::new(domains.iter().map(bundle).collect())
 }
 
+fn parse(file: &[u8]) -> Result<Bundle, BundleError> {
+    Bundle::parse(file, now())
+}
+
 fn leaf(root: &Root, uris: &[&str], change: fn(&mut CertificateParams)) -> CertificateDer<'static> {
     let mut leaf = forge(root.cert(), &root.key_der(), &[], |params| {
         params.subject_alt_names = uris
@@ -105,7 +109,7 @@ fn files_of_openssl_that_cannot_work_are_refused_with_the_reason() {
         ))
     };
     let strong = root(2048);
-    assert_eq!(Bundle::parse(&strong).unwrap().roots.len(), 1);
+    assert_eq!(parse(&strong).unwrap().roots.len(), 1);
     std::fs::write(folder.path().join("root.pem"), strong).unwrap();
     let many: String = (0..17).map(|_| certs_to_pem([new_root().cert()])).collect();
     for (file, expected) in [
@@ -116,7 +120,7 @@ fn files_of_openssl_that_cannot_work_are_refused_with_the_reason() {
         ),
         (many.into(), "at most 16 certificates"),
     ] {
-        let error = Bundle::parse(&file).unwrap_err().to_string();
+        let error = parse(&file).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -143,18 +147,15 @@ fn a_foreign_root_never_signs_a_member() {
 fn a_bundle_is_json_or_certificates() {
     let root = new_root();
     let key = |usage: &str, der: &[u8]| json!({ "use": usage, "x5c": [BASE64.encode(der)] });
-    let of_keys = |keys| {
-        Bundle::parse(format!("\u{feff}{}", json!({ "keys": keys, "spiffe_refresh_hint": 60 })).as_bytes())
-    };
+    let of_keys =
+        |keys| parse(format!("\u{feff}{}", json!({ "keys": keys, "spiffe_refresh_hint": 60 })).as_bytes());
     let bundle = of_keys(vec![key("jwt-svid", b""), key("x509-svid", root.cert())]).unwrap();
     assert_eq!(
         (&bundle.roots, bundle.refresh_hint),
         (&vec![root.cert().clone()], Some(Duration::from_secs(60)))
     );
     assert_eq!(
-        Bundle::parse(certs_to_pem([root.cert()]).as_bytes())
-            .unwrap()
-            .roots,
+        parse(certs_to_pem([root.cert()]).as_bytes()).unwrap().roots,
         bundle.roots
     );
     assert_eq!(of_keys(Vec::new()).unwrap().roots, []);
@@ -175,9 +176,22 @@ fn a_bundle_is_json_or_certificates() {
             of_keys(vec![key("x509-svid", root.cert()); 17]),
             "at most 16 certificates",
         ),
-        (Bundle::parse(b"<html>"), "neither SPIFFE's JSON nor"),
+        (parse(b"<html>"), "neither SPIFFE's JSON nor"),
+        (parse(b"{\"keys\": [],\n}"), "line 2, column 1"),
     ] {
         let error = refused.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn expired_roots_take_no_room_in_a_bundle() {
+    let old = new_root();
+    let later = crate::cert::validity(old.cert()).unwrap().not_after + Duration::from_secs(1);
+    let new = Root::create("prod", crate::fixtures::serial(), later).unwrap();
+
+    let key = |root: &Root| json!({ "use": "x509-svid", "x5c": [BASE64.encode(root.cert())] });
+    let keys = [vec![key(&old); 16], vec![key(&new)]].concat();
+    let bundle = Bundle::parse(json!({ "keys": keys }).to_string().as_bytes(), later).unwrap();
+    assert_eq!(bundle.roots, [new.cert().clone()]);
 }

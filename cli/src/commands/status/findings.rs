@@ -269,12 +269,18 @@ fn agent_findings(view: &View) -> Vec<Finding> {
         let inspect = &observed.inspect;
         // If no broker answers this command either, that is reported above.
         if !observed.snapshot.fresh && view.source.from == From::Broker {
-            let message = "its agent cannot reach a broker and uses its last snapshot";
-            findings.push(Finding::problem(
-                about,
-                message,
-                "check the network between the agent and the brokers",
-            ));
+            findings.push(match shares_a_root(view.records.trust.as_ref(), &observed.snapshot.roots) {
+                true => Finding::problem(
+                    about,
+                    "its agent cannot reach a broker and uses its last snapshot",
+                    "check the network between the agent and the brokers",
+                ),
+                false => Finding::problem(
+                    about,
+                    "its agent trusts no root of the brokers, and uses its last snapshot",
+                    "if the brokers were restored, use a back-up from after the last `tombolo ca rotate`; otherwise join the cluster again",
+                ),
+            });
         }
         findings.extend(services::unused_manifests(observed));
         match inspect.intermediate_not_after_unix_ms {
@@ -293,6 +299,12 @@ fn agent_findings(view: &View) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// True if the roots of one side are unknown.
+fn shares_a_root(brokers: Option<&tombolo_wire::v1::TrustBundle>, agent: &[Vec<u8>]) -> bool {
+    let is_trusted = |root: &[u8]| agent.iter().any(|own| own == root);
+    agent.is_empty() || brokers.is_none_or(|trust| trust.roots.iter().any(|root| is_trusted(root)))
 }
 
 fn service_findings(view: &View) -> Vec<Finding> {

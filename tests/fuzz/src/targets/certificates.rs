@@ -163,7 +163,7 @@ fn one(der: &CertificateDer<'_>) {
 }
 
 fn pem(text: &[u8]) {
-    if let Err(error) = Bundle::parse(text) {
+    if let Err(error) = Bundle::parse(text, std::time::UNIX_EPOCH) {
         let length = error.to_string().len();
         assert!(length <= REASON_MAX, "the message has {length} bytes");
     }

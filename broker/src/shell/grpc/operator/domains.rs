@@ -26,7 +26,7 @@ impl OperatorService {
         let mut roots = match &endpoint {
             Some(BundleEndpoint { id: None, .. }) => Vec::new(),
             _ => roots(
-                &Bundle::parse(&request.bundle)
+                &Bundle::parse(&request.bundle, self.broker.seams.clock.wall())
                     .map_err(|error| Status::invalid_argument(error.to_string()))?,
             ),
         };
