@@ -210,7 +210,7 @@ impl ListedPort {
     }
 
     /// Its hosts without `*`, each with its spelling.
-    fn resolvable_hosts(&self) -> impl Iterator<Item = (&ServiceName, Arc<str>)> {
+    pub(crate) fn resolvable_hosts(&self) -> impl Iterator<Item = (&ServiceName, Arc<str>)> {
         let hosts = self.hosts.iter().filter(|host| !is_wildcard(host));
         hosts.map(|host| (host, self.spelling(host)))
     }

@@ -73,18 +73,21 @@ impl Outside<'_> {
         }
     }
 
-    async fn learn(self, question: Question, facts: &mut Facts) {
+    /// A sidecar knows the pods without a sidecar only after it has asked.
+    async fn leads_inside(self) -> bool {
         let process = &self.upstream.process;
+
+        if !is_inside(process, self.to) {
+            process.snapshots.know(&Need::Address(self.to.ip())).await;
+        }
+        is_inside(process, self.to)
+    }
+
+    async fn learn(self, question: Question, facts: &mut Facts) {
         let resolver = self.upstream.names();
 
         match question {
-            Question::IsInside => {
-                // A sidecar knows the pods without a sidecar only after it has asked.
-                if !is_inside(process, self.to) {
-                    process.snapshots.know(&Need::Address(self.to.ip())).await;
-                }
-                facts.is_inside = Some(is_inside(process, self.to));
-            }
+            Question::IsInside => facts.is_inside = Some(self.leads_inside().await),
             Question::Names(names) => {
                 let answers = join_all(names.iter().map(|name| resolver.valid(name, self.opened))).await;
                 facts.answers.extend(names.into_iter().zip(answers));

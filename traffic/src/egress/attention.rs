@@ -27,7 +27,7 @@ pub enum Names {
     Possible,
     /// The port is declared as HTTP or TLS, whose clients speak first.
     Expected,
-    /// The same for an entry with a gateway. Not even an empty connection should avoid it.
+    /// The same for an entry with a gateway. A client that is only late must not get a direct connection meanwhile.
     Gated,
 }
 

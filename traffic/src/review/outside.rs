@@ -183,7 +183,32 @@ impl<'o> Outside<'o> {
                 "because no DestinationRule begins TLS to these hosts",
             )
         };
-        Vec::from_iter(is_unused.then(finding))
+        let mut found = Vec::from_iter(is_unused.then(finding));
+
+        if ports.iter().any(|port| self.lacks_server_name(port)) {
+            let text = "a wildcard gives TLS no server name, so plain TCP to `addresses` fails; set `sni` in the DestinationRule";
+            found.push(Finding {
+                path: "spec.hosts".to_owned(),
+                ..warning(text.to_owned())
+            });
+        }
+        found
+    }
+
+    fn lacks_server_name(&self, port: &ListedPort) -> bool {
+        let has_no_sni = |(rule, _): &(&Object, Settings)| {
+            let general = &rule.spec["trafficPolicy"];
+            let of_ports = general["portLevelSettings"].as_array().into_iter().flatten();
+            of_ports
+                .chain([general])
+                .all(|policy| policy["tls"]["sni"].is_null())
+        };
+
+        port.protocol == Some(EgressProtocol::Tcp)
+            && !port.addresses.is_empty()
+            && port.has_wildcard()
+            && port.resolvable_hosts().next().is_none()
+            && self.tls_rule(port).is_some_and(has_no_sni)
     }
 
     fn of_routes(&self, routes: &Routes) -> Vec<Finding> {

@@ -391,6 +391,18 @@ fn fields_without_an_effect_on_a_host_are_reported() {
         assert_eq!(paths, Vec::from_iter(expected), "{found:?}");
     }
 
+    let range = json!({ "addresses": ["192.0.2.0/24"] });
+    let found = review(&[
+        entry("db", "*.vendor.example", tcp, &range),
+        tls_rule("*.vendor.example"),
+    ]);
+    assert!(
+        found
+            .iter()
+            .any(|(_, finding)| finding.text.contains("set `sni`")),
+        "{found:?}"
+    );
+
     let spec =
         json!({ "hosts": [host, "*.vendor.example"], "ports": [{ "number": 5432, "protocol": "TCP" }] });
     assert_eq!(read(ServiceEntry, "a", &spec).1.all()[0].path, "spec.hosts[1]");

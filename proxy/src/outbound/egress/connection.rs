@@ -80,6 +80,13 @@ impl<'c> Connection<'c> {
 
         let mut opening = Opening::new(stream, self.attention.names >= Names::Expected);
         let mut protocol = opening.read(sleep(silence(self.attention.names))).await?;
+        if protocol == Protocol::Silent && self.attention.names >= Names::Expected {
+            if Box::pin(self.outside.leads_inside()).await {
+                self.attention.names = Names::Possible;
+            } else if self.attention.names == Names::Gated {
+                protocol = opening.read(sleep(HELLO_TIMEOUT)).await?;
+            }
+        }
         if protocol == Protocol::Silent {
             let speaks = Box::pin(self.await_speaker(&mut opening));
             match speaks.await? {
@@ -269,12 +276,11 @@ async fn greeting(connecting: &mut Connecting<'_>, expects_client: bool) -> Resu
     }
 }
 
-/// How long a client may be silent before a server is connected for it.
+/// How long a client may be silent before a server is connected for it. At a gated port, it may then wait longer.
 fn silence(names: Names) -> Duration {
     match names {
         Names::Counted | Names::Optional | Names::Possible => SILENCE,
-        Names::Expected => PATIENCE,
-        Names::Gated => HELLO_TIMEOUT,
+        Names::Expected | Names::Gated => PATIENCE,
     }
 }
 
