@@ -140,7 +140,11 @@ impl LastSnapshot {
                 .get(key)
                 .and_then(|import| failback_after(&import.spec))
             {
-                Some(_) => self.with_failback.insert(key.clone()),
+                // Each break in the readiness of the own cluster begins the wait anew.
+                Some(_) => {
+                    self.with_failback.insert(key.clone());
+                    true
+                }
                 None => self.with_failback.remove(key),
             };
         }

@@ -6,15 +6,27 @@ use crate::evidence::{DrillCalls, harm};
 /// The verdict with the real calls. `own` is the verdict about the drill's own calls.
 #[must_use]
 pub fn judge_real_calls(own: DrillVerdict, calls: &DrillCalls) -> DrillVerdict {
-    let mut services = calls.failure.services.keys();
-    let worse =
-        services.find_map(|service| harm(service, &calls.baseline, &calls.failure, Share::ONE_PERCENT));
+    let mut doubt = None;
 
-    match worse {
-        Some(reason) => DrillVerdict::Failed {
-            why: format!("real calls got worse: {reason}"),
-        },
-        None => own,
+    for (service, now) in &calls.failure.services {
+        let Some(reason) = harm(service, &calls.baseline, &calls.failure, Share::ONE_PERCENT) else {
+            continue;
+        };
+
+        // One-way messages get no answer anywhere. After a reset, the new calls are those of a pool, which had answers before.
+        let is_new = !calls.baseline.services.contains_key(service) && calls.resets == 0;
+        if !is_new || now.unsuccessful() > now.unanswered {
+            let why = format!("real calls got worse: {reason}");
+            return DrillVerdict::Failed { why };
+        }
+        doubt = Some(format!(
+            "real calls to {service} got no answer, but the baseline had none to compare; choose a longer --baseline"
+        ));
+    }
+
+    match (own, doubt) {
+        (DrillVerdict::Passed, Some(why)) => DrillVerdict::Inconclusive { why },
+        (own, _) => own,
     }
 }
 
@@ -55,5 +67,19 @@ mod tests {
         calls.failure = tally(Outcome::Denial);
         let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
         assert!(matches!(verdict, DrillVerdict::Failed { why } if why.contains("were denied")));
+    }
+
+    #[test]
+    fn silence_without_a_baseline_fails_a_drill_only_after_a_reset() {
+        let mut calls = DrillCalls {
+            failure: tally(Outcome::Silence),
+            ..DrillCalls::new(DrillId(1))
+        };
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
+        assert!(matches!(verdict, DrillVerdict::Inconclusive { why } if why.contains("--baseline")));
+
+        calls.resets = 1;
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
+        assert!(matches!(verdict, DrillVerdict::Failed { .. }));
     }
 }

@@ -68,8 +68,8 @@ pub(crate) struct Record<'t> {
     pub(crate) faulted: FaultedRequest,
     /// Set if a running drain or drill concerns the request.
     judged: Option<Ticket>,
-    /// Whether the response is no stream and no large download. Only its end is an answer then.
-    ends_soon: bool,
+    /// The bytes of the body without which the response is no answer.
+    answer_bytes: u64,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
 }
@@ -121,7 +121,6 @@ impl<'t> Record<'t> {
         (self.is_counted, self.labels.status) = (true, CLIENT_GONE);
         if head.is_grpc() {
             self.labels.protocol = Protocol::Grpc;
-            self.ends_soon = head.headers.get("grpc-timeout").is_some();
         }
         let span = settings.and_then(|settings| {
             let tracing = settings.tracing.as_ref()?;
@@ -167,7 +166,7 @@ impl<'t> Record<'t> {
             fault: None,
             faulted: FaultedRequest::default(),
             judged: None,
-            ends_soon: false,
+            answer_bytes: 0,
             admission: None,
         }
     }
@@ -199,9 +198,23 @@ impl<'t> Record<'t> {
         match labels.status {
             CLIENT_GONE => Outcome::Failure,
             _ if labels.is_failure() => Outcome::Failure,
-            _ if self.ends_soon && labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
+            _ if self.lacks_answer() && labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
             status => Outcome::of_response(status, labels.grpc_status),
         }
+    }
+
+    fn lacks_answer(&self) -> bool {
+        self.measured.response_bytes < self.answer_bytes
+    }
+
+    /// Notes what the request counts as if its time ends now.
+    fn note_outcome(&self, ticket: Ticket) {
+        let outcome = match self.outcome() {
+            Outcome::Success if self.lacks_answer() => Outcome::Silence,
+            outcome => outcome,
+        };
+
+        self.telemetry.note_judged(ticket, |call| call.outcome = outcome);
     }
 
     fn sample_without_head(&mut self) {
@@ -294,13 +307,13 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
         if let Some(ticket) = self.judged {
-            self.ends_soon |= matches!(head.length, Length::Known(..=SHORT_BODY_MAX));
-            let outcome = match self.outcome() {
-                Outcome::Success if self.ends_soon => Outcome::Silence,
-                outcome => outcome,
+            self.answer_bytes = match head.length {
+                Length::Known(bytes @ ..=SHORT_BODY_MAX) => bytes,
+                // Servers of gRPC often send their head before they begin to work.
+                Length::Unknown => u64::from(self.labels.protocol == Protocol::Grpc),
+                Length::Known(_) | Length::Empty => 0,
             };
-
-            self.telemetry.note_judged(ticket, |call| call.outcome = outcome);
+            self.note_outcome(ticket);
         }
         if self.is_from_sidecar() {
             head.headers
@@ -310,9 +323,14 @@ impl<'t> Record<'t> {
 
     /// Notes a part of the response's body.
     pub(crate) fn passes(&mut self, frame: &Frame) {
+        let judged = self.judged.filter(|_| self.lacks_answer());
         match frame {
             Frame::Data(data) => self.measured.response_bytes += data.len() as u64,
             Frame::Trailers(trailers) => self.note_grpc_status(trailers),
+        }
+
+        if let Some(ticket) = judged {
+            self.note_outcome(ticket);
         }
     }
 

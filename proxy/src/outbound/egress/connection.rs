@@ -239,6 +239,8 @@ impl<'c> Connection<'c> {
             Way::Listed(listing) if self.attention.has_effects && listing.evidence == Evidence::Range => {
                 Ok(None)
             }
+            // Only a request makes TLS offer HTTP/2.
+            Way::Listed(listing) if listing.entry.protocol == Some(EgressProtocol::Tls) => Ok(None),
             way => self.outside.path(&compiled.policies, &call, &way).map(Some),
         }
     }

@@ -36,16 +36,16 @@ impl OperatorService {
     /// The last drain of a cluster, without the counts of single services.
     pub(super) fn last_drain(&self, cluster: &str) -> Result<v1::DrainStatusReply, Status> {
         let cluster = cluster_id("cluster", cluster)?;
-        let without_services = |drain: &Drain| {
+        // A running drain has the counts of all services. A finished one has only those of the few that are unproven.
+        let shortened = |drain: &Drain| {
             let mut message = v1::Drain::from(drain);
-            message
-                .tallies
-                .iter_mut()
-                .for_each(|tally| tally.services.clear());
+            for tally in message.tallies.iter_mut().filter(|_| drain.end.is_none()) {
+                tally.services.clear();
+            }
             message
         };
         Ok(self.broker.read(|state| v1::DrainStatusReply {
-            drain: state.drains.get(&cluster).map(without_services),
+            drain: state.drains.get(&cluster).map(shortened),
             unix_ms: state.clock_ms.max(self.broker.unix_ms()),
         }))
     }
