@@ -229,7 +229,9 @@ impl<'p> Decision<'p, '_> {
         match &mut evidence {
             // A proxy in the cluster passes the names of outside hosts on to pods.
             Evidence::NameElsewhere(_) if self.facts.is_inside()? => return Ok(Way::Inside),
-            Evidence::NameElsewhere(_) if self.has_own_entry() => evidence = Evidence::Name,
+            Evidence::NameElsewhere(_) if !entry.has_effect() && self.has_own_entry() => {
+                evidence = Evidence::Name
+            }
             Evidence::NameNowhere { is_allowed } => {
                 let of_address = self.by_address()?;
                 if let Some(listing) = of_address.clone().filter(|other| other.entry.has_effect())

@@ -126,7 +126,15 @@ impl Names {
         }
 
         let began = self.now();
-        let mut replying = pin!(self.reply(&name));
+        let has_answered = record.borrow().has_answered();
+        let mut replying = pin!(async {
+            let first = self.reply(&name).await;
+            // A host may have moved. Without its new address, a call would lose its TLS or its gateway.
+            match has_answered && first.is_timeout(self.now() - began) {
+                true => self.reply(&name).await,
+                false => first,
+            }
+        });
         let reply = match timeout(ANSWER_WAIT, &mut replying).await {
             Ok(reply) => reply,
             Err(_) => {

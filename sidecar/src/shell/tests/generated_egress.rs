@@ -93,7 +93,7 @@ impl Run {
         for (call, answers) in plan.calls.iter().zip(answers) {
             for (message, is_answered) in call.messages.iter().zip(answers) {
                 let seen = outside.sightings(message.token);
-                let expected = plan.expectation(call, message);
+                let expected = plan.expectation(call, message, has_printed_entries);
                 let is_right = match (expected.is_listed, mode) {
                     (false, _) if has_printed_entries => is_answered,
                     (false, "Registered") => !is_answered && seen.is_empty(),

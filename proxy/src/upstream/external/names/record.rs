@@ -19,6 +19,9 @@ const RETRY: Duration = Duration::from_secs(5);
 /// After a failure that has taken so long, calls do not wait for the next question.
 const SLOW_FAILURE: Duration = Duration::from_millis(250);
 
+/// The shortest timeout of a resolver (resolv.conf(5)).
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// How long an address is remembered after its last answer.
 const REMEMBERED: Duration = Duration::from_secs(300);
 
@@ -66,6 +69,13 @@ pub(super) struct Pace {
     busy_until: Option<Instant>,
 }
 
+impl Reply {
+    /// Whether a query was probably lost. The resolver says "no name" if only the query for the other address family has an answer.
+    pub(super) fn is_timeout(&self, took: Duration) -> bool {
+        !matches!(self, Self::Addresses { .. }) && took >= TIMEOUT_MIN
+    }
+}
+
 impl Record {
     pub(super) fn new(now: Instant) -> Self {
         Self {
@@ -81,6 +91,11 @@ impl Record {
 
     pub(super) fn answer(&self) -> Answer {
         self.answer.clone()
+    }
+
+    /// Whether the last question has brought addresses.
+    pub(super) fn has_answered(&self) -> bool {
+        !self.has_failed && !self.answer.addresses.is_empty()
     }
 
     pub(super) fn valid_answer(&self, now: Instant) -> Option<Answer> {
@@ -106,16 +121,16 @@ impl Record {
         let asked = time.start;
         self.asked = Some(asked);
         self.is_asking = false;
-        self.has_failed = matches!(reply, Reply::Failure(_));
+        self.has_failed = matches!(reply, Reply::Failure(_)) || reply.is_timeout(time.end - asked);
         self.is_silent = self.has_failed && time.end >= asked + SLOW_FAILURE;
 
         match reply {
             Reply::Addresses { addresses, canonical } => self.replace(addresses, canonical, asked),
-            Reply::NoName => {
+            Reply::NoName if !self.has_failed => {
                 self.answer = Answer::default();
                 self.seen.clear();
             }
-            Reply::Failure(_) => {}
+            Reply::NoName | Reply::Failure(_) => {}
         }
     }
 
@@ -180,6 +195,10 @@ mod tests {
 
         record.learn(Reply::Failure("SERVFAIL".to_owned()), at_once(now + VALID));
         assert_eq!(*record.valid_answer(now + VALID).unwrap().addresses, all);
+
+        record.learn(Reply::NoName, now..now + TIMEOUT_MIN);
+        assert_eq!(*record.answer().addresses, all);
+        assert!(record.is_silent && !record.has_answered());
 
         record.learn(Reply::NoName, at_once(now + VALID));
         assert_eq!(record.answer(), Answer::default());

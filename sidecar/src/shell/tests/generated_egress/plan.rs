@@ -189,13 +189,19 @@ impl Plan {
         SocketAddr::new(*ip.unwrap(), call.port)
     }
 
-    pub(super) fn expectation(&self, call: &Call, message: &Message) -> Expectation {
+    /// `has_printed_entries`: the called address may have an entry of its own.
+    pub(super) fn expectation(
+        &self,
+        call: &Call,
+        message: &Message,
+        has_printed_entries: bool,
+    ) -> Expectation {
         let called = self.address(call);
         let named = self.named_entry(message.site, call.port);
         let entry = named.or_else(|| self.entry(Hosts::Range, call.port));
 
         let of_name = self.sites[message.site].addresses();
-        let ips = match named {
+        let mut ips = match named {
             Some(Entry {
                 endpoint: Some(ip), ..
             }) => vec![*ip],
@@ -204,6 +210,10 @@ impl Plan {
             }
             _ => vec![called.ip()],
         };
+        let only_allows = |entry: &Entry| !entry.has_gateway && !entry.has_tls && entry.endpoint.is_none();
+        if has_printed_entries && named.is_some_and(only_allows) {
+            ips.push(called.ip());
+        }
         let port = entry.map_or(call.port, |entry| entry.target(call.port));
 
         // The sidecar serves a connection from its first request for an entry on.
