@@ -23,13 +23,12 @@ use tombolo_traffic::Policies;
 use tombolo_traffic::external::{Address, ExternalPort};
 use tombolo_traffic::model::HostTrust;
 
-pub(crate) use self::fallback::Fallback;
 use self::first_calls::FirstCalls;
 use self::names::Names;
 use super::backends::{Backends, unlisted};
 use super::health::{Health, Members};
 use super::port::{Lookup, Port};
-use super::route::{NoRoute, Peer};
+use super::route::{Fallback, NoRoute, Peer};
 use super::{Upstream, egress_gateway};
 use crate::callee::PortId;
 use crate::policies::PolicySet;

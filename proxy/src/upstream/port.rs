@@ -15,8 +15,8 @@ use tombolo_traffic::policies::{Frontend, RouteTable, ServiceSettings};
 use super::backends::Backends;
 use super::counts::Counts;
 use super::endpoints::{EndpointTable, Endpoints};
-use super::external::Fallback;
 use super::pool::IDLE_MAX;
+use super::route::Fallback;
 use crate::callee::PortId;
 use crate::telemetry::{JudgedCall, JudgedService};
 

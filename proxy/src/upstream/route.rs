@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
+use tombolo_traffic::external::Address;
 use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
@@ -15,6 +16,29 @@ use super::called::Called;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
+
+/// The names behind the attempts of a route.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fallback {
+    /// Each with its port.
+    pub(crate) names: Vec<(Arc<str>, u16)>,
+    pub(crate) peer: Peer,
+}
+
+impl Fallback {
+    /// The names among `servers`.
+    pub(crate) fn new(servers: &[(Address, u16)], peer: Peer) -> Self {
+        let names = servers.iter().filter_map(|(address, port)| match address {
+            Address::Name(name) => Some((Arc::clone(name), *port)),
+            Address::Ip(_) => None,
+        });
+
+        Self {
+            names: names.collect(),
+            peer,
+        }
+    }
+}
 
 /// The way of one new connection.
 #[derive(Debug, Clone)]

@@ -305,7 +305,9 @@ impl<'p> Decision<'p, '_> {
         }
 
         let in_range = self.by_range()?;
-        Ok(self.by_resolution(in_range.is_some())?.or(in_range))
+        Ok(self
+            .by_resolution(in_range.as_ref().map(|listing| listing.entry))?
+            .or(in_range))
     }
 
     /// A wide range must not take the calls to pods.
@@ -343,7 +345,8 @@ impl<'p> Decision<'p, '_> {
     }
 
     /// An old answer never refuses a call, and never lets it avoid the TLS, the gateway or the endpoints of its entry.
-    fn by_resolution(&self, is_in_range: bool) -> Result<Option<Listing<'p>>, Question> {
+    /// `of_range` takes the call if no host does.
+    fn by_resolution(&self, of_range: Option<&ListedPort>) -> Result<Option<Listing<'p>>, Question> {
         let entries = self.policies.listings().at(self.call.to.port());
         let entries = entries.filter(|entry| entry.concerns(self.call.protocol));
         // `addresses` replace the hosts. But a call by name must not lose its TLS or its gateway for that.
@@ -385,7 +388,8 @@ impl<'p> Decision<'p, '_> {
             *evidence == Evidence::Resolution && self.is_protected(entry, host)
         };
         if !found.as_ref().is_some_and(is_certain) {
-            let needs_entry = found.is_none() && !is_in_range && self.policies.egress().is_some();
+            let needs_entry =
+                found.is_none() && of_range.map_or(self.policies.egress().is_some(), ListedPort::has_effect);
             let doubtful = hosts
                 .iter()
                 .filter(|(entry, ..)| needs_entry || entry.has_effect());

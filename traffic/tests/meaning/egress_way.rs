@@ -21,6 +21,7 @@ fn dns(name: &str) -> (&'static [&'static str], &str) {
         "db.vendor.example" => (&["192.0.2.2", "2001:db8::2"], "db.vendor.example"),
         "my_bucket.files.example" | "files.shop.svc" => (&["192.0.2.3"], "my_bucket.files.example"),
         "inner.vendor.example" => (&[POD], "inner.vendor.example"),
+        "plain.example" => (&["198.51.100.9"], "plain.example"),
         // A search domain has a wildcard.
         "dotted.vendor.example" if !name.ends_with('.') => (&["192.0.2.99"], "any.corp.example"),
         "dotted.vendor.example" => (&["192.0.2.4"], "dotted.vendor.example"),
@@ -148,6 +149,7 @@ fn a_listed_call_has_the_same_way_in_every_mode() {
             &[(6381, "TCP")],
             &json!({ "addresses": ["198.18.0.1"] }),
         ),
+        entry("plain", "plain.example", &[(80, "HTTP"), (5432, "TCP")], &none),
         entry("redis", "db.vendor.example", &[(6380, "TLS")], &none),
         tls_rule("*.vendor.example"),
     ];
@@ -182,7 +184,14 @@ fn a_listed_call_has_the_same_way_in_every_mode() {
             "api.vendor.example in a URL with 80",
             "proxy Range",
         ),
-        ("192.0.2.60:80", Http, "api.vendor.example", "api Name"),
+        (
+            "192.0.2.60:80",
+            Http,
+            "api.vendor.example",
+            r#"api NameElsewhere("api.vendor.example")"#,
+        ),
+        ("192.0.2.60:80", Http, "plain.example", "plain Name"),
+        ("198.51.100.9:5432", Tcp, "", "plain Resolution"),
         ("192.0.2.2:6381", Tcp, "", "virtual Resolution"),
         ("192.0.2.2:6380", Tcp, "", "redis Resolution"),
         ("192.0.2.3:80", Http, "files.shop.svc", "gated-files Name"),

@@ -7,36 +7,12 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tombolo_traffic::external::Address;
 
 use crate::telemetry::FlowError;
-use crate::upstream::{Attempt, BackendConnection, Peer, Route, Upstream};
+use crate::upstream::{Attempt, BackendConnection, Fallback, Route, Upstream};
 
 /// After this time without a connection, the other addresses are tried too. A lost SYN is sent again then (RFC 6298 §2.1).
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
-
-/// The names behind the attempts of a route.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fallback {
-    /// Each with its port.
-    pub(crate) names: Vec<(Arc<str>, u16)>,
-    pub(crate) peer: Peer,
-}
-
-impl Fallback {
-    /// The names among `servers`.
-    pub(crate) fn new(servers: &[(Address, u16)], peer: Peer) -> Self {
-        let names = servers.iter().filter_map(|(address, port)| match address {
-            Address::Name(name) => Some((Arc::clone(name), *port)),
-            Address::Ip(_) => None,
-        });
-
-        Self {
-            names: names.collect(),
-            peer,
-        }
-    }
-}
 
 impl Upstream {
     /// Like [`Self::connect`], but also tries the other addresses of `fallback` that `allows` accepts. The error is that of `route`.
