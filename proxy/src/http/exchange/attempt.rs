@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::open_call::Closure;
@@ -146,10 +146,18 @@ impl<'t> Try<'t> {
         let (endpoint, is_reused) = (&lease.endpoint, lease.is_reused);
         let mut feedback = Feedback::begin(self.session, self.target, endpoint);
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
+        let is_retry = record.tries > 1;
         let lost = |feedback: &mut Feedback<'_>, error: SendError| {
             if upload.client_end().is_some() {
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
+            // The server has probably moved or restarted. Its other idle connections would use up the tries.
+            if is_reused && is_retry {
+                endpoint
+                    .pool
+                    .sweep(Duration::ZERO, self.session.upstream.process.now());
+            }
+
             let outcome = error.outcome(is_reused);
             feedback.report(outcome);
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
