@@ -145,14 +145,14 @@ pub fn renew_here(group: &Arc<Group>, leases: &Leases, clock: &dyn Clock, cluste
             .map(|id| (id, is_alive(state, id)))
             .collect::<Vec<_>>()
     });
-    let renewed = leases.with(term, |table| {
+
+    // A new leader may have no table yet. That table will give every lease a full term, so the renewal counts.
+    leases.with(term, |table| {
         for (cluster, _) in known.iter().filter(|(_, alive)| alive.is_some()) {
             table.renew(cluster, now);
         }
     });
-    if renewed.is_none() {
-        return false;
-    }
+
     for (cluster, _) in known.into_iter().filter(|(_, alive)| *alive == Some(false)) {
         let (group, cluster) = (Arc::clone(group), cluster.clone());
         tokio::spawn(async move {

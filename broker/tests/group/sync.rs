@@ -11,7 +11,7 @@ use tombolo_wire::v1::sync_client::SyncClient;
 use tombolo_wire::v1::watch_event::Event;
 use tonic::Code;
 
-use crate::harness::{Agent, Watch, entry_of, eventually, join, single};
+use crate::harness::{Agent, Watch, entry_of, eventually, join, single, single_of};
 
 fn export_of(event: &Event) -> Option<(v1::ExportRecord, u64)> {
     match (entry_of(event)?, event) {
@@ -273,6 +273,21 @@ async fn a_silent_member_loses_its_lease_and_regains_it() {
         .await;
     assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));
     watch.until(lease(v1::Lease::Alive)).await;
+    group.node.stop().await;
+}
+
+/// The slow profile has the longest time between the election and the leader's first tasks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_answers_the_first_renewal() {
+    let group = single_of(39, Profile::Wan).await;
+    let api = group.node.config.api;
+    let west = group.operator.join(api, "west").await;
+    let mut publisher = west.publish(api, 0).await.unwrap();
+
+    let renewal = v1::PublishRenewLease::default();
+    publisher.send(Request::RenewLease(renewal)).await;
+
+    assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));
     group.node.stop().await;
 }
 
