@@ -10,6 +10,7 @@ mod alt_names;
 pub(crate) mod app_protocol;
 pub(crate) mod backend_tls;
 pub mod backends;
+pub(crate) mod called;
 mod client_pods;
 mod connect;
 pub(crate) mod connection;
@@ -45,12 +46,13 @@ use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
 pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
 use self::external::External;
+pub(crate) use self::external::server_peer;
 use self::health::Health;
 pub use self::health::Member;
 use self::ports::Ports;
 pub(crate) use self::ports::View;
 pub use self::route::{Attempt, EgressTarget, Peer};
-pub(crate) use self::route::{NoRoute, Placement, Route};
+pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
 use crate::changes::{ActiveDrill, Changes};
 use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, Workload};
@@ -137,12 +139,12 @@ impl Upstream {
                 is_sidecar,
             ),
             is_sidecar,
+            external: External::new(&process.seams.clock),
             process,
             links: settings.links,
             pods: ClientPods::new(settings.pods),
             health,
             ports: Ports::default(),
-            external: External::default(),
             connector: Connector::new(settings.tunnels, settings.own),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
@@ -21,13 +21,19 @@ use super::ledger::Ticket;
 use super::{JudgedCall, Telemetry};
 use crate::callee::UNKNOWN;
 use crate::codec::body::CopyError;
-use crate::codec::message::{Frame, Headers, REASON_HEADER, RequestHead, ResponseHead};
+use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 use crate::faults::DrillFault;
 
 /// The methods that reports name. Clients can send any text.
 const METHODS: [&str; 9] = [
     "GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE",
 ];
+
+/// A client that only half-closes does so at once. A later end means that it has given up.
+const HALF_CLOSE_MAX: Duration = Duration::from_millis(100);
+
+/// A longer body may take its time, also from a healthy server.
+const SHORT_BODY_MAX: u64 = 1 << 20;
 
 /// One call. The record of a request is complete when it is dropped.
 #[derive(Debug)]
@@ -62,6 +68,8 @@ pub(crate) struct Record<'t> {
     pub(crate) faulted: FaultedRequest,
     /// Set if a running drain or drill concerns the request.
     judged: Option<Ticket>,
+    /// The bytes of the body without which the response is no answer.
+    answer_bytes: u64,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
 }
@@ -158,13 +166,31 @@ impl<'t> Record<'t> {
             fault: None,
             faulted: FaultedRequest::default(),
             judged: None,
+            answer_bytes: 0,
             admission: None,
         }
     }
 
     /// Counts the request for a running drain or drill.
     pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
-        self.judged = call.map(|call| self.telemetry.begin_judged(call, true));
+        self.judged = call.and_then(|call| self.telemetry.begin_judged(call, true));
+    }
+
+    /// The failure of a drill ends a try that has no response yet.
+    pub(crate) fn ends_for_drill(&self) {
+        if let (None, Some(service)) = (self.judged, &self.labels.service) {
+            self.telemetry.ledger.lock().note_long_wait(service, true);
+        }
+    }
+
+    /// The client has ended its side of the connection `at` this time, before the response.
+    pub(crate) fn client_ended(&mut self, at: Instant) {
+        let has_given_up = at >= self.began + HALF_CLOSE_MAX;
+
+        if let Some(ticket) = self.judged.take_if(|_| has_given_up) {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = Outcome::Silence);
+        }
     }
 
     fn outcome(&self) -> Outcome {
@@ -172,8 +198,23 @@ impl<'t> Record<'t> {
         match labels.status {
             CLIENT_GONE => Outcome::Failure,
             _ if labels.is_failure() => Outcome::Failure,
+            _ if self.lacks_answer() && labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
             status => Outcome::of_response(status, labels.grpc_status),
         }
+    }
+
+    fn lacks_answer(&self) -> bool {
+        self.measured.response_bytes < self.answer_bytes
+    }
+
+    /// Notes what the request counts as if its time ends now.
+    fn note_outcome(&self, ticket: Ticket) {
+        let outcome = match self.outcome() {
+            Outcome::Success if self.lacks_answer() => Outcome::Silence,
+            outcome => outcome,
+        };
+
+        self.telemetry.note_judged(ticket, |call| call.outcome = outcome);
     }
 
     fn sample_without_head(&mut self) {
@@ -266,8 +307,13 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
         if let Some(ticket) = self.judged {
-            self.telemetry
-                .note_judged(ticket, |call| call.outcome = self.outcome());
+            self.answer_bytes = match head.length {
+                Length::Known(bytes @ ..=SHORT_BODY_MAX) => bytes,
+                // Servers of gRPC often send their head before they begin to work.
+                Length::Unknown => u64::from(self.labels.protocol == Protocol::Grpc),
+                Length::Known(_) | Length::Empty => 0,
+            };
+            self.note_outcome(ticket);
         }
         if self.is_from_sidecar() {
             head.headers
@@ -277,9 +323,14 @@ impl<'t> Record<'t> {
 
     /// Notes a part of the response's body.
     pub(crate) fn passes(&mut self, frame: &Frame) {
+        let judged = self.judged.filter(|_| self.lacks_answer());
         match frame {
             Frame::Data(data) => self.measured.response_bytes += data.len() as u64,
             Frame::Trailers(trailers) => self.note_grpc_status(trailers),
+        }
+
+        if let Some(ticket) = judged {
+            self.note_outcome(ticket);
         }
     }
 

@@ -19,6 +19,7 @@ use tombolo_traffic::egress::GatewayName;
 use tombolo_wire::local::Need;
 
 use super::Upstream;
+use super::called::{CALLED_HEADER, Called};
 use super::route::{Attempt, EgressTarget, NoRoute, Peer};
 use crate::codec::Version;
 use crate::codec::h1::head::{Search, take_response};
@@ -53,16 +54,15 @@ pub(super) enum GatewayError {
 }
 
 impl Upstream {
-    /// The attempts of a flow to `authority` through `gateway`.
+    /// The attempts of a flow through `gateway`, whose pods are `peer`.
     pub(crate) async fn through_gateway(
         &self,
         gateway: &GatewayName,
-        authority: String,
-        is_tls: bool,
+        peer: &Peer,
     ) -> Result<Vec<Attempt>, NoRoute> {
         let mut pods = self.await_gateway(gateway).await?;
         pods.shuffle(&mut self.process.rng());
-        let peer = peer(gateway, authority, Some(Peer::Anyone), is_tls)?;
+
         let attempt = |address| Attempt::Endpoint {
             address,
             peer: peer.clone(),
@@ -97,9 +97,10 @@ fn unreachable_gateway(gateway: &GatewayName) -> NoRoute {
 }
 
 /// `server` is that of [`EgressTarget`]. `is_tls`: the application speaks TLS.
-pub(super) fn peer(
+pub(crate) fn peer(
     gateway: &GatewayName,
     authority: String,
+    called: Option<Called>,
     server: Option<Peer>,
     is_tls: bool,
 ) -> Result<Peer, NoRoute> {
@@ -108,6 +109,7 @@ pub(super) fn peer(
     Ok(Peer::Gateway(Arc::new(EgressTarget {
         namespace,
         authority,
+        called,
         is_tls: is_tls || server.as_ref().is_some_and(|server| *server != Peer::Anyone),
         server,
     })))
@@ -154,6 +156,9 @@ async fn ask(
     let http = VERSIONS.into_iter().find(|(own, _)| Some(*own) == version);
     if let Some(content) = target.is_tls.then_some(TLS).or(http.map(|(_, name)| name)) {
         request.extend([CONTENT_HEADER, ": ", content, "\r\n"]);
+    }
+    if let Some(called) = target.called {
+        request.extend([CALLED_HEADER, ": ", &called.to_string(), "\r\n"]);
     }
     if target.server.is_none() {
         request.extend([TLS_HEADER, ": required\r\n"]);

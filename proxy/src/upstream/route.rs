@@ -7,13 +7,38 @@ use bytes::Bytes;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace};
+use tombolo_traffic::external::Address;
 use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
 
+use super::called::Called;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::telemetry::{EndpointLabels, ErrorKind, FlowError};
+
+/// The names behind the attempts of a route.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fallback {
+    /// Each with its port.
+    pub(crate) names: Vec<(Arc<str>, u16)>,
+    pub(crate) peer: Peer,
+}
+
+impl Fallback {
+    /// The names among `servers`.
+    pub(crate) fn new(servers: &[(Address, u16)], peer: Peer) -> Self {
+        let names = servers.iter().filter_map(|(address, port)| match address {
+            Address::Name(name) => Some((Arc::clone(name), *port)),
+            Address::Ip(_) => None,
+        });
+
+        Self {
+            names: names.collect(),
+            peer,
+        }
+    }
+}
 
 /// The way of one new connection.
 #[derive(Debug, Clone)]
@@ -119,6 +144,8 @@ pub struct EgressTarget {
     pub(crate) namespace: Namespace,
     /// `HOST:PORT`, where the host is a name or an IP address.
     pub(crate) authority: String,
+    /// None if the connection serves several clients.
+    pub(crate) called: Option<Called>,
     /// The identity that the server must prove to this process. None: the gateway begins TLS.
     pub(crate) server: Option<Peer>,
     /// Whether the gateway gets TLS, from this process or from the application.
@@ -192,6 +219,8 @@ pub(crate) enum NoRoute {
     NoEgressGateway(String),
     #[error("{0} has a problem, so the call could avoid its TLS or its egress gateway; see `tombolo check`")]
     InvalidEntry(String),
+    #[error("the call needs TLS, which cannot begin: {0}")]
+    NoTls(String),
     #[error("no endpoint of {0} is ready and reachable; see `tombolo explain`")]
     NoEndpoint(String),
     #[error("the rule for this connection to {0} has no backend that exists; see `tombolo check`")]

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::open_call::Closure;
@@ -146,17 +146,26 @@ impl<'t> Try<'t> {
         let (endpoint, is_reused) = (&lease.endpoint, lease.is_reused);
         let mut feedback = Feedback::begin(self.session, self.target, endpoint);
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
+        let is_retry = record.tries > 1;
         let lost = |feedback: &mut Feedback<'_>, error: SendError| {
-            if upload.has_client_ended() {
+            if upload.client_end().is_some() {
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
+            // The server has probably moved or restarted. Its other idle connections would use up the tries.
+            if is_reused && is_retry {
+                endpoint
+                    .pool
+                    .sweep(Duration::ZERO, self.session.upstream.process.now());
+            }
+
             let outcome = error.outcome(is_reused);
             feedback.report(outcome);
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
         let sent = lease.connection.send(head).await;
         let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
-        let mut uploading = pin!(upload.run(replay, body, sink, retries.running));
+        let now = || self.session.upstream.process.now();
+        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now));
         let mut closure = pin!(
             self.session
                 .upstream
@@ -172,6 +181,9 @@ impl<'t> Try<'t> {
                     Err(error) => return Err(lost(&mut feedback, error)),
                 },
                 closure = &mut closure => {
+                    if closure == Closure::Drill {
+                        record.ends_for_drill();
+                    }
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
@@ -190,6 +202,9 @@ impl<'t> Try<'t> {
             outcome
         }) {
             return Err(Failure::answered(response.status).retried(Some(again)));
+        }
+        if let Some(at) = upload.client_end() {
+            record.client_ended(at);
         }
         record.answered(&mut response);
         self.target.prepare(head, &mut response);
