@@ -19,7 +19,7 @@ use crate::policies::request::{Caller, parse_header, parse_label};
 pub(crate) use drill::{Drill, DrillKind, DrillRun, HttpFaultOptions};
 pub(crate) use kubernetes::{
     BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, JoinKube, Leave,
-    Meshed, Probe, Upgrade,
+    Meshed, Probe, Upgrade, VerifyPod,
 };
 pub(crate) use steering::{Cluster, ClusterSet, Drain, Undrain};
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
@@ -125,6 +125,9 @@ pub(crate) enum Command {
     Install(Box<Install>),
     /// Upgrade Tombolo in a Kubernetes cluster to the version of this command
     Upgrade(Upgrade),
+    /// Try names, calls and a failover between the clusters of --context, with servers and clients in a temporary namespace
+    #[command(mut_arg("contexts", |arg| arg.help("Kubeconfig context of a member; at least two")))]
+    Verify(Clusters),
     /// Remove a cluster from the clusterset immediately and revoke its trust
     Evict {
         /// Id of the cluster
@@ -231,6 +234,9 @@ pub(crate) enum Command {
     /// Check connectivity from inside a pod
     #[command(hide = true)]
     Probe(Probe),
+    /// Run a server or a client of `verify`
+    #[command(hide = true, subcommand)]
+    VerifyPod(VerifyPod),
     /// Serve sample backends for the endpoints of a manifest directory
     #[command(hide = true)]
     SampleBackends(RoleArgs),

@@ -401,3 +401,20 @@ mod tests {
         }
     }
 }
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VerifyPod {
+    /// Answer calls
+    Serve {
+        /// Id of this cluster
+        cluster: ClusterId,
+        /// Stop being ready when a client asks for it
+        #[arg(long)]
+        may_retire: bool,
+    },
+    /// Make calls, and report their results
+    Call {
+        /// What to try, as JSON
+        trials: String,
+    },
+}

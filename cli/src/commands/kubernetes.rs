@@ -11,3 +11,5 @@ pub(crate) mod pod;
 pub(crate) mod probe;
 mod progress;
 pub(crate) mod upgrade;
+pub(crate) mod verify;
+pub(crate) mod verify_pod;

@@ -101,6 +101,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Leave(args) => leave::run(&target, args).await?,
         Command::Install(args) => kubernetes::install::run(&target, *args).await?,
         Command::Upgrade(args) => return kubernetes::upgrade::run(&target, args).await,
+        Command::Verify(clusters) => return kubernetes::verify::run(&target, &clusters).await,
+        Command::VerifyPod(command) => kubernetes::verify_pod::run(command).await?,
         Command::Capture(args) => capture::run(args).await?,
         Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,

@@ -33,6 +33,7 @@ pub mod shell;
 pub mod upgrade_notes;
 mod upgrade_policies;
 pub mod values;
+pub mod verify;
 pub mod versions;
 pub mod yaml;
 

@@ -32,4 +32,5 @@ pub mod survey;
 pub mod upgrade;
 pub mod upgrade_policies;
 pub mod usage;
+pub mod verify;
 pub mod workloads;

@@ -15,6 +15,7 @@ mod owners;
 mod platforms;
 mod sidecars;
 mod test_cluster;
+mod verify;
 mod webhook;
 
 use tombolo_clusterset::ClusterId;

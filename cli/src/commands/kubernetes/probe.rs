@@ -40,13 +40,17 @@ pub(crate) async fn run(args: Probe) -> Result<ExitCode> {
             None => None,
         },
     };
-    let message = answers.message();
+    report(&answers.message())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the result of a pod, and writes it as its termination message.
+pub(super) fn report(message: &str) -> Result<()> {
     // The file exists only in a pod.
     if std::path::Path::new(MESSAGE_FILE).exists() {
-        std::fs::write(MESSAGE_FILE, &message).with_context(|| format!("cannot write {MESSAGE_FILE}"))?;
+        std::fs::write(MESSAGE_FILE, message).with_context(|| format!("cannot write {MESSAGE_FILE}"))?;
     }
-    print_line(&message)?;
-    Ok(ExitCode::SUCCESS)
+    print_line(message)
 }
 
 /// Connects to the broker like a join does, but sends no request.
@@ -98,10 +102,10 @@ async fn resolve(name: &str, within: Duration) -> NameResult {
         texts: Vec::new(),
         error: None,
     };
-    let server = match nameserver(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default()) {
-        Some(server) => SocketAddr::new(server, DNS_PORT),
-        None => {
-            answer.error = Some(format!("{RESOLV_CONF} contains no nameserver"));
+    let server = match pod_nameserver() {
+        Ok(server) => server,
+        Err(error) => {
+            answer.error = Some(error.to_string());
             return answer;
         }
     };
@@ -144,6 +148,13 @@ async fn texts(server: SocketAddr, name: &str) -> Result<Vec<String>> {
         return Err(anyhow!("no TXT record"));
     }
     Ok(texts)
+}
+
+/// The DNS server of this pod.
+pub(super) fn pod_nameserver() -> Result<SocketAddr> {
+    let server = nameserver(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
+    let server = server.with_context(|| format!("{RESOLV_CONF} contains no nameserver"))?;
+    Ok(SocketAddr::new(server, DNS_PORT))
 }
 
 /// The first nameserver in a resolv.conf(5).

@@ -41,7 +41,8 @@ pub(super) async fn foreign_installation(
     Ok(Some(ForeignInstallation::new(owner, objects)))
 }
 
-async fn cluster_toml(cluster: &Cluster, namespace: &str) -> Result<toml::Table, Error> {
+/// The configuration of the installation in `namespace`.
+pub(super) async fn cluster_toml(cluster: &Cluster, namespace: &str) -> Result<toml::Table, Error> {
     let refused = |problem: &str| Error::Refused {
         reason: format!(
             "cluster.toml in ConfigMap {namespace}/{NAME} {problem}; apply the chart or the manifests again"
@@ -54,7 +55,8 @@ async fn cluster_toml(cluster: &Cluster, namespace: &str) -> Result<toml::Table,
     toml::from_str(&text).map_err(|error| refused(&format!("is invalid ({})", error.message())))
 }
 
-async fn read<K>(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option<K>, Error>
+/// The object, if it exists.
+pub(super) async fn read<K>(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option<K>, Error>
 where
     K: kube::Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
 {

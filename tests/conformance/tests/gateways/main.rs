@@ -11,6 +11,7 @@ mod datagrams;
 mod headless;
 mod losses;
 mod services;
+mod verify;
 
 use tombolo_bed::ClusterSpec;
 
@@ -26,6 +27,7 @@ fn clusters_with_equal_ranges_serve_each_other_through_gateways() {
     datagrams::check_all_sizes(one, two);
     headless::check_pod_names(&[one, two]);
     addresses::check_addresses(&[one, two]);
+    verify::check_command(&clusters.testbed);
     churn::check_port_reuse(one, two);
     losses::check_pod_loss(two);
     losses::check_process_loss(two);

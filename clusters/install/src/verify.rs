@@ -1,0 +1,51 @@
+//! `tombolo verify`: servers and clients in a temporary namespace try the calls between clusters.
+//!
+//! [`objects`] has the servers, and [`trials`] what the clients try and report. [`causes`] explains a failure.
+
+pub mod causes;
+pub(crate) mod objects;
+pub mod trials;
+
+use k8s_openapi::api::apps::v1::Deployment;
+
+use crate::probe_pod::PodSettings;
+
+/// The port of the servers, for TCP and UDP.
+pub const PORT: u16 = 8080;
+/// A server is ready while this port is open.
+pub const READY_PORT: u16 = 8081;
+
+/// A cluster that takes part.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Member {
+    /// Its position among the clusters. It is a part of the names of its Services, because an id can be too long.
+    pub number: usize,
+    /// Its id.
+    pub id: String,
+    /// Whether it can add sidecars.
+    pub has_mesh: bool,
+    /// The settings of Tombolo's own pods there.
+    pub pod_settings: PodSettings,
+}
+
+impl Member {
+    /// The cluster whose installation has this Deployment. None if the Deployment has no container.
+    pub(crate) fn new(number: usize, id: &str, deployment: Deployment) -> Option<Self> {
+        let pod = deployment.spec?.template.spec?;
+        let agent = pod.containers.first()?;
+        let secrets = pod.image_pull_secrets.into_iter().flatten();
+
+        Some(Self {
+            number,
+            id: id.to_owned(),
+            has_mesh: pod.containers.iter().any(|container| container.name == "mesh"),
+            pod_settings: PodSettings {
+                image: agent.image.clone()?,
+                pull_policy: agent.image_pull_policy.clone()?,
+                pull_secrets: secrets.map(|secret| secret.name).collect(),
+                node_selector: pod.node_selector.unwrap_or_default(),
+                tolerations: pod.tolerations.unwrap_or_default(),
+            },
+        })
+    }
+}
