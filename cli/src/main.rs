@@ -24,7 +24,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = args::Args::parse();
-    raise_file_limit();
+    if cfg!(target_os = "linux") {
+        raise_file_limit();
+    }
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {

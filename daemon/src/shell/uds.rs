@@ -7,9 +7,8 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, fchmod};
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, listen as start_listening, socket_with,
-};
+use rustix::net::{SocketAddrUnix, bind, listen as start_listening};
+use socket2::{Domain, Type};
 use tokio::net::{UnixListener, UnixStream};
 
 /// Longest path that fits `sun_path` with its terminating zero byte (unix(7)).
@@ -74,7 +73,9 @@ impl ShortPath {
                 _folder: None,
             });
         }
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        #[cfg(target_os = "linux")]
+        let flags = flags | OFlags::PATH;
         let folder = rustix::fs::open(folder, flags, Mode::empty())?;
         Ok(Self {
             path: Path::new("/proc/self/fd")
@@ -144,13 +145,13 @@ async fn remove_stale(path: &Path) -> Result<(), UdsError> {
 
 /// Sets the mode before the file exists, so that other users can never connect.
 fn open(path: &Path) -> io::Result<UnixListener> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket: OwnedFd = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
     fchmod(&socket, Mode::RUSR | Mode::WUSR)?;
     let address = ShortPath::to(path)?;
     bind(&socket, &SocketAddrUnix::new(&address.path)?)?;
     start_listening(&socket, BACKLOG)?;
-    UnixListener::from_std(socket.into())
+    UnixListener::from_std(OwnedFd::from(socket).into())
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tombolo_daemon::seam::net::Stream;
@@ -18,8 +17,8 @@ const UNSENT_MAX: u32 = 128 * 1024;
 /// Makes `stream` accept data as soon as a little has been sent. Otherwise Linux waits until a third of a buffer of several megabytes is
 /// free, and a slow client looks like one that does not read.
 pub(super) fn keep_queue_short(stream: &Stream) {
-    if let Stream::Tcp(socket) = stream
-        && let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX)
+    if let Stream::Tcp(_) = stream
+        && let Err(error) = stream.limit_unsent(UNSENT_MAX)
     {
         tracing::debug!(%error, "cannot limit the unsent data of a socket");
     }

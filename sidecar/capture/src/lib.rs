@@ -9,10 +9,15 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod exclusions;
+#[cfg(target_os = "linux")]
 mod kernel;
+#[cfg(target_os = "linux")]
 mod message;
+#[cfg(target_os = "linux")]
 mod netlink;
+#[cfg(target_os = "linux")]
 mod rules;
 
 pub use exclusions::Exclusions;
+#[cfg(target_os = "linux")]
 pub use kernel::{Error, KernelSupport, load, load_once};

@@ -113,12 +113,8 @@ pub(super) fn ends(stream: &Stream, client: SocketAddr) -> io::Result<Ends> {
             "the connection is not a TCP socket of this host",
         ));
     };
-    let (socket, local) = (socket2::SockRef::from(tcp), canonical(stream.local_addr()?));
-    let original = match local {
-        SocketAddr::V4(_) => socket.original_dst_v4(),
-        SocketAddr::V6(_) => socket.original_dst_v6(),
-    };
-    let original = original?
+    let local = canonical(stream.local_addr()?);
+    let original = original_destination(tcp.into(), local)?
         .as_socket()
         .ok_or_else(|| io::Error::other("the destination is not an IP address"))?;
     Ok(Ends {
@@ -126,6 +122,19 @@ pub(super) fn ends(stream: &Stream, client: SocketAddr) -> io::Result<Ends> {
         local,
         original: canonical(original),
     })
+}
+
+#[cfg(target_os = "linux")]
+fn original_destination(socket: socket2::SockRef<'_>, local: SocketAddr) -> io::Result<socket2::SockAddr> {
+    match local {
+        SocketAddr::V4(_) => socket.original_dst_v4(),
+        SocketAddr::V6(_) => socket.original_dst_v6(),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn original_destination(_: socket2::SockRef<'_>, _: SocketAddr) -> io::Result<socket2::SockAddr> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// A socket of both families reports IPv4 addresses as mapped ones.

@@ -1,6 +1,7 @@
 //! The QUIC transport: one socket listens, and each dialled tunnel has its own. The first bidirectional stream is the control stream.
 
 mod congestion;
+#[cfg_attr(not(target_os = "linux"), path = "quic/no_refusals.rs")]
 mod refusals;
 mod runtime;
 mod socket;

@@ -1,18 +1,17 @@
 //! The host's network.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use nix::sys::socket::{setsockopt, sockopt};
 use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
 };
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+use socket2::{Domain, Type};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
 use super::{Listener, Network, Stream};
@@ -68,12 +67,15 @@ impl Network for HostNetwork {
         .boxed()
     }
 
+    #[cfg(target_os = "linux")]
     fn dial_marked(
         &self,
-        source: IpAddr,
+        source: std::net::IpAddr,
         peer: SocketAddr,
         priority: u8,
     ) -> BoxFuture<'static, io::Result<Stream>> {
+        use nix::sys::socket::{setsockopt, sockopt};
+
         async move {
             let socket = tcp_socket(peer)?;
             setsockopt(&socket, sockopt::Priority, &priority.into())?;
@@ -105,12 +107,8 @@ impl Network for HostNetwork {
 }
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
-    let family = match address {
-        SocketAddr::V4(_) => AddressFamily::INET,
-        SocketAddr::V6(_) => AddressFamily::INET6,
-    };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(family, SocketType::DGRAM, flags, None)?;
+    let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    socket.set_nonblocking(true)?;
     if address.is_ipv6() && address.ip().is_unspecified() {
         set_ipv6_v6only(&socket, false)?;
     }

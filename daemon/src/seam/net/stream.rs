@@ -90,7 +90,10 @@ impl Stream {
     /// Lets writes wait while the kernel holds so many bytes that it has not sent yet (`TCP_NOTSENT_LOWAT`).
     pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         match self {
+            #[cfg(target_os = "linux")]
             Stream::Tcp(tcp) => socket2::SockRef::from(tcp).set_tcp_notsent_lowat(bytes),
+            #[cfg(not(target_os = "linux"))]
+            Stream::Tcp(_) => Ok(()),
             Stream::Unix(_) => Ok(()),
             Stream::Other(other) => other.limit_unsent(bytes),
         }
