@@ -11,6 +11,7 @@ use tombolo_clusterset::drain::Schedule;
 use tombolo_clusterset::evidence::StepTally;
 use tombolo_clusterset::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
+use tombolo_daemon::address::DnsName;
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};
 
 pub use external::{BundleEndpoint, ExternalChange};
@@ -223,6 +224,12 @@ pub enum Command {
     AddBroker {
         id: u64,
         addresses: BrokerAddresses,
+    },
+    /// Changes where agents and operators reach a broker.
+    SetBrokerAddress {
+        id: u64,
+        api: SocketAddr,
+        name: Option<DnsName>,
     },
     RemoveBroker {
         id: u64,

@@ -16,6 +16,7 @@
 
 pub mod caller_reports;
 pub mod command;
+pub mod copies;
 pub mod failed_joins;
 pub mod follower;
 pub mod group_clock;
@@ -34,5 +35,5 @@ pub mod watch_events;
 pub mod watch_log;
 
 pub use shell::config::{Config, Profile};
-pub use shell::restore::{RestoreError, RestoreSummary, restore};
+pub use shell::restore::{BackupContents, RestoreError, RestoreSummary, inspect_backup, restore};
 pub use shell::run::{Error, run};

@@ -210,6 +210,7 @@ impl Entry<'_> {
             } => self.set_grant(key, exporter, importers),
             Command::Reserve { namespace, clusters } => self.reserve(namespace, clusters),
             Command::AddBroker { id, addresses } => self.add_broker(id, addresses),
+            Command::SetBrokerAddress { id, api, name } => self.set_broker_address(id, api, name),
             Command::RemoveBroker { id } => self.remove_broker(id),
             Command::AddOperator { name } => self.add_operator(name),
             Command::RevokeOperator { name, by } => self.revoke_operator(name, by),

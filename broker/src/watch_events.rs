@@ -77,6 +77,7 @@ impl EntryValue {
             },
             EntryKey::Brokers => Self::other(Entry::Brokers(v1::Brokers {
                 addresses: broker_addresses(state),
+                names: broker_names(state),
                 removed: state.brokers.retired.iter().copied().collect(),
             })),
         }
@@ -207,6 +208,15 @@ pub fn bundle(trust: &Trust) -> v1::TrustBundle {
         revision: trust.revision,
         foreign: foreign.collect(),
     }
+}
+
+/// "name:port" of all brokers with a DNS name.
+fn broker_names(state: &State) -> Vec<String> {
+    let named = state.brokers.active.iter().filter_map(|(id, addresses)| {
+        let name = state.brokers.names.get(id)?;
+        Some(format!("{name}:{}", addresses.api.port()))
+    });
+    named.collect()
 }
 
 /// API addresses of all active brokers.

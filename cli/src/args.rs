@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
+use tombolo_daemon::address::{DnsName, HostPort};
 use tombolo_trust::OperatorName;
 
 use crate::policies::request::{Caller, parse_header, parse_label};
@@ -48,15 +49,23 @@ pub(crate) struct Target {
         value_name = "DIR"
     )]
     pub(crate) data_dir: PathBuf,
-    /// API address of a broker; operator commands also need --identity. Default: the brokers in --data-dir
-    #[arg(long, global = true, env = "TOMBOLO_BROKER", value_name = "IP:PORT")]
-    pub(crate) broker: Option<SocketAddr>,
+    /// API address of a broker; operator commands also need --identity. Default: the brokers that --identity remembers, or
+    /// those in --data-dir
+    #[arg(long, global = true, env = "TOMBOLO_BROKER", value_name = "HOST:PORT")]
+    pub(crate) broker: Option<HostPort>,
     /// Folder with the operator's certificate: key.pem, cert.pem, roots.pem
     #[arg(long, global = true, env = "TOMBOLO_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
+}
+
+impl Target {
+    /// Whether the flags select another clusterset than that of `tombolo up`.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.broker.is_some() || self.identity.is_some()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -423,6 +432,22 @@ pub(crate) enum BrokerCommand {
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
+    /// Tell members and operators the new API address or the DNS name of a broker
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    SetAddress {
+        /// Number of the broker
+        #[arg(long)]
+        id: u64,
+        /// Address for agents and operators
+        #[arg(long, value_name = "IP:PORT", group = "change")]
+        api: Option<SocketAddr>,
+        /// DNS name of that address. Members resolve it again and again, so they find the broker after a move
+        #[arg(long, value_name = "NAME", group = "change")]
+        dns_name: Option<DnsName>,
+        /// Remove the DNS name
+        #[arg(long, group = "change", conflicts_with = "dns_name")]
+        no_dns_name: bool,
+    },
     /// Remove a broker from the group permanently
     Remove {
         /// Number of the broker
@@ -454,6 +479,16 @@ pub(crate) enum BrokerCommand {
         /// Data directory of the broker
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
+    },
+    /// Restore the backup on the standard input. It runs in the pod of a broker
+    #[command(hide = true)]
+    Receive {
+        /// The broker.toml of the broker
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Size of the backup
+        #[arg(long)]
+        bytes: u64,
     },
     /// Restore a backup into the empty data directory of a stopped broker. This starts a new incarnation of
     /// the clusterset
@@ -525,8 +560,8 @@ pub(crate) struct Join {
     pub(crate) token: Option<String>,
     /// Address of a further broker to join through, in addition to --broker; repeatable. For a Kubernetes
     /// cluster that has already joined: brokers to try when the known ones have moved
-    #[arg(long = "also-broker", value_name = "IP:PORT")]
-    pub(crate) more_brokers: Vec<SocketAddr>,
+    #[arg(long = "also-broker", value_name = "HOST:PORT")]
+    pub(crate) more_brokers: Vec<HostPort>,
     /// The cluster.toml of the cluster
     #[arg(
         long,

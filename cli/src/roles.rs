@@ -66,7 +66,6 @@ pub(crate) async fn agent(config: &Path) -> Result<()> {
         PlatformSection::Kubernetes(_) => {
             let tunnels = Tunnels {
                 port: (!site.gateway.outbound_only).then(|| site.gateway.listen.port()),
-                advertised: config.gateways.clone(),
             };
             return run("agent", &cluster, |seams, shutdown| {
                 kubernetes_agent(config, tunnels, seams, shutdown)
@@ -298,6 +297,7 @@ pub(crate) async fn mesh(config: &Path) -> Result<()> {
 }
 
 /// Runs the agent of a node. It belongs to no clusterset, so its log names no cluster.
+#[cfg(target_os = "linux")]
 pub(crate) async fn node_agent(namespaces: PathBuf) -> Result<()> {
     run("node-agent", "", |_, shutdown| async move {
         tokio::select! {
@@ -355,6 +355,7 @@ where
     E: Into<anyhow::Error>,
     Running: Future<Output = Result<(), E>>,
 {
+    check_linux()?;
     let signals = Signals::install().context("cannot catch signals")?;
     let under_up = exit_with_parent()?;
     telemetry::init(&Identity::new(role, cluster))?;
@@ -373,12 +374,22 @@ where
     result
 }
 
+/// Other systems run only the operator's commands.
+pub(crate) fn check_linux() -> Result<()> {
+    anyhow::ensure!(
+        cfg!(target_os = "linux"),
+        "`up` and the server roles run only on Linux; on this system, use clusters with --context"
+    );
+    Ok(())
+}
+
 /// Under `tombolo up`, makes the kernel send SIGTERM to this process when its parent exits. Returns whether
 /// the process runs under `up`.
 fn exit_with_parent() -> Result<bool> {
     let Some(parent) = std::env::var_os(PARENT_VARIABLE) else {
         return Ok(false);
     };
+    #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("cannot set the parent death signal")?;
     let parent: Option<i32> = parent.to_str().and_then(|pid| pid.parse().ok());

@@ -1,11 +1,11 @@
 //! The common base of all roles. It knows nothing about clusters and services.
 //!
-//! - Pure modules: [`backoff`], [`log_limit`].
+//! - Pure modules: [`address`], [`backoff`], [`log_limit`].
 //! - State that tasks share: [`connection_limit`] (limits concurrent connections), [`pending_connections`] (limits unauthenticated
 //!   connections), [`ready`] (readiness), [`shutdown`] (draining).
 //! - [`relay`]: forwards bytes between two connections.
 //! - [`seam`]: network, disk, clock and entropy as traits, so that tests can replace them.
-//! - `shell`: modules with I/O: [`admin`], [`config`], [`download`], [`pktinfo`], [`signals`], [`startup`], [`supervise`],
+//! - `shell`: modules with I/O: [`admin`], [`config`], [`download`], [`lookup`], [`pktinfo`], [`signals`], [`startup`], [`supervise`],
 //!   [`telemetry`], [`uds`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -14,6 +14,7 @@
     allow(clippy::disallowed_methods, reason = "tests read the clock directly")
 )]
 
+pub mod address;
 pub mod backoff;
 pub mod connection_limit;
 pub mod log_limit;
@@ -32,4 +33,4 @@ pub use shutdown::Shutdown;
 /// `async fn` would be generated again in each program and test that awaits it.
 pub type Role<E> = futures_util::future::BoxFuture<'static, Result<(), E>>;
 
-pub use shell::{admin, config, download, pktinfo, signals, startup, supervise, telemetry, uds};
+pub use shell::{admin, config, download, lookup, pktinfo, signals, startup, supervise, telemetry, uds};

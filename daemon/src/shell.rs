@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod config;
 pub mod download;
+pub mod lookup;
 pub mod pktinfo;
 pub mod signals;
 pub mod startup;

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_daemon::address::HostPort;
 use tombolo_wire::local::{ClusterSite, FileLayout};
 
 /// `[agent]`.
@@ -18,7 +19,7 @@ pub struct Section {
     /// Where objects and addresses come from.
     pub platform: PlatformSection,
     /// More brokers to try, besides the last known ones. Needed if all brokers get new addresses while the agent is down.
-    pub brokers: Vec<SocketAddr>,
+    pub brokers: Vec<HostPort>,
     /// Address of the admin server (`/livez`, `/readyz`, `/metrics`, `/state`).
     pub admin: SocketAddr,
     /// Socket for the process `mesh`, in a directory that the two share. Default: none, without sidecars in pods.
@@ -117,7 +118,7 @@ struct Raw {
     vip_range_v6: Option<IpNet>,
     kubernetes: Option<KubernetesSection>,
     #[serde(default)]
-    brokers: Vec<SocketAddr>,
+    brokers: Vec<HostPort>,
     admin: SocketAddr,
     mesh_socket: Option<PathBuf>,
     #[serde(default = "default_leaf_ttl_hours")]
@@ -177,8 +178,8 @@ pub struct Config {
     /// `[agent]`.
     pub section: Section,
     /// Addresses at which other clusters reach this cluster's gateways (`gateway.advertise`). Empty if the gateways only dial
-    /// out. The platform may replace them.
-    pub gateways: Vec<SocketAddr>,
+    /// out, or if the platform knows them.
+    pub gateways: Vec<HostPort>,
     /// Where the sockets of gateway and DNS server are.
     pub layout: FileLayout,
 }

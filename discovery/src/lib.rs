@@ -38,6 +38,7 @@ pub mod export_identities;
 pub mod export_view;
 pub mod import_view;
 pub mod key_sets;
+mod lost_restrictions;
 pub mod manifest;
 pub mod platform;
 mod port_changes;
@@ -54,6 +55,6 @@ pub use platform::{
     AssignedAddresses, AssignmentProblem, ExportState, ImportState, OwnGateways, PlatformEvent,
     RequiredAddresses, View,
 };
-pub use shell::join::{JoinArgs, JoinError, JoinResult, join, leave};
+pub use shell::join::{JoinArgs, JoinError, JoinResult, check_leave, join, leave};
 pub use shell::platform::{Attachment, Leadership, Platform, Source};
 pub use shell::run::{Error, run};

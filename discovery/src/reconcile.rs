@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rand::Rng;
-use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
+use tombolo_clusterset::snapshot::{GATEWAYS_MAX, PolicyObject, SharedMap};
 use tombolo_clusterset::{ClusterId, LinkState, Locality, Namespace, ServiceKey, VerdictTracker, Verdicts};
 use tombolo_traffic::token::fetched::KeySets;
 use tombolo_wire::convert::InvalidField;
@@ -23,8 +23,9 @@ use crate::cluster_services::ClusterServices;
 use crate::export_identities::ExportIdentities;
 use crate::export_view::{ExportInputs, ExportView};
 use crate::import_view::ImportView;
+use crate::lost_restrictions::LostRestrictions;
 use crate::manifest::{Change, Manifests};
-use crate::platform::{AssignedAddresses, ExportState, OwnGateways};
+use crate::platform::{AssignedAddresses, ClusterProblem, ExportState, OwnGateways};
 use crate::watched::{BatchStatus, Changes, ClustersetState, Trust, WatchError, WatchState};
 
 pub use self::output::{Publication, Step};
@@ -50,9 +51,13 @@ pub struct Reconciler {
     /// Locality from the configuration. The platform fills in its empty parts.
     configured_locality: Locality,
     gateways: OwnGateways,
+    /// Whether the configuration names the addresses for other networks. The platform's are then ignored.
+    is_advertised: bool,
     denied: BTreeSet<Namespace>,
     local_first: bool,
+    /// The trust bundle in use.
     own_trust: Trust,
+    lost_restrictions: Option<LostRestrictions>,
     manifests: Option<Manifests>,
     identities: ExportIdentities,
     identities_changed: bool,
@@ -118,15 +123,18 @@ impl Reconciler {
     pub fn new(setup: Setup, restored: SavedState, now_unix_ms: u64) -> Self {
         let Setup {
             site,
-            gateways,
+            mut gateways,
             denied,
             local_first,
             own_trust,
             addresses,
         } = setup;
+        gateways.truncate(GATEWAYS_MAX);
+
         Self {
             configured_locality: site.locality.clone(),
             site,
+            is_advertised: !gateways.is_empty(),
             gateways: OwnGateways {
                 external: gateways,
                 network: Vec::new(),
@@ -134,6 +142,7 @@ impl Reconciler {
             denied,
             local_first,
             own_trust,
+            lost_restrictions: None,
             manifests: None,
             identities: restored.identities,
             identities_changed: false,
@@ -248,7 +257,23 @@ impl Reconciler {
     }
 
     /// Sets the addresses of this cluster's gateways.
-    pub fn set_gateways(&mut self, gateways: OwnGateways) {
+    pub fn set_gateways(&mut self, mut gateways: OwnGateways) {
+        if self.is_advertised {
+            gateways.external.clone_from(&self.gateways.external);
+        }
+        self.replace_gateways(gateways);
+    }
+
+    /// Sets the addresses that the configuration names, after its DNS names were resolved.
+    pub fn set_advertised(&mut self, mut external: Vec<SocketAddr>) {
+        // Brokers refuse more, and a name can have any number.
+        external.truncate(GATEWAYS_MAX);
+        self.is_advertised = true;
+        let network = self.gateways.network.clone();
+        self.replace_gateways(OwnGateways { external, network });
+    }
+
+    fn replace_gateways(&mut self, gateways: OwnGateways) {
         if self.gateways != gateways {
             self.gateways = gateways;
             self.mark_metadata_dirty();
@@ -309,8 +334,19 @@ impl Reconciler {
         reject: impl FnMut(InvalidField),
     ) -> Result<BatchStatus, WatchError> {
         let was_fresh = self.watch.is_fresh();
+        if let Some(v1::watch_event::Event::InitDone(done)) = &event.event
+            && (1..done.incarnation).contains(&self.watch.current().incarnation)
+        {
+            self.lost_restrictions = Some(LostRestrictions::before(self.watch.current()));
+        }
+
         let taken = self.watch.handle_event(event, reject)?;
         if let BatchStatus::Batch { changes, fresh, .. } = &taken {
+            if changes.trust && !self.watch.current().trust.roots.is_empty() {
+                self.watch.skip_dropped_roots(&self.own_trust.roots);
+                self.own_trust = self.watch.current().trust.clone();
+            }
+
             let served = self.served_confirmed_ms;
             let confirmed = self.watch.confirmed_unix_ms();
             if changes.any {
@@ -320,6 +356,15 @@ impl Reconciler {
             }
         }
         Ok(taken)
+    }
+
+    /// The restrictions that a restore of the brokers has undone, as a warning.
+    pub fn lost_restrictions(&mut self, now_unix_ms: u64) -> Option<ClusterProblem> {
+        let lost = self.lost_restrictions.as_mut()?;
+        let warning = lost.warning(self.watch.current(), now_unix_ms);
+
+        self.lost_restrictions.take_if(|_| warning.is_none());
+        warning
     }
 
     /// Uses a state that another replica has stored, until a broker sends the current one.

@@ -9,6 +9,7 @@ mod drain_reports;
 pub mod identity;
 pub mod join;
 mod key_sets;
+pub mod known_brokers;
 pub mod local_server;
 pub mod metrics;
 pub mod platform;

@@ -52,8 +52,6 @@ pub struct ClustersetState {
     pub revision: u64,
     /// Members, this cluster included.
     pub members: BTreeMap<ClusterId, ClusterView>,
-    /// Members whose newest publisher has published its exports.
-    pub published: BTreeSet<ClusterId>,
     /// Exports by service and cluster.
     pub records: BTreeMap<ServiceKey, BTreeMap<ClusterId, Arc<ExportRecord>>>,
     /// Grants and reservations.
@@ -62,7 +60,7 @@ pub struct ClustersetState {
     pub trust: Trust,
     /// Drills. At most one is running.
     pub drills: BTreeMap<DrillId, AnnouncedDrill>,
-    /// API addresses of the brokers, "ip:port".
+    /// API addresses of the brokers: "ip:port", then "name:port".
     pub brokers: Vec<String>,
     /// Ids of removed brokers.
     pub removed_brokers: BTreeSet<u64>,
@@ -116,11 +114,6 @@ impl ClustersetState {
                     .members
                     .get(&view.id)
                     .is_some_and(|old| old.steering != view.steering);
-                if member.has_published {
-                    self.published.insert(view.id.clone());
-                } else {
-                    self.published.remove(&view.id);
-                }
                 self.members.insert(view.id.clone(), view);
             }
             Entry::Export(record) => {
@@ -166,7 +159,7 @@ impl ClustersetState {
                 changes.drills = true;
             }
             Entry::Brokers(brokers) => {
-                self.brokers = brokers.addresses.clone();
+                self.brokers = [brokers.addresses.as_slice(), &brokers.names].concat();
                 self.removed_brokers = brokers.removed.iter().copied().collect();
                 changes.brokers = true;
             }
@@ -184,7 +177,6 @@ impl ClustersetState {
             Key::Member(cluster) => {
                 let cluster = convert::cluster_id("member", cluster)?;
                 self.members.remove(&cluster);
-                self.published.remove(&cluster);
                 changes.members = true;
             }
             Key::Export(export) => {
@@ -228,7 +220,6 @@ impl ClustersetState {
         let members = self.members.values().map(|view| {
             Entry::Member(v1::Member {
                 view: Some(view.into()),
-                has_published: self.published.contains(&view.id),
                 ..v1::Member::default()
             })
         });
@@ -262,6 +253,7 @@ impl ClustersetState {
         let brokers = Entry::Brokers(v1::Brokers {
             addresses: self.brokers.clone(),
             removed: self.removed_brokers.iter().copied().collect(),
+            names: Vec::new(),
         });
         let all = members
             .chain(records)

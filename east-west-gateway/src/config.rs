@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use tombolo_clusterset::link::LinkProfile;
+use tombolo_daemon::address::HostPort;
 use tombolo_tunnel::limits::WINDOW_BUDGET;
 use tombolo_tunnel::liveness::{RESET_AFTER, SILENCE_MAX};
 
@@ -25,7 +26,7 @@ pub struct Section {
     /// The addresses that other clusters dial; the agent publishes them. Default: `listen`. If `listen` is an
     /// unspecified address, the agent gets the addresses from Kubernetes.
     #[serde(default)]
-    pub advertise: Option<Vec<SocketAddr>>,
+    pub advertise: Option<Vec<HostPort>>,
     /// Other clusters cannot dial this one (NAT, firewall). It dials out, and its peers use those tunnels too. Default:
     /// false.
     #[serde(default)]
@@ -116,12 +117,12 @@ impl Section {
     /// The addresses that other clusters dial. Empty if they cannot dial this one, or if only Kubernetes knows the
     /// addresses.
     #[must_use]
-    pub fn advertised(&self) -> Vec<SocketAddr> {
+    pub fn advertised(&self) -> Vec<HostPort> {
         match &self.advertise {
             _ if self.outbound_only => Vec::new(),
             Some(advertise) => advertise.clone(),
             None if self.listen.ip().is_unspecified() => Vec::new(),
-            None => vec![self.listen],
+            None => vec![self.listen.into()],
         }
     }
 }
@@ -137,6 +138,18 @@ pub enum Transport {
     Quic,
     /// HTTP/2 over TLS only.
     H2,
+}
+
+impl Transport {
+    /// Its name in `cluster.toml`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Quic => "quic",
+            Self::H2 => "h2",
+        }
+    }
 }
 
 /// Name of a timing profile.

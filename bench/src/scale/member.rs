@@ -76,7 +76,7 @@ impl Member {
         let config = config(name, &data_dir)?;
         let args = JoinArgs {
             token,
-            brokers: vec![broker],
+            brokers: vec![broker.into()],
             config,
             replace: false,
         };
@@ -234,6 +234,7 @@ async fn renew(sender: mpsc::Sender<v1::PublishRequest>, every: Duration) -> Res
             unix_ms,
             problems: Vec::new(),
             follows_drains: true,
+            reports_copies: true,
         }));
         sender.send(renewal).await?;
     }

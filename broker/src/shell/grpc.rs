@@ -39,6 +39,7 @@ use super::raft::log_store::LogStore;
 use super::renewals::{Leases, Renewals};
 use crate::caller_reports::ReportedCallers;
 use crate::command::{Command, Reply};
+use crate::copies::Copies;
 use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
 use crate::problems::ReportedProblems;
@@ -69,6 +70,7 @@ pub struct Broker {
     publishers: ConnectionLimit<ClusterId>,
     failed_joins: Mutex<FailedJoins>,
     problems: Mutex<ReportedProblems>,
+    copies: Mutex<Copies>,
     callers: Mutex<ReportedCallers>,
 }
 
@@ -99,6 +101,7 @@ impl Broker {
             publishers: ConnectionLimit::new(PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER),
             failed_joins: Mutex::default(),
             problems: Mutex::default(),
+            copies: Mutex::default(),
             callers: Mutex::default(),
         }
     }

@@ -1,6 +1,6 @@
 //! Back-up files, and restoring a clusterset from one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::Membership;
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, Label};
 use tombolo_daemon::Seams;
+use tombolo_trust::Root;
 use tombolo_trust::shell::files::{IdentityDir, load_kek};
 
 use super::authority::Authority;
@@ -20,6 +21,7 @@ use super::raft::log_store::LogStore;
 use super::raft::state_machine::{Snapshots, snapshot_meta};
 use super::raft::types::{Addresses, LeaderId, LogId, StoredMembership, Vote};
 use super::sealed::{self, Kind, SealedError};
+use crate::state::{State, Trust};
 use crate::stored::{Corrupt, decode_state, encode_state};
 
 /// Encodes a back-up file.
@@ -108,13 +110,46 @@ pub fn restore<'a>(
     Box::pin(rebuild(file, config, seams))
 }
 
-async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreSummary, RestoreError> {
+/// What an installer must know about a back-up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupContents {
+    /// Name of the clusterset.
+    pub clusterset: Option<Label>,
+    /// Ids of the brokers in its group.
+    pub brokers: BTreeSet<u64>,
+    /// Ids of the brokers that were removed.
+    pub removed: BTreeSet<u64>,
+}
+
+/// Checks that the back-up `file` can be restored with the key-encryption key in the file `kek`.
+///
+/// # Errors
+/// [`RestoreError`]
+pub async fn inspect_backup(file: &Path, kek: &Path, seams: &Seams) -> Result<BackupContents, RestoreError> {
+    let Backup { state, trust, .. } = read(file, seams).await?;
+    root_of(&trust, kek, seams)?;
+
+    Ok(BackupContents {
+        clusterset: state.clusterset,
+        brokers: state.brokers.active.into_keys().collect(),
+        removed: state.brokers.retired,
+    })
+}
+
+struct Backup {
+    taken_unix_ms: u64,
+    state: State,
+    trust: Trust,
+}
+
+async fn read(file: &Path, seams: &Seams) -> Result<Backup, RestoreError> {
     let path = || file.to_owned();
     let bytes = seams
         .disk
         .read(file)
         .await
         .map_err(|source| RestoreError::Read { path: path(), source })?;
+
     let opened = sealed::open(Kind::Backup, bytes.into());
     let (head, body) = opened.map_err(|source| RestoreError::SealedError { path: path(), source })?;
     let broken = |_| RestoreError::SealedError {
@@ -122,11 +157,30 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
         source: SealedError::Damaged,
     };
     let taken_unix_ms = u64::from_be_bytes(head.as_ref().try_into().map_err(broken)?);
-    let mut state = decode_state(body).map_err(|source| RestoreError::Corrupt { path: path(), source })?;
+
+    let state = decode_state(body).map_err(|source| RestoreError::Corrupt { path: path(), source })?;
     let trust = state
         .trust
         .clone()
         .ok_or_else(|| RestoreError::NoClusterset { path: path() })?;
+    Ok(Backup {
+        taken_unix_ms,
+        state,
+        trust,
+    })
+}
+
+fn root_of(trust: &Trust, kek: &Path, seams: &Seams) -> Result<Arc<Root>, BootError> {
+    let authority = Authority::new(load_kek(kek)?, Arc::clone(&seams.clock));
+    Ok(authority.root(trust)?)
+}
+
+async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreSummary, RestoreError> {
+    let Backup {
+        taken_unix_ms,
+        mut state,
+        trust,
+    } = read(file, seams).await?;
     if state.brokers.retired.contains(&config.id) {
         return Err(RestoreError::Retired(config.id));
     }
@@ -154,9 +208,7 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
         });
     }
 
-    let kek = load_kek(&config.kek_path()).map_err(BootError::from)?;
-    let authority = Authority::new(kek, Arc::clone(&seams.clock));
-    let root = authority.root(&trust).map_err(BootError::from)?;
+    let root = root_of(&trust, &config.kek_path(), seams)?;
 
     let tokens_voided = state.tokens.len();
     let brokers_dropped = state

@@ -1,6 +1,9 @@
 //! The intended brokers of the group. The leader changes Raft's membership to match.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use tombolo_daemon::address::DnsName;
 
 use super::{Entry, EntryKey, Refusal, Verdict};
 use crate::command::{BrokerAddresses, Reply};
@@ -11,6 +14,8 @@ use crate::limits::BROKERS_MAX;
 pub struct Brokers {
     /// By id.
     pub active: BTreeMap<u64, BrokerAddresses>,
+    /// The DNS names of API addresses, by id.
+    pub names: BTreeMap<u64, DnsName>,
     /// Ids of removed brokers. They are never reused, because a removed broker's disk may come back.
     pub retired: BTreeSet<u64>,
 }
@@ -22,6 +27,21 @@ impl Brokers {
         self.retired.extend(removed.into_keys());
         self.retired.remove(&broker);
         self.active.insert(broker, addresses);
+        self.names.clear();
+    }
+
+    /// Refuses addresses that another broker than `id` has.
+    fn check_free(&self, id: u64, addresses: &BrokerAddresses) -> Result<(), Refusal> {
+        for address in [addresses.api, addresses.peer] {
+            let mut others = self.active.iter().filter(|(other, _)| **other != id);
+            if let Some((&owner, _)) = others.find(|(_, other)| [other.api, other.peer].contains(&address)) {
+                return Err(Refusal::BrokerAddressTaken {
+                    address: address.to_string(),
+                    owner,
+                });
+            }
+        }
+        Ok(())
     }
 }
 
@@ -42,19 +62,23 @@ impl Entry<'_> {
         if brokers.active.len() >= BROKERS_MAX {
             return Err(Refusal::TooManyBrokers);
         }
-        for address in [addresses.api, addresses.peer] {
-            let taken = brokers
-                .active
-                .iter()
-                .find(|(_, other)| [other.api, other.peer].contains(&address));
-            if let Some((&owner, _)) = taken {
-                return Err(Refusal::BrokerAddressTaken {
-                    address: address.to_string(),
-                    owner,
-                });
-            }
-        }
+        brokers.check_free(id, &addresses)?;
         brokers.active.insert(id, addresses);
+        self.changed.insert(EntryKey::Brokers);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn set_broker_address(&mut self, id: u64, api: SocketAddr, name: Option<DnsName>) -> Verdict {
+        let brokers = &mut self.state.brokers;
+        let known = brokers.active.get(&id).ok_or(Refusal::BrokerUnknown(id))?;
+        let addresses = BrokerAddresses { api, ..*known };
+        brokers.check_free(id, &addresses)?;
+
+        brokers.active.insert(id, addresses);
+        match name {
+            Some(name) => brokers.names.insert(id, name),
+            None => brokers.names.remove(&id),
+        };
         self.changed.insert(EntryKey::Brokers);
         Ok(Reply::Done)
     }
@@ -71,6 +95,7 @@ impl Entry<'_> {
             return Err(Refusal::LastBroker(id));
         }
         brokers.active.remove(&id);
+        brokers.names.remove(&id);
         brokers.retired.insert(id);
         self.changed.insert(EntryKey::Brokers);
         Ok(Reply::Done)

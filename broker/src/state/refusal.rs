@@ -158,6 +158,10 @@ pub enum Refusal {
     BrokerIdZero,
     #[error("broker {0} exists already with other addresses; remove it first, and add it under a new id")]
     BrokerExists(u64),
+    #[error(
+        "the address of a broker can change only when all brokers run release 0.4 or later; upgrade them first"
+    )]
+    BrokerAddressNeedsUpgrade,
     #[error("address {address} belongs to broker {owner}; give each broker its own")]
     BrokerAddressTaken { address: String, owner: u64 },
     #[error("the group has {most} brokers, its maximum; remove one first", most = limits::BROKERS_MAX)]
@@ -317,6 +321,7 @@ impl Refusal {
             | Self::RotationStep { .. }
             | Self::RotationLags { .. }
             | Self::BrokerRetired(_)
+            | Self::BrokerAddressNeedsUpgrade
             | Self::LastBroker(_)
             | Self::DrainRunning(_)
             | Self::DrainLeavesCalls { .. }

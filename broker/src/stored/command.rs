@@ -8,8 +8,8 @@ use tombolo_wire::v1;
 
 use super::messages::{self as stored, Body};
 use super::records::{
-    load_broker, load_grant, load_operator, load_reservation, load_trust_domain, store_broker, store_grant,
-    store_reservation,
+    load_address, load_broker, load_dns_name, load_grant, load_operator, load_reservation, load_trust_domain,
+    store_broker, store_grant, store_reservation,
 };
 use super::steering::{store_cluster_change, store_confinement};
 use super::{Corrupt, FIRST, FORMAT, array, format, required};
@@ -177,6 +177,13 @@ fn store(command: &Command) -> stored::Command {
         Command::Reserve { namespace, clusters } => {
             Body::Reserve(store_reservation(namespace, clusters.as_ref()))
         }
+        Command::SetBrokerAddress { id, api, name } => {
+            Body::SetBrokerAddress(tombolo_wire::v1::SetBrokerAddressRequest {
+                id: *id,
+                api_address: api.to_string(),
+                dns_name: name.as_ref().map(ToString::to_string).unwrap_or_default(),
+            })
+        }
         Command::AddBroker { id, addresses } => Body::AddBroker(store_broker(*id, addresses)),
         Command::RemoveBroker { id } => Body::RemoveBroker(*id),
         Command::AddOperator { name } => Body::AddOperator(name.to_string()),
@@ -343,6 +350,11 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 let (namespace, clusters) = load_reservation(reserve)?;
                 Command::Reserve { namespace, clusters }
             }
+            Body::SetBrokerAddress(change) => Command::SetBrokerAddress {
+                id: change.id,
+                api: load_address(&change.api_address)?,
+                name: load_dns_name(&change.dns_name)?,
+            },
             Body::AddBroker(broker) => {
                 let (id, addresses) = load_broker(broker)?;
                 Command::AddBroker { id, addresses }

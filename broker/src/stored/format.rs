@@ -9,7 +9,7 @@
 //! | 5 | operators: `AddOperator`, `RevokeOperator`, `State::operators` |
 //! | 6 | drains, settings and labels of clusters, confinements |
 //! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
-//! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down` |
+//! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down`. `SetBrokerAddress`, `Brokers::names` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -50,6 +50,9 @@ pub const CLOCK_CORRECTIONS: u32 = 8;
 
 /// Adds drains that judge all answers, requests to close connections, and drills of one service.
 const VERDICTS: u32 = 8;
+
+/// Adds new addresses and DNS names of brokers.
+const BROKER_NAMES: u32 = 8;
 
 /// The newest format that this build reads and writes.
 pub const FORMAT: u32 = CLOCK_CORRECTIONS;
@@ -95,6 +98,7 @@ fn of_command(command: &Command) -> u32 {
         | Command::Confine { .. } => STEERING,
         Command::External(_) => EXTERNAL_TRUST,
         Command::CorrectClock { .. } => CLOCK_CORRECTIONS,
+        Command::SetBrokerAddress { .. } => BROKER_NAMES,
         _ => FIRST,
     }
 }
@@ -144,6 +148,7 @@ pub fn format_of_state(state: &State) -> u32 {
         .any(|member| member.view.steering.closing.is_some());
     members
         .chain((judges_all_answers || closes).then_some(VERDICTS))
+        .chain((!state.brokers.names.is_empty()).then_some(BROKER_NAMES))
         .chain(drills)
         .chain(operators)
         .chain(steering)
@@ -181,6 +186,7 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
             EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
             _ if matches!(command, Command::StartDrill { .. }) => Refusal::DrillNeedsUpgrade,
+            _ if matches!(command, Command::SetBrokerAddress { .. }) => Refusal::BrokerAddressNeedsUpgrade,
             _ => Refusal::SteeringNeedsUpgrade,
         }))
     };

@@ -18,7 +18,7 @@ pub(super) struct Batch {
 pub(super) struct Command {
     #[prost(
         oneof = "Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 40"
     )]
     pub body: Option<Body>,
 }
@@ -93,6 +93,8 @@ pub(super) enum Body {
     CorrectClock(u64),
     #[prost(message, tag = "34")]
     CloseConnections(v1::CloseConnectionsRequest),
+    #[prost(message, tag = "35")]
+    SetBrokerAddress(v1::SetBrokerAddressRequest),
     #[prost(message, tag = "40")]
     External(super::external::Change),
 }
@@ -178,6 +180,9 @@ pub(super) struct Broker {
     pub api: String,
     #[prost(string, tag = "3")]
     pub peer: String,
+    /// Only in the state.
+    #[prost(string, tag = "4")]
+    pub dns_name: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,9 +1,11 @@
 //! Encoding and decoding of the parts that commands and the state share.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Label, Locality, Namespace, ServiceKey};
+use tombolo_daemon::address::{AddressError, DnsName};
 use tombolo_trust::{Fingerprint, OperatorName, TrustDomain};
 
 use super::messages as stored;
@@ -15,21 +17,30 @@ pub(super) fn store_broker(id: u64, addresses: &BrokerAddresses) -> stored::Brok
         id,
         api: addresses.api.to_string(),
         peer: addresses.peer.to_string(),
+        dns_name: String::new(),
     }
 }
 
 pub(super) fn load_broker(broker: stored::Broker) -> Result<(u64, BrokerAddresses), Corrupt> {
-    let parse = |text: &str| {
-        text.parse()
-            .map_err(|_| Corrupt::new("a broker", format!("'{text}' is no IP:PORT")))
-    };
     Ok((
         broker.id,
         BrokerAddresses {
-            api: parse(&broker.api)?,
-            peer: parse(&broker.peer)?,
+            api: load_address(&broker.api)?,
+            peer: load_address(&broker.peer)?,
         },
     ))
+}
+
+pub(super) fn load_address(text: &str) -> Result<SocketAddr, Corrupt> {
+    text.parse()
+        .map_err(|_| Corrupt::new("a broker", format!("'{text}' is no IP:PORT")))
+}
+
+/// An empty text is no name.
+pub(super) fn load_dns_name(text: &str) -> Result<Option<DnsName>, Corrupt> {
+    let name = (!text.is_empty()).then(|| text.parse());
+    name.transpose()
+        .map_err(|error: AddressError| Corrupt::new("a broker", error.to_string()))
 }
 
 pub(super) fn store_grant(

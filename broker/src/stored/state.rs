@@ -10,8 +10,8 @@ use tombolo_trust::TokenId;
 
 use super::messages as stored;
 use super::records::{
-    load_broker, load_fingerprint, load_grant, load_operator, load_reservation, load_trust_domain,
-    store_broker, store_grant, store_reservation,
+    load_broker, load_dns_name, load_fingerprint, load_grant, load_operator, load_reservation,
+    load_trust_domain, store_broker, store_grant, store_reservation,
 };
 use super::steering::store_confinement;
 use super::{Corrupt, FORMAT, array, format, required};
@@ -80,7 +80,10 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         brokers: brokers
             .active
             .iter()
-            .map(|(id, addresses)| store_broker(*id, addresses))
+            .map(|(id, addresses)| stored::Broker {
+                dns_name: brokers.names.get(id).map(ToString::to_string).unwrap_or_default(),
+                ..store_broker(*id, addresses)
+            })
             .collect(),
         drains: drains.values().map(Into::into).collect(),
         confinements: confined
@@ -175,15 +178,17 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
             .insert(Namespace::parse(&confinement.namespace)?, confinement.label);
     }
     state.drills = load_drills(stored_state.running, stored_state.finished)?;
-    let active = stored_state
-        .brokers
-        .into_iter()
-        .map(load_broker)
-        .collect::<Result<_, _>>()?;
     state.brokers = Brokers {
-        active,
         retired: stored_state.retired.into_iter().collect(),
+        ..Brokers::default()
     };
+    for broker in stored_state.brokers {
+        let name = load_dns_name(&broker.dns_name)?;
+        let (id, addresses) = load_broker(broker)?;
+
+        state.brokers.active.insert(id, addresses);
+        state.brokers.names.extend(name.map(|name| (id, name)));
+    }
     Ok(state)
 }
 

@@ -269,6 +269,7 @@ async fn a_silent_member_loses_its_lease_and_regains_it() {
             unix_ms: 0,
             problems: Vec::new(),
             follows_drains: true,
+            reports_copies: true,
         }))
         .await;
     assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));
@@ -307,6 +308,7 @@ async fn operators_see_the_problems_of_members_that_publish() {
             unix_ms: 0,
             problems,
             follows_drains: true,
+            reports_copies: true,
         })
     };
     publisher.send(renewal(vec![problem.clone()])).await;

@@ -112,6 +112,36 @@ fn brokers_are_added_once_and_their_ids_are_never_reused() {
 }
 
 #[test]
+fn a_broker_gets_a_new_api_address_and_a_name() {
+    let mut log = Log::with_clusterset();
+    let set = |id, at, name: Option<&str>| Command::SetBrokerAddress {
+        id,
+        api: addresses(at).api,
+        name: name.map(|name| name.parse().unwrap()),
+    };
+    log.done(Command::AddBroker {
+        id: 2,
+        addresses: addresses(2),
+    });
+
+    assert_eq!(log.refused(set(9, 9, None)), Refusal::BrokerUnknown(9));
+    assert!(
+        log.refused(set(2, 1, None))
+            .to_string()
+            .contains("belongs to broker 1")
+    );
+
+    log.done(set(2, 7, Some("two.example")));
+    let brokers = &log.state.brokers;
+    assert_eq!(brokers.active[&2].api, addresses(7).api);
+    assert_eq!(brokers.active[&2].peer, addresses(2).peer);
+    assert_eq!(brokers.names[&2].as_str(), "two.example");
+
+    log.done(Command::RemoveBroker { id: 2 });
+    assert!(log.state.brokers.names.is_empty());
+}
+
+#[test]
 fn the_replicated_clock_never_goes_back() {
     let mut log = Log::with_clusterset();
     log.now -= 50_000;

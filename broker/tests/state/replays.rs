@@ -64,6 +64,11 @@ fn any_command() -> impl Strategy<Value = Command> {
             id,
             addresses: addresses(id)
         }),
+        (1..5_u64, 1..9_u64, any::<bool>()).prop_map(|(id, at, has_name)| Command::SetBrokerAddress {
+            id,
+            api: addresses(at).api,
+            name: has_name.then(|| "hub.example".parse().unwrap()),
+        }),
         (1..5_u64).prop_map(|id| Command::RemoveBroker { id }),
         (name.clone(), any::<bool>()).prop_map(|(name, revokes)| match (name.parse().unwrap(), revokes) {
             (name, false) => Command::AddOperator { name },

@@ -1,6 +1,5 @@
 //! Arguments of the commands that work on a Kubernetes cluster.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use tombolo_capture::exclusions::{Ports, Ranges};
 use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES};
 use tombolo_clusterset::name::excerpt;
 use tombolo_clusterset::{ClusterId, Label, Namespace};
+use tombolo_daemon::address::HostPort;
 use tombolo_install::cloud::Cloud;
 use tombolo_install::options::DEFAULT_NAMESPACE;
 
@@ -158,6 +158,9 @@ pub(crate) struct InstallBroker {
     /// join. Default: any; mutual TLS authenticates clients
     #[arg(long = "source-range", value_name = "CIDR")]
     pub(crate) source_ranges: Vec<ipnet::IpNet>,
+    /// Start the brokers from this backup, in the same or another cluster. --out must have the `kek` of the former brokers
+    #[arg(long, value_name = "FILE")]
+    pub(crate) restore: Option<PathBuf>,
     /// Folder to write the operator's identity and the key-encryption key to
     #[arg(long, value_name = "DIR", default_value = "tombolo-operator")]
     pub(crate) out: PathBuf,
@@ -263,8 +266,8 @@ pub(crate) struct Leave {
     /// Skip the confirmation prompt
     #[arg(long, requires = "context")]
     pub(crate) yes: bool,
-    /// Only show what would be done
-    #[arg(long, requires = "context")]
+    /// Only show what would be done. With --config: only connect to a broker
+    #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
@@ -345,7 +348,7 @@ impl FromStr for PodName {
 pub(crate) struct Probe {
     /// Broker address to connect to; repeatable
     #[arg(long, value_name = "IP:PORT")]
-    pub(crate) to_broker: Vec<SocketAddr>,
+    pub(crate) to_broker: Vec<HostPort>,
     /// Trust domain of the clusterset
     #[arg(long, requires = "root_pin")]
     pub(crate) trust_domain: Option<String>,

@@ -1,21 +1,82 @@
-//! `tombolo broker remove`, `backup` and `restore`.
+//! `tombolo broker set-address`, `remove`, `backup` and `restore`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use tombolo_daemon::Seams;
+use tombolo_daemon::address::DnsName;
 use tombolo_wire::v1;
 
 use super::status;
 use crate::args::Target;
+use crate::operator::remembered::remember;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{print_line, relative_time};
 use crate::up::Layout;
 use crate::up::control::{Request, ask};
+
+/// The flags of `broker set-address`.
+#[derive(Debug)]
+pub(crate) struct AddressChange {
+    pub(crate) api: Option<SocketAddr>,
+    pub(crate) dns_name: Option<DnsName>,
+    pub(crate) no_dns_name: bool,
+}
+
+/// Changes where members and operators reach broker `id`.
+pub(crate) async fn set_address(target: &Target, id: u64, change: AddressChange) -> Result<()> {
+    let connector = BrokerConnector::from_target(target)?;
+    let group = status::group_status(&connector).await?;
+    let Some(known) = group.brokers.into_iter().find(|broker| broker.id == id) else {
+        bail!("there is no broker {id}; see `tombolo status`");
+    };
+
+    let request = v1::SetBrokerAddressRequest {
+        id,
+        api_address: change.api.map_or(known.api_address, |api| api.to_string()),
+        dns_name: match change.dns_name {
+            Some(name) => name.to_string(),
+            None if change.no_dns_name => String::new(),
+            None => known.dns_name,
+        },
+    };
+    print_line(&send_address(&connector, request).await?)
+}
+
+/// Sends the change to the group, and to the operator's folder. Returns what was done.
+pub(crate) async fn send_address(
+    connector: &BrokerConnector,
+    request: v1::SetBrokerAddressRequest,
+) -> Result<String> {
+    let mut client = connector.connect().await?;
+    client
+        .set_broker_address(request.clone())
+        .await
+        .map_err(|status| status_error(&status))?;
+
+    // A follower may not have applied the change yet.
+    let reply = client.group_status(v1::GroupStatusRequest {}).await;
+    let mut group = reply.map_err(|status| status_error(&status))?.into_inner();
+    for broker in group.brokers.iter_mut().filter(|broker| broker.id == request.id) {
+        broker.api_address.clone_from(&request.api_address);
+        broker.dns_name.clone_from(&request.dns_name);
+    }
+    remember(&connector.identity, &group);
+
+    let name = match request.dns_name.as_str() {
+        "" => String::new(),
+        name => format!(", or by the name {name}"),
+    };
+    Ok(format!(
+        "members reach broker {} at {}{name}",
+        request.id, request.api_address
+    ))
+}
 
 /// Removes a broker from the group.
 pub(crate) async fn remove(target: &Target, id: u64, force: bool) -> Result<()> {
@@ -55,7 +116,7 @@ fn check_majority(brokers: &BTreeMap<u64, bool>, id: u64) -> Result<()> {
 /// Stops a broker started by `up` and prevents its restart. Returns false if `up` does not run this broker.
 async fn stop_local_process(target: &Target, id: u64) -> Result<bool> {
     let layout = Layout::new(&target.data_dir);
-    if target.broker.is_some() || !layout.broker(id).is_dir() {
+    if target.is_remote() || !layout.broker(id).is_dir() {
         return Ok(false);
     }
     let marker = layout.removed(id);
@@ -138,7 +199,7 @@ fn publish(file: &File, temporary: &Path, out: &Path) -> Result<()> {
 }
 
 /// Members follow the restored state as soon as they connect.
-const LOST_RESTRICTIONS: &str = "\
+pub(crate) const LOST_RESTRICTIONS: &str = "\
 Every change after the backup is lost. Repeat these restrictions before the members can reach the broker:
   evictions                           `tombolo evict`
   grants and reserved namespaces      `tombolo grant set`, `tombolo grant reserve`

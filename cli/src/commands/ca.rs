@@ -3,7 +3,7 @@
 mod chain;
 mod sources;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use tombolo_trust::Subject;
 use tombolo_trust::shell::files::IdentityDir;
@@ -14,6 +14,7 @@ use tonic::Code;
 pub(crate) use self::chain::Chain;
 use crate::args::{Ca, Target};
 use crate::operator::external::external_trust;
+use crate::operator::remembered::address_of;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{Tone, eprint_line, paint, print};
 
@@ -139,7 +140,8 @@ async fn fail_if_brokers_lag(connector: &BrokerConnector, trust_revision: u64) -
         bail!("the brokers have no leader at the moment; try again");
     };
     // Only the leader knows the progress of the other brokers.
-    let status = group_status(&connector.for_broker(leader.api_address.parse()?)).await?;
+    let status =
+        group_status(&connector.for_broker(address_of(leader).context("the leader has no address")?)).await?;
     match lagging_brokers(&status.brokers, trust_revision).as_slice() {
         [] => Ok(()),
         lagging => bail!(

@@ -107,15 +107,12 @@ impl Clusterset for PageAddress {
                 ]
                 .concat())
             }
-            (false, Some(broker), Some(identity)) => Ok(vec![
-                program.into(),
-                format!("--broker={broker}").into(),
-                "--identity".into(),
-                identity.into(),
-            ]),
-            (false, ..) => {
-                Err("To run drills here, start `tombolo dashboard` with --broker and --identity.".to_owned())
+            (false, broker, Some(identity)) => {
+                let broker = broker.iter().map(|broker| format!("--broker={broker}").into());
+                let words = [program.into(), "--identity".into(), identity.into()];
+                Ok(words.into_iter().chain(broker).collect())
             }
+            (false, ..) => Err("To run drills here, start `tombolo dashboard` with --identity.".to_owned()),
         }
     }
 }

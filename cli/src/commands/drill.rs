@@ -164,7 +164,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         real: args.real,
     };
     // A clusterset of `up` is for testing, so no confirmation is needed.
-    if target.broker.is_some() && !args.yes {
+    if target.is_remote() && !args.yes {
         confirm(requested.target.as_str(), &effect_on_traffic(&requested))?;
     }
     let drill = start(&connector, &requested, args.force).await?;

@@ -1,16 +1,17 @@
 //! `tombolo join`.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use tombolo_daemon::Seams;
+use tombolo_daemon::address::HostPort;
 use tombolo_discovery::{JoinArgs, JoinResult};
 
 use super::kubernetes;
 use super::kubernetes::join::MembershipArgs;
 use crate::args::{Join, Target};
+use crate::operator::remembered;
 use crate::output::print_line;
 use crate::site::Site;
 
@@ -22,9 +23,16 @@ pub(crate) async fn run(target: &Target, args: Join) -> Result<ExitCode> {
         replace,
         kube,
     } = args;
-    let mut brokers: Vec<SocketAddr> = target.broker.into_iter().collect();
-    brokers.extend(&more_brokers);
     let token = token.map(read_token).transpose()?;
+
+    let mut brokers = match (&target.broker, &target.identity) {
+        (None, Some(identity)) if token.is_some() && more_brokers.is_empty() => {
+            remembered::brokers(identity)?
+        }
+        (broker, _) => broker.iter().cloned().collect(),
+    };
+    brokers.extend(more_brokers.iter().cloned());
+
     match (kube.context.clone(), config, token) {
         (Some(context), _, token) => {
             let join_args = MembershipArgs {
@@ -60,7 +68,7 @@ async fn join_site(
     target: &Target,
     config: &Path,
     token: &str,
-    brokers: Vec<SocketAddr>,
+    brokers: Vec<HostPort>,
     replace: bool,
 ) -> Result<()> {
     let site = Site::load_within(config, &target.data_dir)?;
@@ -81,7 +89,7 @@ async fn join_site(
 pub(crate) async fn join(
     site: &Site,
     token: &str,
-    brokers: Vec<SocketAddr>,
+    brokers: Vec<HostPort>,
     replace: bool,
 ) -> Result<JoinResult> {
     let args = JoinArgs {

@@ -18,7 +18,7 @@ use crate::site::Site;
 pub(crate) async fn run(target: &Target, args: Leave) -> Result<()> {
     match (&args.context, &args.config) {
         (Some(context), _) => kubernetes::leave::run(target, context, &args).await,
-        (None, Some(config)) => leave(target, config, args.identity_from.as_deref()).await,
+        (None, Some(config)) => leave(target, config, &args).await,
         (None, None) => {
             bail!("no cluster given; pass --context for a Kubernetes cluster, or --config for any other")
         }
@@ -26,12 +26,17 @@ pub(crate) async fn run(target: &Target, args: Leave) -> Result<()> {
 }
 
 /// Ends the membership, authenticated with the cluster's own identity.
-async fn leave(target: &Target, config: &Path, identity_from: Option<&Path>) -> Result<()> {
+async fn leave(target: &Target, config: &Path, args: &Leave) -> Result<()> {
     let site = Site::load_within(config, &target.data_dir)?;
-    if let Some(from) = identity_from {
+    if let Some(from) = &args.identity_from {
         kubernetes::leave::copy_identity_files(from, &site.site.data_dir)?;
     }
     let (cluster, data_dir) = (&site.site.cluster, &site.site.data_dir);
+    if args.dry_run {
+        tombolo_discovery::check_leave(&site.agent_config(), &Seams::host()).await?;
+        return print_line(&format!("nothing changed; a broker answers {cluster}"));
+    }
+
     tombolo_discovery::leave(&site.agent_config(), &Seams::host())
         .await
         .with_context(|| format!("{cluster} cannot leave"))?;

@@ -6,6 +6,7 @@ pub(crate) mod broker_add;
 mod broker_group;
 mod bug_report;
 mod ca;
+#[cfg(target_os = "linux")]
 mod capture;
 mod check;
 mod cluster;
@@ -46,7 +47,10 @@ use crate::{roles, up};
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let Args { target, command } = args;
     match command {
-        Command::Up(args) => return up::up(&target, &args).await,
+        Command::Up(args) => {
+            roles::check_linux()?;
+            return up::up(&target, &args).await;
+        }
         Command::Down => return up::down(&target).await,
         Command::Broker(Broker {
             config: Some(config),
@@ -66,10 +70,24 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             } => {
                 broker_add::run(&target, id, api, peer, admin, kek, out).await?;
             }
+            BrokerCommand::SetAddress {
+                id,
+                api,
+                dns_name,
+                no_dns_name,
+            } => {
+                let change = broker_group::AddressChange {
+                    api,
+                    dns_name,
+                    no_dns_name,
+                };
+                broker_group::set_address(&target, id, change).await?;
+            }
             BrokerCommand::Remove { id, force } => broker_group::remove(&target, id, force).await?,
             BrokerCommand::Backup { out } => broker_group::backup(&target, &out).await?,
             BrokerCommand::Credential { config } => kubernetes::credential::print_credential(&config)?,
-            BrokerCommand::Seed { from, to } => kubernetes::credential::copy_identity(&from, &to)?,
+            BrokerCommand::Seed { from, to } => kubernetes::credential::seed(&from, &to).await?,
+            BrokerCommand::Receive { config, bytes } => kubernetes::brokers::receive(&config, bytes).await?,
             BrokerCommand::Restore { from, config } => broker_group::restore(&from, &config).await?,
         },
         Command::Broker(Broker {
@@ -93,6 +111,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Edge { config: None, .. } => roles::edge_in_pod().await?,
         Command::EdgeController => roles::edge_controller().await?,
         Command::Mesh(role) => roles::mesh(&role.config).await?,
+        #[cfg(target_os = "linux")]
         Command::NodeAgent { namespaces } => roles::node_agent(namespaces).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
         Command::Token(command) => token::run(&target, command).await?,
@@ -103,7 +122,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Upgrade(args) => return kubernetes::upgrade::run(&target, args).await,
         Command::Verify(clusters) => return kubernetes::verify::run(&target, &clusters).await,
         Command::VerifyPod(command) => kubernetes::verify_pod::run(command).await?,
+        #[cfg(target_os = "linux")]
         Command::Capture(args) => capture::run(args).await?,
+        #[cfg(not(target_os = "linux"))]
+        Command::Capture(_) | Command::NodeAgent { .. } => roles::check_linux()?,
         Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,

@@ -12,6 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::args::{Operator, Target};
+use crate::operator::remembered::remember;
 use crate::operator::{BrokerConnector, certificate_and_roots, status_error};
 use crate::output::{print, print_line, table};
 
@@ -77,7 +78,11 @@ async fn create(client: &mut OperatorClient<Channel>, name: &str, out: &Path) ->
     let (leaf, roots) = certificate_and_roots(reply.into_inner())?;
     let folder = IdentityDir::new(out);
     folder.save_roots(&roots)?;
-    Ok(folder.save(&[leaf], &key)?)
+    folder.save(&[leaf], &key)?;
+
+    let group = client.group_status(v1::GroupStatusRequest {}).await;
+    remember(out, group.map_err(|status| failure(&status))?.get_ref());
+    Ok(())
 }
 
 async fn list(client: &mut OperatorClient<Channel>) -> Result<Vec<OperatorItem>> {

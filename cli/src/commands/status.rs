@@ -9,7 +9,6 @@ pub(super) mod services;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use tokio::time::timeout;
 use tombolo_clusterset::Drill;
 use tombolo_clusterset::drain::Drain;
 use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_daemon::address::HostPort;
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 
@@ -27,6 +27,7 @@ use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use crate::args::{self, Target};
 use crate::operator::callers::Callers;
 use crate::operator::pods::query_each_context;
+use crate::operator::remembered::{address_of, remember};
 use crate::operator::stragglers::{self, Straggler};
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, status_error};
@@ -75,6 +76,8 @@ struct Group {
 struct Broker {
     id: u64,
     api: String,
+    /// The DNS name of `api`; null if it has none.
+    dns_name: Option<String>,
     peer: String,
     /// False while the broker catches up with the log.
     voter: bool,
@@ -174,9 +177,9 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     Ok(status)
 }
 
-/// The findings about Kubernetes clusters, for `check`. Without `--broker`, it asks only their pods.
+/// The findings about Kubernetes clusters, for `check`. Without an operator's identity, it asks only their pods.
 pub(super) async fn findings_in(target: &Target, clusters: &args::Clusters) -> Vec<Finding> {
-    if target.broker.is_some() {
+    if target.is_remote() {
         return match gather(target, clusters).await {
             Ok(status) => status.findings,
             Err(error) => vec![Finding::problem(
@@ -245,11 +248,16 @@ pub(super) async fn groups(target: &Target) -> Vec<v1::GroupStatusReply> {
     let Ok(connector) = BrokerConnector::from_target(target) else {
         return Vec::new();
     };
-    let known: BTreeSet<SocketAddr> = connector.brokers.iter().copied().collect();
+    let known: BTreeSet<HostPort> = connector.brokers.iter().cloned().collect();
     let mut replies = query_brokers(&known, &connector).await;
-    let mentioned: BTreeSet<SocketAddr> = replies.iter().flat_map(api_addresses).collect();
-    let others = mentioned.difference(&known).copied().collect();
+
+    let mentioned: BTreeSet<HostPort> = replies.iter().flat_map(api_addresses).collect();
+    let others = mentioned.difference(&known).cloned().collect();
     replies.extend(query_brokers(&others, &connector).await);
+
+    // A broker answers both at its IP address and at its name.
+    let mut answered = BTreeSet::new();
+    replies.retain(|reply| answered.insert(reply.answered_by));
     replies
 }
 
@@ -263,11 +271,11 @@ pub(super) async fn brokers(target: &Target) -> BTreeMap<u64, bool> {
 }
 
 async fn query_brokers(
-    brokers: &BTreeSet<SocketAddr>,
+    brokers: &BTreeSet<HostPort>,
     connector: &BrokerConnector,
 ) -> Vec<v1::GroupStatusReply> {
     let answers = brokers.iter().map(|broker| async {
-        timeout(QUERY_TIMEOUT, group_status(&connector.for_broker(*broker)))
+        timeout(QUERY_TIMEOUT, group_status(&connector.for_broker(broker.clone())))
             .await
             .ok()?
             .ok()
@@ -276,18 +284,18 @@ async fn query_brokers(
 }
 
 /// API addresses of all brokers in `reply`.
-fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = SocketAddr> {
-    reply
-        .brokers
-        .iter()
-        .filter_map(|broker| broker.api_address.parse().ok())
+fn api_addresses(reply: &v1::GroupStatusReply) -> impl Iterator<Item = HostPort> {
+    reply.brokers.iter().filter_map(address_of)
 }
 
-/// The group status from one broker.
+/// The group status from one broker. The operator's folder remembers its brokers.
 pub(super) async fn group_status(connector: &BrokerConnector) -> Result<v1::GroupStatusReply> {
     let mut client = connector.connect().await?;
     let reply = client.group_status(v1::GroupStatusRequest {}).await;
-    Ok(reply.map_err(|status| status_error(&status))?.into_inner())
+    let reply = reply.map_err(|status| status_error(&status))?.into_inner();
+
+    remember(&connector.identity, &reply);
+    Ok(reply)
 }
 
 async fn rotation(target: &Target) -> Option<v1::RotateRootReply> {
@@ -389,6 +397,7 @@ fn group(replies: &[v1::GroupStatusReply]) -> (Option<Group>, Vec<Broker>) {
     let broker = |broker: &v1::BrokerStatus| Broker {
         id: broker.id,
         api: broker.api_address.clone(),
+        dns_name: Some(broker.dns_name.clone()).filter(|name| !name.is_empty()),
         peer: broker.peer_address.clone(),
         voter: broker.voter,
         leader: broker.id == best.leader,
@@ -431,6 +440,7 @@ mod tests {
             id,
             api_address: format!("127.10.0.{id}:7400"),
             peer_address: format!("127.10.0.{id}:7401"),
+            dns_name: String::new(),
             voter: id < 3,
             leader: id == leader,
             matched_log_index,

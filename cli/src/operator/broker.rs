@@ -13,6 +13,8 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tombolo_daemon::address::HostPort;
+use tombolo_daemon::lookup::resolve;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{
@@ -40,7 +42,7 @@ const MAX_MESSAGE: usize = 16 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct BrokerConnector {
     /// Brokers are tried in this order.
-    pub(crate) brokers: Vec<SocketAddr>,
+    pub(crate) brokers: Vec<HostPort>,
     pub(crate) identity: PathBuf,
 }
 
@@ -49,7 +51,7 @@ impl BrokerConnector {
     pub(crate) fn from_target(target: &Target) -> Result<Self> {
         match (&target.broker, &target.identity) {
             (Some(broker), Some(identity)) => Ok(Self {
-                brokers: vec![*broker],
+                brokers: vec![broker.clone()],
                 identity: identity.clone(),
             }),
             (None, None) => {
@@ -74,22 +76,21 @@ impl BrokerConnector {
                     );
                 }
                 Ok(Self {
-                    brokers: target.broker.into_iter().collect(),
+                    brokers: target.broker.iter().cloned().collect(),
                     identity,
                 })
             }
-            (None, Some(_)) => {
-                bail!(
-                    "--identity needs --broker: pass the API address of a broker, for example 10.0.0.1:7400"
-                )
-            }
+            (None, Some(identity)) => Ok(Self {
+                brokers: super::remembered::brokers(identity)?,
+                identity: identity.clone(),
+            }),
         }
     }
 
     /// The same identity with a single broker.
-    pub(crate) fn for_broker(&self, broker: SocketAddr) -> Self {
+    pub(crate) fn for_broker(&self, broker: impl Into<HostPort>) -> Self {
         Self {
-            brokers: vec![broker],
+            brokers: vec![broker.into()],
             identity: self.identity.clone(),
         }
     }
@@ -129,18 +130,26 @@ impl BrokerConnector {
     async fn dial(&self) -> Result<OperatorClient<Channel>> {
         let mut failures = Vec::new();
         for broker in &self.brokers {
-            match timeout(CONNECT_TIMEOUT, connect(*broker, &self.identity)).await {
-                Ok(Ok(channel)) => {
-                    return Ok(OperatorClient::new(channel).max_decoding_message_size(MAX_MESSAGE));
-                }
-                Ok(Err(error)) => failures.push(format!("  {broker}: {error:#}")),
-                Err(_) => failures.push(format!(
-                    "  {broker}: no answer within {} s",
-                    CONNECT_TIMEOUT.as_secs()
-                )),
+            match self.dial_one(broker).await {
+                Ok(channel) => return Ok(OperatorClient::new(channel).max_decoding_message_size(MAX_MESSAGE)),
+                Err(error) => failures.push(format!("  {broker}: {error:#}")),
             }
         }
         Err(anyhow!("no broker can be reached:\n{}", failures.join("\n")))
+    }
+
+    /// Tries each IP address of `broker`.
+    async fn dial_one(&self, broker: &HostPort) -> Result<Channel> {
+        let mut failure = anyhow!("the name has no address");
+
+        for address in resolve(broker).await? {
+            failure = match timeout(CONNECT_TIMEOUT, connect(address, &self.identity)).await {
+                Ok(Ok(channel)) => return Ok(channel),
+                Ok(Err(error)) => error,
+                Err(_) => anyhow!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
+            };
+        }
+        Err(failure)
     }
 
     /// Renews the operator's certificate and roots in the identity folder. Needed during a root rotation, so

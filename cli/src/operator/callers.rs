@@ -43,7 +43,11 @@ impl Callers {
     /// Asks all brokers of `connector`. The reports have the calls of `drill`.
     pub(crate) async fn ask(connector: &BrokerConnector, drill: Option<DrillId>) -> Self {
         let asked = connector.brokers.iter().map(|broker| async {
-            let answer = timeout(ANSWER_TIMEOUT, ask_one(connector.for_broker(*broker), drill)).await;
+            let answer = timeout(
+                ANSWER_TIMEOUT,
+                ask_one(connector.for_broker(broker.clone()), drill),
+            )
+            .await;
             answer.unwrap_or_else(|_| Err(anyhow!("the brokers do not answer")))
         });
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde::Deserialize;
 use tombolo_clusterset::ServiceKey;
+use tombolo_gateway::Transport;
 
 use crate::operator::admin::get;
 
@@ -30,6 +31,8 @@ pub(crate) type RefusingPorts = BTreeMap<(ServiceKey, u16), String>;
 pub(crate) struct Ports {
     pub(crate) failed: Vec<FailedListener>,
     pub(crate) refusing: RefusingPorts,
+    /// Only a gateway of release 0.4 or later tells it.
+    pub(crate) transport: Transport,
 }
 
 /// The part of `/state` that is needed.
@@ -41,6 +44,8 @@ struct State {
     /// Only a gateway has them.
     #[serde(default)]
     refusing_ports: Vec<RefusingPort>,
+    #[serde(default)]
+    transport: Transport,
 }
 
 #[derive(Deserialize)]
@@ -86,6 +91,7 @@ pub(super) fn parse(role: &'static str, state: &str) -> Result<Ports, String> {
     };
 
     Ok(Ports {
+        transport: state.transport,
         failed: state
             .listeners
             .into_iter()

@@ -15,6 +15,7 @@ use tombolo_clusterset::select::Signals;
 use tombolo_clusterset::{ClusterId, Lease, Link, LinkState, Snapshot};
 use tombolo_daemon::Seams;
 use tombolo_discovery::shell::identity::{Membership, membership_path};
+use tombolo_gateway::Transport;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_wire::convert::{LinkReport, SnapshotBatch};
 use tombolo_wire::local::{AGENT_SOCKET, GATEWAY_SOCKET, LinkTable, SNAPSHOT_MESSAGE_MAX, connect_uds};
@@ -48,6 +49,8 @@ pub(crate) struct ObservedCluster {
     pub(crate) unknown_listeners: Vec<(&'static str, String)>,
     /// What the gateways say about the exports.
     pub(crate) refusing_ports: RefusingPorts,
+    /// How the gateways dial. `Auto` if they do not say.
+    pub(crate) transport: Transport,
     /// All pods of Tombolo. Empty outside Kubernetes, and for commands that ask only one.
     pub(crate) pods: Vec<ObservedPod>,
 }
@@ -71,6 +74,9 @@ impl ObservedCluster {
                 Ok(ports) => {
                     self.failed_listeners.extend(ports.failed);
                     self.refusing_ports.extend(ports.refusing);
+                    if ports.transport != Transport::Auto {
+                        self.transport = ports.transport;
+                    }
                 }
                 Err(reason) => self.unknown_listeners.push((role, reason)),
             }
@@ -168,6 +174,7 @@ pub(crate) async fn query_cluster(name: &str, folder: &Path) -> Result<ObservedC
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
         refusing_ports: Default::default(),
+        transport: Default::default(),
         pods: Vec::new(),
     })
 }

@@ -12,6 +12,7 @@ pub(crate) mod listeners;
 pub(crate) mod local;
 pub(crate) mod pods;
 mod records;
+pub(crate) mod remembered;
 pub(crate) mod stragglers;
 pub(crate) mod view;
 

@@ -12,7 +12,7 @@ use tombolo_wire::local::{VIEW_PATH, decode_snapshot};
 use tombolo_wire::v1;
 
 use super::admin::Admin;
-use super::listeners::{self, RefusingPorts};
+use super::listeners::{self, Ports};
 use super::local::{ObservedCluster, ObservedPod, link_table};
 use crate::args::Clusters;
 use crate::output::warn;
@@ -85,16 +85,18 @@ async fn survey_pod(
 ) -> (ObservedPod, Option<ObservedCluster>) {
     let admin = |port| Admin::pod(cluster, system, &pod.name, port);
     let [agent, gateway] = [AGENT_PORT, GATEWAY_PORT].map(admin);
-    let (view, refusing) = tokio::join!(query_agent(&agent), refusing_ports(&gateway));
+    let (view, ports) = tokio::join!(query_agent(&agent), gateway_ports(&gateway));
 
-    let failure = match (&view, &refusing) {
+    let failure = match (&view, &ports) {
         (Err(error), _) => Some(format!("{error:#}")),
         (_, Err(error)) => Some(format!("its gateway does not answer: {error:#}")),
         _ if pod.is_ready => None,
         _ => why_unready(admin, pod.has_mesh).await,
     };
+    let ports = ports.unwrap_or_default();
     let view = view.ok().map(|view| ObservedCluster {
-        refusing_ports: refusing.unwrap_or_default(),
+        refusing_ports: ports.refusing,
+        transport: ports.transport,
         ..view
     });
 
@@ -106,10 +108,10 @@ async fn survey_pod(
     (pod, view)
 }
 
-async fn refusing_ports(gateway: &Admin) -> Result<RefusingPorts> {
+async fn gateway_ports(gateway: &Admin) -> Result<Ports> {
     let state = gateway.bytes("/state").await?;
     let ports = listeners::parse("gateway", &String::from_utf8_lossy(&state));
-    Ok(ports.map_err(|error| anyhow!(error))?.refusing)
+    ports.map_err(|error| anyhow!(error))
 }
 
 /// What the first process of a pod says that is not ready.
@@ -173,6 +175,7 @@ async fn query_agent(admin: &Admin) -> Result<ObservedCluster> {
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
         refusing_ports: Default::default(),
+        transport: Default::default(),
         pods: Vec::new(),
     })
 }

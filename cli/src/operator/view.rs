@@ -2,7 +2,6 @@
 //! machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -10,6 +9,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::time::timeout;
 use tombolo_clusterset::ClusterId;
+use tombolo_daemon::address::HostPort;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_wire::v1;
 
@@ -269,13 +269,18 @@ pub(crate) async fn members(connector: &BrokerConnector) -> Result<BTreeSet<Clus
 
 /// The linearizable view of the first broker that returns one. Otherwise the last state applied by any
 /// broker.
-async fn from_brokers(connector: &BrokerConnector) -> Result<(SocketAddr, BrokerRecords)> {
+async fn from_brokers(connector: &BrokerConnector) -> Result<(HostPort, BrokerRecords)> {
     let mut failures = Vec::new();
     for stale in [false, true] {
         for broker in &connector.brokers {
-            match timeout(CALL_TIMEOUT, view_of(&connector.for_broker(*broker), stale)).await {
-                Ok(Ok(records)) => return Ok((*broker, records)),
-                Ok(Err(error)) if !stale => failures.push(failure_line(*broker, &error)),
+            match timeout(
+                CALL_TIMEOUT,
+                view_of(&connector.for_broker(broker.clone()), stale),
+            )
+            .await
+            {
+                Ok(Ok(records)) => return Ok((broker.clone(), records)),
+                Ok(Err(error)) if !stale => failures.push(failure_line(broker, &error)),
                 Err(_) if !stale => failures.push(format!("  {broker}: no answer")),
                 Ok(Err(_)) | Err(_) => {}
             }
@@ -285,7 +290,7 @@ async fn from_brokers(connector: &BrokerConnector) -> Result<(SocketAddr, Broker
 }
 
 /// One line for a broker that did not return a view.
-fn failure_line(broker: SocketAddr, error: &anyhow::Error) -> String {
+fn failure_line(broker: &HostPort, error: &anyhow::Error) -> String {
     let text = format!("{error:#}");
     let reason = text.lines().last().unwrap_or_default().trim();
     // Connection errors already contain the broker's address.
@@ -331,7 +336,7 @@ mod tests {
 
     #[test]
     fn stale_line_has_the_reason_and_the_age() {
-        let broker: SocketAddr = "127.10.0.1:7400".parse().expect("an address");
+        let broker = &"127.10.0.1:7400".parse().expect("an address");
         let refused = anyhow!("no broker can be reached:\n  {broker}: certificate expired");
         let error = anyhow!(
             "no broker answers:\n{}\n  127.10.0.2:7400: no answer",

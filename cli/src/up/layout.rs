@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use tombolo_daemon::address::HostPort;
 
 use crate::site::Site;
 
@@ -79,10 +80,10 @@ impl Layout {
     }
 
     /// API addresses of all brokers that exist and were not removed.
-    pub(crate) fn broker_apis(&self) -> Vec<SocketAddr> {
+    pub(crate) fn broker_apis(&self) -> Vec<HostPort> {
         (1..=5)
             .filter(|id| self.broker(*id).is_dir() && !self.removed(*id).exists())
-            .map(Self::api)
+            .map(|id| Self::api(id).into())
             .collect()
     }
 

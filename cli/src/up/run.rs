@@ -222,7 +222,7 @@ async fn start(
         supervisor.wait_ready(READY_DEADLINE).await?;
     }
     let connector = BrokerConnector {
-        brokers: vec![Layout::api(1)],
+        brokers: vec![Layout::api(1).into()],
         identity: layout.operator(),
     };
     for id in missing {

@@ -30,7 +30,7 @@ pub(super) async fn text(target: &Target, sites: &[Site]) -> String {
     ];
     lines.extend(requests(first, &data_dir).await);
     lines.extend(from_outside(first).await);
-    let unset_hint = match target.broker.is_some() || target.identity.is_some() {
+    let unset_hint = match target.is_remote() {
         true => "\n  unset TOMBOLO_BROKER TOMBOLO_IDENTITY          # they select another clusterset",
         false => "",
     };

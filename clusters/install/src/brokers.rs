@@ -54,6 +54,10 @@ const CONFIG_DIR: &str = "/etc/tombolo";
 const CONFIG_KEY: &str = "broker.toml";
 const DATA_DIR: &str = "/var/lib/tombolo";
 const SEED_DIR: &str = "/etc/tombolo-seed";
+/// The init container that prepares an empty disk.
+pub(crate) const SEED_CONTAINER: &str = "seed";
+/// With this file among its identity files, that container waits for a back-up.
+pub const AWAITS_BACKUP_FILE: &str = "awaits-backup";
 /// Name of the volume claim for the disk.
 const DISK: &str = "data";
 

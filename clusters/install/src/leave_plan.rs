@@ -32,6 +32,8 @@ pub struct Installed {
     pub grace_period: Duration,
     /// Whether the cluster has an identity.
     pub has_identity: bool,
+    /// Whether its pods are of this release. Earlier ones cannot try the brokers without leaving.
+    pub is_current: bool,
     /// Whether Tombolo created the Namespace.
     pub owns_namespace: bool,
     /// Name of the Helm release, if Helm installed it.
@@ -81,6 +83,15 @@ impl Installed {
             runs: deployment.is_some(),
             grace_period: deployment.and_then(grace_period).unwrap_or_default(),
             has_identity,
+            is_current: deployment
+                .and_then(|deployment| {
+                    deployment
+                        .metadata
+                        .labels
+                        .as_ref()?
+                        .get("app.kubernetes.io/version")
+                })
+                .is_some_and(|version| version == env!("CARGO_PKG_VERSION")),
             owns_namespace: label("app.kubernetes.io/part-of").as_deref() == Some(NAME),
             helm_release: annotation("meta.helm.sh/release-name"),
             mesh: stored_options.is_some_and(stored_mesh),
@@ -264,6 +275,20 @@ pub fn leave_pod(installed: &Installed, namespace: &str, suffix: &str) -> Pod {
                 mount("data", "/var/lib/tombolo", false),
             ]);
         }
+    }
+    pod
+}
+
+/// The same pod, which only connects to a broker.
+#[must_use]
+pub fn leave_check_pod(installed: &Installed, namespace: &str, suffix: &str) -> Pod {
+    let mut pod = leave_pod(installed, namespace, suffix);
+
+    for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        container
+            .args
+            .get_or_insert_default()
+            .push("--dry-run".to_owned());
     }
     pod
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Toleration;
 use tombolo_clusterset::{ClusterId, Label, NameError};
+use tombolo_daemon::address::HostPort;
 use tombolo_trust::{JoinToken, TokenError};
 
 use crate::certificate::WebhookCertificate;
@@ -109,7 +110,7 @@ pub struct InstallOptions {
     /// Namespaces whose Services cannot be exported.
     pub denied_namespaces: Vec<String>,
     /// Brokers to try in addition to those known to the agent.
-    pub brokers: Vec<SocketAddr>,
+    pub brokers: Vec<HostPort>,
     /// How other clusters reach this one.
     pub gateway: Gateway,
     /// DNS settings.
@@ -160,7 +161,7 @@ pub struct JoinSecret {
     /// The join token. It is valid for this cluster.
     pub token: String,
     /// API addresses of the brokers.
-    pub brokers: Vec<SocketAddr>,
+    pub brokers: Vec<HostPort>,
     /// Replace an existing member with the same id. Only for a cluster without an identity.
     pub replace: bool,
 }
@@ -362,8 +363,8 @@ fn join_secret(values: JoinValues, cluster: &ClusterId) -> Result<Option<JoinSec
 }
 
 /// API addresses of brokers.
-fn addresses(option: &'static str, found: Vec<String>) -> Result<Vec<SocketAddr>, OptionError> {
-    let hint = "use IP:PORT, for example 203.0.113.9:7400";
+fn addresses(option: &'static str, found: Vec<String>) -> Result<Vec<HostPort>, OptionError> {
+    let hint = "use IP:PORT or NAME:PORT, for example 203.0.113.9:7400";
     found
         .into_iter()
         .map(|broker| parse(option, broker, hint))
@@ -476,7 +477,7 @@ pub(crate) mod tests {
                 "{networkPolicy: false, gateway: {clientRanges: [10.0.0.0/8]}}",
                 "gateway.clientRanges is '10.0.0.0/8'",
             ),
-            ("gateway: {advertise: [host:1]}", "gateway.advertise is 'host:1'"),
+            ("gateway: {advertise: [host]}", "gateway.advertise is 'host'"),
             ("dns: {clusterIP: ten}", "dns.clusterIP is 'ten'"),
             ("dns: {internal: {enabled: true}}", "dns.internal.address is ''"),
             ("join: {token: x, brokers: ['1.2.3.4:7400']}", "join.token"),

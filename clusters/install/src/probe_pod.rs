@@ -4,10 +4,10 @@
 //! The pods run this build's image under the pod security profile `restricted`, without an API token.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::{Container, LocalObjectReference, Pod, PodSpec, Toleration};
 use serde::{Deserialize, Serialize};
+use tombolo_daemon::address::HostPort;
 
 use crate::objects::{container_security, pod_meta, pod_security};
 use crate::options::InstallOptions;
@@ -23,7 +23,7 @@ const ACTIVE_DEADLINE_SECONDS: i64 = 300;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProbeRequest {
     /// Brokers to connect to.
-    pub brokers: Vec<SocketAddr>,
+    pub brokers: Vec<HostPort>,
     /// Trust domain and root pin of the token, to verify the brokers with.
     pub root: Option<(String, String)>,
     /// Name whose TXT record is resolved with the pod's own resolver.

@@ -6,6 +6,7 @@ pub mod authority;
 pub mod brokers;
 pub mod capture;
 pub mod cluster;
+mod copies;
 mod definitions;
 mod derived;
 pub mod diagnostics;

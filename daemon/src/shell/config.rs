@@ -91,7 +91,14 @@ pub fn parse<T: DeserializeOwned>(text: &str, origin: &str) -> Result<T, ConfigE
 
 fn explain(text: &str, origin: &str, error: &toml::de::Error) -> ConfigError {
     let place = Position::at(text, origin, error.span().map_or(0, |span| span.start));
-    let message = error.message();
+    let line = text.lines().nth(place.line.saturating_sub(1));
+    let message = match line.is_some_and(|line| line.contains('\u{a0}')) {
+        true => {
+            "the line has a no-break space (U+00A0), as text from a web page does; write an ordinary space"
+        }
+        false => error.message(),
+    };
+
     match Unknown::parse(message) {
         Some(Unknown { what, found, known }) => {
             let nearest = nearest(&found, &known);

@@ -20,7 +20,7 @@ mod sidecar_settings;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -76,8 +76,6 @@ pub struct ReconcilerConfig {
     pub pod: OwnPod,
     /// Port on which the gateways accept tunnels. None if the gateways only connect to others.
     pub tunnel_port: Option<u16>,
-    /// Addresses of the gateways for other networks, if the operator sets them.
-    pub advertised: Vec<SocketAddr>,
 }
 
 /// An event of one watch.

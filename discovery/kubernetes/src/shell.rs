@@ -4,7 +4,6 @@ mod confirmations;
 mod controller;
 pub mod election;
 mod events;
-mod hostnames;
 pub mod identity;
 mod jobs;
 mod limiter;

@@ -32,16 +32,12 @@ pub struct Step {
 }
 
 impl Reconciler {
-    /// Whether no agent publishes for this cluster: a broker with a quorum reports that the cluster has no lease, and that its
-    /// newest publisher has published nothing. A publisher that has published is another agent with newer data, even if it is
-    /// away.
+    /// Whether no agent publishes for this cluster: a broker with a quorum reports that the cluster has no lease.
     #[must_use]
     pub fn has_no_publisher(&self) -> bool {
         let watched = self.watch.current();
         let own = watched.members.get(&self.site.cluster);
-        self.watch.is_fresh()
-            && !watched.published.contains(&self.site.cluster)
-            && own.is_some_and(|view| view.lease != Lease::Alive)
+        self.watch.is_fresh() && own.is_some_and(|view| view.lease != Lease::Alive)
     }
 
     /// The state that the brokers sent.

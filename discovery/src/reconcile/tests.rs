@@ -67,6 +67,48 @@ fn cached_state() -> SavedState {
 }
 
 #[test]
+fn advertised_addresses_come_before_those_of_the_platform() {
+    let address = |host: u8| vec![SocketAddr::from(([192, 0, 2, host], 7443))];
+    let mut reconciler = reconciler_with(cached_state(), 1);
+
+    reconciler.set_advertised(address(1));
+    reconciler.set_gateways(OwnGateways {
+        external: address(2),
+        network: address(3),
+    });
+
+    let gateways = reconciler.description().gateways;
+    assert_eq!((gateways.external, gateways.network), (address(1), address(3)));
+}
+
+#[test]
+fn a_dropped_root_is_not_taken_back() {
+    let mut reconciler = reconciler_with(cached_state(), 1);
+    let mut roots_after = |revision, roots: &[u8]| {
+        let bundle = v1::TrustBundle {
+            roots: roots.iter().map(|root| vec![*root].into()).collect(),
+            ..Default::default()
+        };
+        let apply = v1::WatchApply::new(v1::entry::Entry::Trust(bundle), revision);
+        let update = v1::WatchEvent {
+            event: Some(Event::Apply(apply)),
+        };
+
+        for event in [update, progress(revision, 20, true)] {
+            reconciler
+                .handle_watch_event(event, |invalid| panic!("{invalid}"))
+                .unwrap();
+        }
+        reconciler.watch().current().trust.roots.concat()
+    };
+
+    assert_eq!(roots_after(11, &[1, 2]), [1, 2]);
+    assert_eq!(roots_after(12, &[2]), [2]);
+    assert_eq!(roots_after(13, &[1, 2]), [2]);
+    assert_eq!(roots_after(14, &[2, 3]), [2, 3]);
+}
+
+#[test]
 fn nothing_is_published_before_the_manifests_are_read() {
     let mut reconciler = reconciler_with(cached_state(), 1);
     assert!(reconciler.step(1).is_none() && reconciler.publication().is_none());
@@ -236,7 +278,7 @@ fn confirmation_without_changes_makes_a_snapshot_only_periodically() {
 }
 
 #[test]
-fn cluster_has_no_publisher_if_the_newest_one_published_nothing_and_the_lease_is_gone() {
+fn cluster_has_no_publisher_if_the_lease_is_gone() {
     let mut reconciler = reconciler_with(cached_state(), 1);
     let mut after = |lease: v1::Lease, has_published, revision, fresh| {
         let view = v1::ClusterView {
@@ -268,8 +310,8 @@ fn cluster_has_no_publisher_if_the_newest_one_published_nothing_and_the_lease_is
     );
     assert!(after(v1::Lease::Lost, false, 13, true));
     assert!(
-        !after(v1::Lease::Lost, true, 14, true),
-        "another agent has newer exports and may come back"
+        after(v1::Lease::Lost, true, 14, true),
+        "a copy has published, and was switched off"
     );
     assert!(!after(v1::Lease::Alive, true, 15, true));
     assert!(

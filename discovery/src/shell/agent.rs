@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tombolo_clusterset::Snapshot;
+use tombolo_daemon::address::HostPort;
 use tombolo_daemon::ready::{Blocker, Readiness};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::{at, unix_ms};
@@ -24,15 +25,15 @@ use tombolo_wire::v1;
 pub(super) use self::files::Files;
 use super::background::report_lagging_leaves;
 use super::identity::{ClusterIdentity, Membership};
+use super::known_brokers::known_brokers;
 use super::local_server::Question;
 use super::metrics::{Metrics, gauge};
-use super::run::broker_addresses;
-use super::sync::{BrokerGroup, FromBroker, TrustAck};
+use super::sync::{FromBroker, RemovedBrokers, TrustAck};
 use crate::cache::CacheContents;
 use crate::description::{Description, ResendTimer};
 use crate::drill_start::DrillStartTracker;
 use crate::manifest::{Change, ManifestError, Manifests};
-use crate::platform::{PlatformEvent, View};
+use crate::platform::{ClusterProblem, PlatformEvent, View};
 use crate::publish::Publisher;
 use crate::reconcile::Reconciler;
 use crate::watched::{BatchStatus, Changes, ClustersetState};
@@ -87,7 +88,13 @@ pub struct Agent {
     pub(super) description: watch::Sender<Description>,
     /// The term in which this agent is the leader; None for a follower.
     pub(super) leading: watch::Receiver<Option<u64>>,
-    pub(super) brokers: watch::Sender<BrokerGroup>,
+    pub(super) brokers: watch::Sender<Vec<HostPort>>,
+    /// The DNS names of brokers in the configuration. They stay when the brokers send their list.
+    pub(super) broker_names: Vec<HostPort>,
+    pub(super) removed_brokers: watch::Sender<RemovedBrokers>,
+    /// The IP addresses of `gateway.advertise`.
+    pub(super) advertised: watch::Receiver<Vec<SocketAddr>>,
+    pub(super) lost_restrictions: watch::Sender<Vec<ClusterProblem>>,
     pub(super) trust_ack: Arc<watch::Sender<TrustAck>>,
     pub(super) incarnation: watch::Sender<u64>,
     pub(super) no_publisher: watch::Sender<bool>,
@@ -197,6 +204,7 @@ impl Agent {
                     let _ = question.send(self.inspect(&state));
                 }
                 Ok(()) = self.key_sets.changed() => self.reconciler.set_key_sets(self.key_sets.borrow().clone()),
+                Ok(()) = self.advertised.changed() => self.update_advertised(),
                 () = at(state.cache_at) => self.store_cache(&mut state),
                 () = at(state.retry_store_at) => {
                     state.retry_store_at = None;
@@ -272,6 +280,14 @@ impl Agent {
                 state.directory_error = Some(reason);
             }
         }
+    }
+
+    fn update_advertised(&mut self) {
+        let addresses = self.advertised.borrow_and_update().clone();
+        tracing::info!(?addresses, "the names in gateway.advertise have new addresses");
+
+        self.reconciler.set_advertised(addresses);
+        self.send_description();
     }
 
     fn send_description(&self) {
@@ -382,6 +398,10 @@ impl Agent {
             let now = self.reconciler.has_no_publisher();
             std::mem::replace(known, now) != now
         });
+        let lost = Vec::from_iter(self.reconciler.lost_restrictions(unix_ms));
+        self.lost_restrictions
+            .send_if_modified(|known| std::mem::replace(known, lost.clone()) != lost);
+
         if changes.any {
             self.schedule_cache(state);
             self.restore_last_accepted();
@@ -413,13 +433,14 @@ impl Agent {
     fn update_brokers(&mut self) {
         let watched = self.reconciler.watch().current();
         let texts = watched.brokers.clone();
-        let removed = Arc::new(watched.removed_brokers.clone());
-        self.brokers.send_modify(|group| group.removed = removed);
-        let addresses = broker_addresses(&texts);
-        if addresses.is_empty() || texts == self.membership.brokers {
+        self.removed_brokers
+            .send_replace(Arc::new(watched.removed_brokers.clone()));
+        if texts == self.membership.brokers || known_brokers(&texts, &[]).is_empty() {
             return;
         }
-        self.brokers.send_modify(|group| group.addresses = addresses);
+
+        self.brokers
+            .send_replace(known_brokers(&texts, &self.broker_names));
         self.membership.brokers = texts;
         match serde_json::to_vec_pretty(&self.membership) {
             Ok(bytes) => self.files.membership.set(bytes),

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use rand::Rng;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
@@ -54,13 +54,14 @@ pub async fn renew_own_leaf(identity: Arc<ClusterIdentity>, seams: Seams) {
     }
 }
 
-/// Renews the cluster's intermediate at half its life, and when a root rotation requires it. Runs only while this agent is the
-/// leader.
+/// Renews the cluster's intermediate at half its life, when a root rotation requires it, and when the brokers do not know it. Runs
+/// only while this agent is the leader.
 pub async fn renew_intermediate(
     identity: Arc<ClusterIdentity>,
     channel: watch::Receiver<Option<Channel>>,
     mut leading: watch::Receiver<Option<u64>>,
     trust_ack: Arc<watch::Sender<TrustAck>>,
+    unknown_intermediate: Arc<Notify>,
     seams: Seams,
 ) {
     let mut trust = trust_ack.subscribe();
@@ -88,6 +89,7 @@ pub async fn renew_intermediate(
         } else {
             tokio::select! {
                 () = wait_until(|| remaining(seams.clock.wall())) => {}
+                () = unknown_intermediate.notified() => {}
                 changed = trust.changed() => {
                     if changed.is_err() {
                         return;

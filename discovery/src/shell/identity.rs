@@ -35,7 +35,7 @@ pub const MEMBERSHIP_FILE: &str = "membership.json";
 /// incomplete and ignored.
 pub const IDENTITY_FILES: [&str; 4] = [ROOTS_FILE, MEMBERSHIP_FILE, KEY_FILE, CERT_FILE];
 
-/// Most stored broker addresses. A group has at most five brokers; the rest is room for replaced ones.
+/// Most stored broker addresses. A group has at most five brokers, each with an IP address and a name.
 pub const MAX_BROKERS: usize = 16;
 
 /// `identity/membership.json`.
@@ -46,7 +46,7 @@ pub struct Membership {
     pub cluster: ClusterId,
     /// Trust domain of the clusterset.
     pub trust_domain: String,
-    /// API addresses of the brokers, "ip:port", from the latest list.
+    /// API addresses of the brokers, "ip:port" or "name:port", from the latest list.
     pub brokers: Vec<String>,
     /// Incarnation of the clusterset when the cluster joined.
     pub incarnation: u64,

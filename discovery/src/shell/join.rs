@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tombolo_clusterset::ClusterId;
+use tombolo_daemon::address::HostPort;
+use tombolo_daemon::lookup::Resolved;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_trust::shell::files::{FileError, IdentityDir, PENDING_KEY_FILE};
@@ -19,6 +21,7 @@ use tombolo_wire::refusal::CLOCK;
 use tombolo_wire::v1;
 use tombolo_wire::v1::membership_client::MembershipClient;
 use tombolo_wire::version::PROTOCOL_VERSION;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::agent::{CACHE_FILE, EXPORT_IDENTITIES_FILE, VIPS_FILE};
@@ -26,6 +29,7 @@ use super::broker_channel::{ALPN, BrokerChannel, ConnectError, connect};
 use super::identity::{
     self, ClusterIdentity, IDENTITY_DIR, IDENTITY_FILES, Membership, load_membership, save_membership,
 };
+use super::known_brokers::{Unreached, ip_addresses, known_brokers};
 use crate::config::Config;
 
 /// Timeout for a broker to admit or remove a cluster. It allows for an election.
@@ -37,7 +41,7 @@ pub struct JoinArgs {
     /// The join token.
     pub token: String,
     /// Brokers to try, in this order.
-    pub brokers: Vec<SocketAddr>,
+    pub brokers: Vec<HostPort>,
     /// The cluster's configuration.
     pub config: Config,
     /// Whether to replace a member with the same id.
@@ -71,10 +75,10 @@ pub enum JoinError {
     TokenOfOther { token: ClusterId, config: ClusterId },
     #[error("cluster {cluster} has already joined: {path} holds its identity; run `tombolo leave` first, or join with --replace", path = path.display())]
     AlreadyJoined { cluster: ClusterId, path: PathBuf },
-    #[error("no broker is configured; name at least one with --broker IP:PORT")]
+    #[error("no broker is configured; name at least one with --broker HOST:PORT")]
     NoBrokers,
     #[error("no broker could be reached:{}", .0.iter().map(|(broker, error)| format!("\n  {broker}: {error}")).collect::<String>())]
-    NoneReached(Vec<(SocketAddr, String)>),
+    NoneReached(Unreached),
     #[error(
         "the broker at {broker} does not belong to the clusterset of this token ({reason}); check the broker's address and the token"
     )]
@@ -145,6 +149,9 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
         }
         None => new_key_and_csr()?,
     };
+    let mut gateways = Resolved::default();
+    gateways.refresh(&config.gateways).await;
+
     let request = v1::JoinRequest {
         protocol_version: PROTOCOL_VERSION,
         token_id: token.id().to_string(),
@@ -152,21 +159,25 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
         cluster: site.cluster.to_string(),
         locality: Some((&site.locality).into()),
         network: site.network.to_string(),
-        gateways: config.gateways.iter().map(ToString::to_string).collect(),
+        gateways: gateways
+            .of(&config.gateways)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         csr: csr.to_vec().into(),
         unix_ms: unix_ms(seams.clock.wall()),
         replace,
     };
 
     let mut unreached = Vec::new();
-    for broker in brokers {
+    for broker in ip_addresses(&brokers, &mut unreached).await {
         let clock = Some(WallClock::new(seams.wall()));
         let config = pinned_client_config(token.trust_domain().clone(), token.root_pin(), clock, ALPN);
         let BrokerChannel { channel, certs } = match connect(seams, config, broker).await {
             Ok(connected) => connected,
             Err(ConnectError::Untrusted(error)) => return Err(untrusted(broker, &error)),
             Err(error) => {
-                unreached.push((broker, error.to_string()));
+                unreached.push((broker.into(), error.to_string()));
                 continue;
             }
         };
@@ -176,16 +187,16 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
             unix_ms: unix_ms(seams.clock.wall()),
             ..request.clone()
         };
-        let reply = match timeout(JOIN_TIMEOUT, client.join(request)).await {
+        let mut reply = match timeout(JOIN_TIMEOUT, client.join(request)).await {
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) if is_retryable(status.code()) => {
-                unreached.push((broker, status.message().to_owned()));
+                unreached.push((broker.into(), status.message().to_owned()));
                 continue;
             }
             Ok(Err(status)) => return Err(refusal(broker, &status)),
             Err(_) => {
                 unreached.push((
-                    broker,
+                    broker.into(),
                     format!(
                         "no reply within {} s; its group may have no leader",
                         JOIN_TIMEOUT.as_secs()
@@ -194,6 +205,10 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
                 continue;
             }
         };
+
+        // This cluster may reach the brokers only by these names.
+        let names = brokers.iter().filter(|broker| broker.ip().is_none());
+        reply.brokers.extend(names.map(ToString::to_string));
         return install_identity(reply, broker, &certs, &token, &key, site, seams).await;
     }
     Err(JoinError::NoneReached(unreached))
@@ -275,50 +290,64 @@ pub fn leave<'a>(config: &'a Config, seams: &'a Seams) -> BoxFuture<'a, Result<(
     Box::pin(leave_clusterset(config, seams))
 }
 
+/// Checks that [`leave`] can connect to a broker. Changes nothing.
+///
+/// # Errors
+/// [`JoinError`]
+pub fn check_leave<'a>(config: &'a Config, seams: &'a Seams) -> BoxFuture<'a, Result<(), JoinError>> {
+    Box::pin(call_as_member(config, seams, |_| async { Ok(()) }))
+}
+
 async fn leave_clusterset(config: &Config, seams: &Seams) -> Result<(), JoinError> {
+    let leave = |channel| async move {
+        let mut client = MembershipClient::new(channel);
+        client.leave(v1::LeaveRequest {}).await.map(drop)
+    };
+    call_as_member(config, seams, leave).await?;
+
+    let data_dir = &config.site.data_dir;
+    delete_files(data_dir, &[CACHE_FILE, VIPS_FILE, EXPORT_IDENTITIES_FILE], seams).await?;
+
+    // Delete the certificate first: without it, the remaining files are ignored.
+    let mut inside = IDENTITY_FILES;
+    inside.reverse();
+    delete_files(&data_dir.join(IDENTITY_DIR), &inside, seams).await
+}
+
+/// Makes `call` at one broker after the other, until one accepts or refuses it. They are the brokers that the agent would try.
+async fn call_as_member<F: Future<Output = Result<(), Status>>>(
+    config: &Config,
+    seams: &Seams,
+    call: impl Fn(Channel) -> F,
+) -> Result<(), JoinError> {
     let site = &config.site;
     let identity = ClusterIdentity::load(&site.data_dir, &site.cluster, seams.clone())?;
     let membership = load_membership(&site.data_dir, seams).await?;
-    let brokers = super::run::broker_addresses(&membership.brokers);
+    let brokers = known_brokers(&membership.brokers, &config.section.brokers);
     if brokers.is_empty() {
         return Err(JoinError::NoBrokers);
     }
+
     let mut unreached = Vec::new();
-    for broker in brokers {
+    for broker in ip_addresses(&brokers, &mut unreached).await {
         let tls = client_config(identity.trust(), identity.certs(), Permit::AnyBroker, ALPN);
-        let channel = match connect(seams, tls, broker).await {
-            Ok(connected) => connected.channel,
-            Err(ConnectError::Untrusted(error)) => return Err(untrusted(broker, &error)),
-            Err(error) => {
-                unreached.push((broker, error.to_string()));
-                continue;
-            }
+        let reason = match connect(seams, tls, broker).await {
+            // The address of a former broker may belong to someone else now.
+            Err(ConnectError::Untrusted(error)) => untrusted(broker, &error).to_string(),
+            Err(error) => error.to_string(),
+            Ok(connected) => match timeout(JOIN_TIMEOUT, call(connected.channel)).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(status)) if is_retryable(status.code()) => status.message().to_owned(),
+                Ok(Err(status)) => {
+                    return Err(JoinError::Refused {
+                        broker,
+                        reason: status.message().to_owned(),
+                    });
+                }
+                Err(_) => format!("no reply within {} s", JOIN_TIMEOUT.as_secs()),
+            },
         };
-        match timeout(
-            JOIN_TIMEOUT,
-            MembershipClient::new(channel).leave(v1::LeaveRequest {}),
-        )
-        .await
-        {
-            Ok(Ok(_)) => {
-                let files = [CACHE_FILE, VIPS_FILE, EXPORT_IDENTITIES_FILE];
-                delete_files(&site.data_dir, &files, seams).await?;
-                // Delete the certificate first: without it, the remaining files are ignored.
-                let mut inside = IDENTITY_FILES;
-                inside.reverse();
-                return delete_files(&site.data_dir.join(IDENTITY_DIR), &inside, seams).await;
-            }
-            Ok(Err(status)) if is_retryable(status.code()) => {
-                unreached.push((broker, status.message().to_owned()))
-            }
-            Ok(Err(status)) => {
-                return Err(JoinError::Refused {
-                    broker,
-                    reason: status.message().to_owned(),
-                });
-            }
-            Err(_) => unreached.push((broker, format!("no reply within {} s", JOIN_TIMEOUT.as_secs()))),
-        }
+        unreached.push((broker.into(), reason));
     }
     Err(JoinError::NoneReached(unreached))
 }

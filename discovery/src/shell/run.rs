@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tombolo_clusterset::Snapshot;
 use tombolo_daemon::Role;
+use tombolo_daemon::address::HostPort;
+use tombolo_daemon::lookup::Resolved;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::shutdown::Shutdown;
@@ -30,15 +32,16 @@ use super::background::{
 use super::caller_reports::{self, CallerReporter};
 use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
-use super::identity::{self, ClusterIdentity, MAX_BROKERS, Membership};
+use super::identity::{self, ClusterIdentity, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher, KeyServer};
+use super::known_brokers::known_brokers;
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
 use super::metrics::Metrics;
 use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
 use super::restore::{restore, restore_vips};
 use super::role_server::RoleServer;
 use super::state_store::{StateWriter, load_unless_a_broker_answers};
-use super::sync::{BrokerGroup, Session, TrustAck};
+use super::sync::{Session, TrustAck};
 use crate::addresses::Addresses;
 use crate::config::{Config, PlatformSection, Section};
 use crate::publish::Publisher;
@@ -86,7 +89,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         layout,
         identity,
         membership,
-        brokers,
+        advertised,
         platform,
         gateway,
         reconciler,
@@ -102,10 +105,8 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let (export_changes_sender, export_changes) = watch::channel(0);
     let (description_sender, description) = watch::channel(reconciler.description());
     let removed = reconciler.watch().current().removed_brokers.clone();
-    let (brokers_sender, broker_group) = watch::channel(BrokerGroup {
-        addresses: brokers,
-        removed: Arc::new(removed),
-    });
+    let (removed_sender, removed_brokers) = watch::channel(Arc::new(removed));
+    let unknown_intermediate = Arc::new(Notify::new());
     let (trust_sender, trust_ack) = watch::channel(TrustAck::default());
     let trust_sender = Arc::new(trust_sender);
     let (incarnation_sender, incarnation) = watch::channel(reconciler.watch().current().incarnation);
@@ -210,6 +211,12 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 
     tasks.essential("platform", run_platform(platform, requested, shutdown.clone()));
 
+    let known = known_brokers(&membership.brokers, &section.brokers);
+    let (brokers_sender, wanted) = watch::channel(known);
+    let brokers = start_lookups(&mut tasks, "broker-names", wanted, Resolved::default());
+    let (_fixed_list, wanted) = watch::channel(advertised.list);
+    let advertised = start_lookups(&mut tasks, "gateway-names", wanted, advertised.resolved);
+
     let session = Session {
         seams: seams.clone(),
         identity: Arc::clone(&identity),
@@ -219,7 +226,9 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         to_agent,
         export_changes,
         leading: leading.clone(),
-        brokers: broker_group,
+        brokers,
+        removed_brokers,
+        unknown_intermediate: Arc::clone(&unknown_intermediate),
         drill,
         trust_ack,
         incarnation,
@@ -239,12 +248,20 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         "caller-reports",
         until_drain(shutdown.clone(), callers.run(caller_sources)),
     );
+    let renewal = renew_intermediate(
+        Arc::clone(&identity),
+        channel.clone(),
+        leading.clone(),
+        Arc::clone(&trust_sender),
+        unknown_intermediate,
+        seams.clone(),
+    );
+    tasks.essential("intermediate", until_drain(shutdown.clone(), renewal));
     start_background_tasks(
         &mut tasks,
         &identity,
         reports_queue,
         channel,
-        leading.clone(),
         &trust_sender,
         &seams,
     );
@@ -289,7 +306,11 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         &metrics,
         &seams,
     );
-    sources.splice(..0, [platform_problems, key_problems, store_problems]);
+    let (lost_restrictions, restore_problems) = watch::channel(Vec::new());
+    sources.splice(
+        ..0,
+        [platform_problems, key_problems, store_problems, restore_problems],
+    );
     let collecting = collect_problems(sources, all_problems);
     tasks.essential("problems", until_drain(shutdown.clone(), collecting));
 
@@ -310,6 +331,14 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         description: description_sender,
         leading,
         brokers: brokers_sender,
+        broker_names: section
+            .brokers
+            .into_iter()
+            .filter(|broker| broker.ip().is_none())
+            .collect(),
+        removed_brokers: removed_sender,
+        advertised,
+        lost_restrictions,
         trust_ack: trust_sender,
         incarnation: incarnation_sender,
         no_publisher: no_publisher_sender,
@@ -344,11 +373,17 @@ struct StartState {
     layout: FileLayout,
     identity: Arc<ClusterIdentity>,
     membership: Membership,
-    brokers: Vec<SocketAddr>,
+    advertised: Advertised,
     platform: Box<dyn Platform>,
     /// Socket of the gateway beside this agent. None if the platform does not need it.
     gateway: Option<PathBuf>,
     reconciler: Reconciler,
+}
+
+/// `gateway.advertise`, with the first answers for its names.
+struct Advertised {
+    list: Vec<HostPort>,
+    resolved: Resolved,
 }
 
 /// Loads the identity and the state of an earlier process.
@@ -366,9 +401,11 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         Source::Platform(_) => identity.with_replicas(section.leaf_ttl()),
     });
     let membership = identity::load_membership(&data_dir, seams).await?;
-    let mut brokers: Vec<SocketAddr> = broker_addresses(&membership.brokers);
-    let more_brokers = section.brokers.iter().filter(|broker| !brokers.contains(broker));
-    brokers.extend(more_brokers.copied().collect::<Vec<_>>());
+    let brokers = known_brokers(&membership.brokers, &section.brokers);
+
+    // Otherwise each start would withdraw the gateways for a moment.
+    let mut resolved = Resolved::default();
+    resolved.refresh(&gateways).await;
     tracing::info!(
         cluster = %site.cluster, network = %site.network, ?brokers, platform = ?section.platform, ?gateways, "starting the agent"
     );
@@ -392,7 +429,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     };
     let setup = Setup {
         site: site.clone(),
-        gateways,
+        gateways: resolved.of(&gateways),
         denied,
         local_first,
         own_trust: identity.trust_in_use(),
@@ -405,7 +442,10 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         layout,
         identity,
         membership,
-        brokers,
+        advertised: Advertised {
+            list: gateways,
+            resolved,
+        },
         platform,
         gateway,
     })
@@ -437,25 +477,30 @@ fn start_background_tasks(
     identity: &Arc<ClusterIdentity>,
     reports: mpsc::Receiver<v1::DrillReport>,
     channel: watch::Receiver<Option<Channel>>,
-    leading: watch::Receiver<Option<u64>>,
     trust_ack: &Arc<watch::Sender<TrustAck>>,
     seams: &Seams,
 ) {
     let shutdown = tasks.shutdown().clone();
-    let reporting = report_drills(reports, channel.clone(), seams.clone());
+    let reporting = report_drills(reports, channel, seams.clone());
     tasks.essential("drill-reports", until_drain(shutdown.clone(), reporting));
     let own_leaf = renew_own_leaf(Arc::clone(identity), seams.clone());
     tasks.essential("own-leaf", until_drain(shutdown.clone(), own_leaf));
     let lagging = check_lagging_leaves(Arc::clone(identity), Arc::clone(trust_ack));
-    tasks.essential("lagging", until_drain(shutdown.clone(), lagging));
-    let renewal = renew_intermediate(
-        Arc::clone(identity),
-        channel,
-        leading,
-        Arc::clone(trust_ack),
-        seams.clone(),
-    );
-    tasks.essential("intermediate", until_drain(shutdown, renewal));
+    tasks.essential("lagging", until_drain(shutdown, lagging));
+}
+
+/// Starts a task that resolves the names among `wanted`. Returns the IP addresses, which begin with those in `resolved`.
+fn start_lookups(
+    tasks: &mut Supervisor,
+    name: &'static str,
+    wanted: watch::Receiver<Vec<HostPort>>,
+    resolved: Resolved,
+) -> watch::Receiver<Vec<SocketAddr>> {
+    let (sender, addresses) = watch::channel(resolved.of(&wanted.borrow()));
+
+    let shutdown = tasks.shutdown().clone();
+    tasks.essential(name, until_drain(shutdown, resolved.follow(wanted, sender)));
+    addresses
 }
 
 /// Runs the platform. When it has drained, or its deadline has passed, the drain of all other tasks begins.
@@ -482,18 +527,6 @@ async fn until_drain(shutdown: Shutdown, task: impl Future<Output = ()>) -> Task
         () = task => {}
     }
     Ok(())
-}
-
-/// Parses broker addresses. Skips invalid ones with a warning.
-pub(super) fn broker_addresses(texts: &[String]) -> Vec<SocketAddr> {
-    let parsed = texts.iter().filter_map(|text| match text.parse() {
-        Ok(address) => Some(address),
-        Err(_) => {
-            tracing::warn!(address = text, "skipped a broker address that is not IP:PORT");
-            None
-        }
-    });
-    parsed.take(MAX_BROKERS).collect()
 }
 
 type State = Arc<dyn Fn() -> serde_json::Value + Send + Sync>;

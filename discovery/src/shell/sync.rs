@@ -79,24 +79,15 @@ pub struct TrustAck {
     pub lagging: String,
 }
 
-/// The brokers that this agent knows.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BrokerGroup {
-    /// API addresses.
-    pub addresses: Vec<SocketAddr>,
-    /// Ids of removed brokers.
-    pub removed: Arc<BTreeSet<u64>>,
-}
+/// Ids of removed brokers.
+pub type RemovedBrokers = Arc<BTreeSet<u64>>;
 
-impl BrokerGroup {
-    /// Accepts the certificate of any broker that was not removed.
-    fn permit(&self) -> Permit {
-        let removed = Arc::clone(&self.removed);
-        Permit::custom("a broker that was not removed", move |id| match id.subject() {
-            Subject::Broker(broker) => !removed.contains(broker),
-            _ => false,
-        })
-    }
+/// Accepts the certificate of any broker that was not removed.
+fn permit(removed: RemovedBrokers) -> Permit {
+    Permit::custom("a broker that was not removed", move |id| match id.subject() {
+        Subject::Broker(broker) => !removed.contains(broker),
+        _ => false,
+    })
 }
 
 /// The task that keeps a session with a broker.
@@ -118,8 +109,12 @@ pub struct Session {
     pub export_changes: watch::Receiver<u64>,
     /// The term in which this agent is the leader; None for a follower.
     pub leading: watch::Receiver<Option<u64>>,
-    /// The known brokers.
-    pub brokers: watch::Receiver<BrokerGroup>,
+    /// The IP addresses of the known brokers.
+    pub brokers: watch::Receiver<Vec<SocketAddr>>,
+    /// Their certificates are refused.
+    pub removed_brokers: watch::Receiver<RemovedBrokers>,
+    /// Notified when the brokers do not know this cluster's intermediate.
+    pub unknown_intermediate: Arc<Notify>,
     /// The running drill.
     pub drill: watch::Receiver<Option<RunningDrill>>,
     /// The trust bundle to acknowledge.
@@ -166,7 +161,7 @@ impl Session {
         let mut backoff = Backoff::full(ROUND_BASE, ROUND_MAX);
         let mut last = None;
         while !self.to_agent.is_closed() {
-            let brokers = self.brokers.borrow_and_update().addresses.clone();
+            let brokers = self.brokers.borrow_and_update().clone();
             let mut dials = Dials::new(Arc::clone(&self.seams.network), round(brokers, last, &mut rng));
             while let Some((broker, answer)) = dials.next().await {
                 last = Some(broker);
@@ -198,7 +193,7 @@ impl Session {
         let config = client_config(
             self.identity.trust(),
             self.identity.certs(),
-            self.brokers.borrow().permit(),
+            permit(self.removed_brokers.borrow().clone()),
             ALPN,
         );
         let channel = match connect_over(&self.seams, stream, config, broker).await {

@@ -130,6 +130,14 @@ impl WatchState {
         self.rejected
     }
 
+    /// Leaves out the roots that are older than all of `trusted`. A rotation has dropped them, and only brokers from an older
+    /// back-up send them again.
+    pub fn skip_dropped_roots(&mut self, trusted: &[Vec<u8>]) {
+        let roots = &mut self.current.trust.roots;
+        let oldest = roots.iter().position(|root| trusted.contains(root));
+        roots.drain(..oldest.unwrap_or(0));
+    }
+
     /// Where to resume: (incarnation, revision).
     #[must_use]
     pub fn resume_from(&self) -> (u64, u64) {

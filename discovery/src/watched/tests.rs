@@ -304,6 +304,7 @@ fn state_round_trips_through_entries_except_drills() {
         Entry::Reservation(reservation),
         Entry::Trust(trust),
         Entry::Brokers(v1::Brokers {
+            names: Vec::new(),
             addresses: vec!["192.0.2.1:7400".into()],
             removed: vec![2, 3],
         }),

@@ -165,7 +165,9 @@ async fn only_the_leader_publishes_and_a_leader_change_loses_no_update() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_gateway_addresses_are_published_on_the_same_stream() {
     let broker = FakeBroker::start();
-    let mut replica = Replica::start(Site::joined("west", &broker).await).await;
+    let mut site = Site::joined("west", &broker).await;
+    site.config.gateways.clear();
+    let mut replica = Replica::start(site).await;
     let moved = |address: &str| {
         PlatformEvent::Gateways(OwnGateways {
             external: vec!["192.0.2.1:7443".parse().unwrap()],
@@ -200,7 +202,7 @@ async fn changed_gateway_addresses_are_published_on_the_same_stream() {
     assert_eq!(
         snapshot.clusters[&cluster("west")].gateways,
         ["192.0.2.1:7443".parse().unwrap()],
-        "replaces the configured address"
+        "the configuration names none"
     );
 }
 

@@ -64,7 +64,7 @@ impl Site {
     pub(crate) fn args(&self, token: &str, broker: SocketAddr) -> JoinArgs {
         JoinArgs {
             token: token.to_owned(),
-            brokers: vec![broker],
+            brokers: vec![broker.into()],
             config: self.config.clone(),
             replace: false,
         }

@@ -84,6 +84,32 @@ async fn agent_publishes_watches_and_works_without_brokers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_moved_broker_is_found_by_its_name() {
+    let broker = FakeBroker::start();
+    let mut site = Site::joined("west", &broker).await;
+    let name = format!("localhost:{}", broker.address().port());
+    let moved = v1::Brokers {
+        addresses: vec!["127.0.0.1:1".to_owned()],
+        names: vec![name.clone()],
+        removed: Vec::new(),
+    };
+    broker.core.apply("brokers", Entry::Brokers(moved));
+
+    site.start();
+    let membership = site.config.site.data_dir.join("identity/membership.json");
+    eventually("the name is stored", || {
+        std::fs::read_to_string(&membership).unwrap().contains(&name)
+    })
+    .await;
+    site.stop().await;
+
+    site.write("web", &["127.0.0.5"]);
+    site.start();
+    eventually("the export is published", || broker.core.exports().len() == 1).await;
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn removed_broker_is_rejected() {
     let mut broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -95,6 +121,7 @@ async fn removed_broker_is_rejected() {
         Entry::Brokers(v1::Brokers {
             addresses: vec![broker.address().to_string()],
             removed: vec![1],
+            names: Vec::new(),
         }),
     );
     eventually("the removal is stored in the cache", || {

@@ -14,6 +14,7 @@ use tombolo_wire::local::{ClusterSite, SnapshotFeed};
 
 use super::metrics::Metrics;
 use super::tunnels::Pool;
+use crate::config::Transport;
 
 /// Concurrent client flows. Each takes two descriptors and a few KiB, so a gateway at this limit takes about 1 GiB.
 pub(super) const FLOWS_MAX: usize = 65_536;
@@ -36,6 +37,7 @@ pub(super) struct LinkView {
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) site: ClusterSite,
+    pub(super) transport: Transport,
     pub(super) seams: Seams,
     pub(super) shutdown: Shutdown,
     pub(super) snapshots: SnapshotFeed,

@@ -196,6 +196,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let proxy = Gateway::new(settings, context::FLOWS_MAX, context::FLOWS_PER_SOURCE);
     let context = Arc::new(Context {
         site,
+        transport: section.transport,
         seams: seams.clone(),
         shutdown: shutdown.clone(),
         snapshots,

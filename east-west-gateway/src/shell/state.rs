@@ -53,6 +53,7 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
                 "fresh": snapshot.fresh,
             })
         }),
+        "transport": context.transport.as_str(),
         "links": links,
         "listeners": report(listeners),
         "flows": { "tcp": tcp, "udp": udp },

@@ -345,6 +345,7 @@ impl Broker {
                             let lease_term_ms = u64::try_from(LEASE_TERM.as_millis()).unwrap_or(u64::MAX);
                             let incarnation = self.state.incarnation;
                             v1::publish_reply::Reply::Granted(v1::PublishGranted {
+                                is_intermediate_unknown: false,
                                 epoch,
                                 lease_term_ms,
                                 incarnation,

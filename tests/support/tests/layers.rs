@@ -86,7 +86,14 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("node-agent", &["clusterset", "capture"]),
     (
         "clusters/install",
-        &["clusterset", "injection", "trust", "kubernetes", "traffic"],
+        &[
+            "clusterset",
+            "daemon",
+            "injection",
+            "trust",
+            "kubernetes",
+            "traffic",
+        ],
     ),
 ];
 

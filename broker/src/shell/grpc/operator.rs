@@ -7,6 +7,7 @@ mod root;
 mod steering;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::{Drill, DrillId, Namespace};
+use tombolo_daemon::address::DnsName;
 use tombolo_trust::token::MINT_RANDOM_LEN;
 use tombolo_trust::{JoinToken, TokenId};
 use tombolo_wire::convert::service_key;
@@ -197,6 +199,10 @@ impl Operator for OperatorService {
         let health = Some(self.broker.health());
         let quorum_age = self.broker.group.quorum_age();
 
+        let mut problems = self.broker.problems.lock().all();
+        let now = self.broker.seams.clock.now().into_std();
+        problems.extend(self.broker.copies.lock().problems(now));
+
         let reply = self.broker.read(|state| v1::GroupStatusReply {
             answered_by: self.broker.group.id(),
             term: metrics.current_term,
@@ -218,13 +224,19 @@ impl Operator for OperatorService {
                     voter: voters.contains(&id),
                     leader: id == leader,
                     matched_log_index: matched(id),
+                    dns_name: state
+                        .brokers
+                        .names
+                        .get(&id)
+                        .map(ToString::to_string)
+                        .unwrap_or_default(),
                 })
                 .collect(),
             leader,
             millis_since_quorum_ack: quorum_age.map_or(0, crate::state::millis),
             unix_ms: self.broker.unix_ms(),
             removed: state.brokers.retired.iter().copied().collect(),
-            problems: self.broker.problems.lock().all(),
+            problems,
             outdated_members,
             health,
         });
@@ -237,13 +249,9 @@ impl Operator for OperatorService {
     ) -> Result<Response<v1::Committed>, Status> {
         administrator(&self.broker, &request).await?;
         let request = request.into_inner();
-        let parse = |field: &str, text: &str| {
-            text.parse()
-                .map_err(|_| Status::invalid_argument(format!("field {field}: '{text}' is no IP:PORT")))
-        };
         let addresses = BrokerAddresses {
-            api: parse("api_address", &request.api_address)?,
-            peer: parse("peer_address", &request.peer_address)?,
+            api: ip_and_port("api_address", &request.api_address)?,
+            peer: ip_and_port("peer_address", &request.peer_address)?,
         };
         self.broker
             .commit(Command::AddBroker {
@@ -252,6 +260,24 @@ impl Operator for OperatorService {
             })
             .await
             .map(Response::new)
+    }
+
+    async fn set_broker_address(
+        &self,
+        request: Request<v1::SetBrokerAddressRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        administrator(&self.broker, &request).await?;
+        let request = request.into_inner();
+
+        let name = (!request.dns_name.is_empty()).then(|| request.dns_name.parse::<DnsName>());
+        let command = Command::SetBrokerAddress {
+            id: request.id,
+            api: ip_and_port("api_address", &request.api_address)?,
+            name: name
+                .transpose()
+                .map_err(|error| Status::invalid_argument(format!("field dns_name: {error}")))?,
+        };
+        self.broker.commit(command).await.map(Response::new)
     }
 
     async fn remove_broker(
@@ -561,4 +587,9 @@ impl Operator for OperatorService {
 
 fn clusters(field: &str, texts: &[String]) -> Result<BTreeSet<tombolo_clusterset::ClusterId>, Status> {
     texts.iter().map(|text| cluster_id(field, text)).collect()
+}
+
+fn ip_and_port(field: &str, text: &str) -> Result<SocketAddr, Status> {
+    text.parse()
+        .map_err(|_| Status::invalid_argument(format!("field {field}: '{text}' is no IP:PORT")))
 }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_trust::Fingerprint;
 use tombolo_wire::v1;
 use tombolo_wire::v1::publish_reply::Reply as Body;
 use tombolo_wire::v1::publish_request::Request as RequestBody;
@@ -20,6 +21,7 @@ use tonic::{Status, Streaming};
 use super::watch::not_a_member;
 use super::{Broker, check_version, group_status, invalid, refused};
 use crate::command::Reply;
+use crate::copies::Connection;
 use crate::limits::{PUBLISH_BATCH_BYTES, PUBLISH_OPEN_TIMEOUT, PUBLISH_WINDOW};
 use crate::publishing::{Proposal, PublishStream, RequestEffect, description};
 use crate::shell::metrics::GaugeGuard;
@@ -29,12 +31,23 @@ use crate::stored::Outcome;
 
 type Replies = ReceiverStream<Result<v1::PublishReply, Status>>;
 
-/// Starts the publish stream of a cluster that joined at log index `joined`.
+/// The agent that opens a stream.
+pub(super) struct Publisher {
+    pub(super) cluster: ClusterId,
+    /// Log index of its cluster's join.
+    pub(super) joined: u64,
+    /// The keys in its certificate chain, after the leaf.
+    pub(super) signers: Arc<[Fingerprint]>,
+    pub(super) connection: Connection,
+}
+
+/// Starts the publish stream of `publisher`.
 pub(super) fn publish(
     broker: Arc<Broker>,
-    (cluster, joined): (ClusterId, u64),
+    publisher: Publisher,
     requests: Streaming<v1::PublishRequest>,
 ) -> Result<Replies, Status> {
+    let cluster = publisher.cluster.clone();
     let place = broker.publishers.admit(cluster.clone()).map_err(|full| {
         Status::resource_exhausted(format!(
             "publish streams of this broker: {full}; publish to another broker"
@@ -48,7 +61,7 @@ pub(super) fn publish(
         let ended = tokio::select! {
             () = shutdown.drain() => Err(Status::unavailable("this broker is stopping; publish to another")),
             () = replies.closed() => Ok(()),
-            ended = serve(Arc::clone(&broker), cluster.clone(), joined, requests, &replies) => ended,
+            ended = serve(Arc::clone(&broker), publisher, requests, &replies) => ended,
         };
         broker.problems.lock().forget(&cluster);
         if let Err(status) = ended {
@@ -84,8 +97,7 @@ pub(super) async fn renew_lease(
 
 async fn serve(
     broker: Arc<Broker>,
-    cluster: ClusterId,
-    joined: u64,
+    publisher: Publisher,
     mut requests: Streaming<v1::PublishRequest>,
     replies: &mpsc::Sender<Result<v1::PublishReply, Status>>,
 ) -> Result<(), Status> {
@@ -101,7 +113,7 @@ async fn serve(
             "the first message of a publish stream must be `open`",
         ));
     };
-    let mut stream = open_stream(broker, cluster, joined, open, replies).await?;
+    let mut stream = open_stream(broker, publisher, open, replies).await?;
     let mut publish_rights = stream.broker.group.replica().publish_rights();
     // Check changes that were applied after the grant and before the subscription.
     stream.check_rights()?;
@@ -144,11 +156,17 @@ async fn serve(
 
 async fn open_stream(
     broker: Arc<Broker>,
-    cluster: ClusterId,
-    joined: u64,
+    publisher: Publisher,
     open: v1::PublishOpen,
     replies: &mpsc::Sender<Result<v1::PublishReply, Status>>,
 ) -> Result<Stream, Status> {
+    let Publisher {
+        cluster,
+        joined,
+        signers,
+        connection,
+    } = publisher;
+
     check_version(open.protocol_version)?;
     let description = description(&v1::PublishDescribe {
         locality: open.locality,
@@ -183,6 +201,12 @@ async fn open_stream(
             PublishStream::new(state, cluster.clone(), epoch, index),
         )
     });
+    let is_intermediate_unknown = broker.read(|state| {
+        let member = state.members.get(&cluster);
+        member.is_some_and(|member| !member.keys.iter().any(|issued| signers.contains(&issued.key)))
+    });
+    broker.copies.lock().record_publisher(&connection);
+
     let lease_term_ms = u64::try_from(broker.group.timing().lease_term.as_millis()).unwrap_or(u64::MAX);
     send(
         replies,
@@ -191,6 +215,7 @@ async fn open_stream(
             lease_term_ms,
             incarnation,
             has_renew_lease: true,
+            is_intermediate_unknown,
         }),
     )
     .await?;
@@ -202,6 +227,8 @@ async fn open_stream(
         epoch,
         opened: index,
         joined,
+        connection,
+        reports_copies: true,
     })
 }
 
@@ -229,6 +256,9 @@ struct Stream {
     opened: u64,
     joined: Option<u64>,
     publishing: PublishStream,
+    connection: Connection,
+    /// Agents before release 0.4 do not.
+    reports_copies: bool,
 }
 
 impl Stream {
@@ -247,10 +277,15 @@ impl Stream {
         let status = |refusal: Refusal| refused(refusal.class(), refusal.to_string());
         match member {
             Some((joined, current, ..)) if Some(joined) == self.joined && current > self.epoch => {
-                let (cluster, held) = (self.cluster.clone(), self.epoch);
+                if !self.reports_copies {
+                    let now = self.broker.seams.clock.now().into_std();
+                    let mut copies = self.broker.copies.lock();
+                    copies.record_superseded(self.cluster.clone(), self.connection.clone(), now);
+                }
+
                 Err(status(Refusal::Superseded {
-                    cluster,
-                    held,
+                    cluster: self.cluster.clone(),
+                    held: self.epoch,
                     current,
                 }))
             }
@@ -276,6 +311,7 @@ impl Stream {
             let mut reported = broker.problems.lock();
             reported.report(cluster, &renewal.problems);
             reported.set_outdated(cluster, !renewal.follows_drains);
+            self.reports_copies = renewal.reports_copies;
         }
         let stored_export = |key: &ServiceKey| broker.read(|state| state.export(key, cluster).cloned());
         let effect = self.publishing.handle(request, stored_export);

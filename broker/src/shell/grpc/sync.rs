@@ -6,11 +6,12 @@ use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::DrillId;
 use tombolo_trust::{Role, Subject};
+use tombolo_wire::listen::Caller;
 use tombolo_wire::v1;
 use tombolo_wire::v1::sync_server::Sync;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::publish::{publish, renew_lease};
+use super::publish::{Publisher, publish, renew_lease};
 use super::watch::{Authorization, watch};
 use super::{Broker, agent, caller, chain_of, check_version, denied, member, refused, unauthenticated};
 use crate::command::Command;
@@ -40,8 +41,30 @@ impl Sync for SyncService {
         &self,
         request: Request<Streaming<v1::PublishRequest>>,
     ) -> Result<Response<Self::PublishStream>, Status> {
-        let member = member(&self.broker, &request)?;
-        publish(Arc::clone(&self.broker), member, request.into_inner()).map(Response::new)
+        let (cluster, joined) = member(&self.broker, &request)?;
+        let caller = request.extensions().get::<Caller>().ok_or_else(unauthenticated)?;
+        let publisher = Publisher {
+            cluster,
+            joined,
+            signers: Arc::clone(&caller.signers),
+            connection: Arc::downgrade(&caller.chain),
+        };
+
+        publish(Arc::clone(&self.broker), publisher, request.into_inner()).map(Response::new)
+    }
+
+    async fn report_copy(
+        &self,
+        request: Request<v1::CopyReport>,
+    ) -> Result<Response<v1::ReportCopyReply>, Status> {
+        let cluster = agent(&self.broker, &request)?;
+        let now = self.broker.seams.clock.now().into_std();
+
+        self.broker
+            .copies
+            .lock()
+            .report(cluster, request.get_ref().kind(), now);
+        Ok(Response::new(v1::ReportCopyReply {}))
     }
 
     async fn renew_lease(

@@ -9,6 +9,8 @@ use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tombolo_clusterset::LinkState;
+use tombolo_daemon::address::HostPort;
+use tombolo_daemon::lookup::resolve;
 use tombolo_daemon::seam::Seams;
 use tombolo_discovery::shell::identity::{self, load_membership, membership_path};
 use tombolo_trust::CLOCK_SKEW_MAX;
@@ -134,14 +136,14 @@ pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Find
     let answers = join_all(
         addresses
             .iter()
-            .map(|broker| clock_skew(*broker, connector.as_ref())),
+            .map(|broker| clock_skew(broker, connector.as_ref())),
     )
     .await;
     let mut unanswered = 0;
     for (broker, answer) in addresses.iter().zip(answers) {
         findings.record_check(format!("broker {broker}"));
         match answer {
-            Ok(skew) => check_skew(*broker, skew, findings),
+            Ok(skew) => check_skew(broker, skew, findings),
             Err(reason) => {
                 unanswered += 1;
                 findings.warning(
@@ -166,7 +168,7 @@ pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Find
 }
 
 /// The broker addresses stored in the cluster's membership file.
-async fn known_brokers(cluster: &str, data_dir: &Path, findings: &mut Findings) -> Vec<SocketAddr> {
+async fn known_brokers(cluster: &str, data_dir: &Path, findings: &mut Findings) -> Vec<HostPort> {
     let rejoin = "restore the file, or join again with `tombolo join --replace`";
     let membership = match load_membership(data_dir, &Seams::host()).await {
         Ok(membership) => membership,
@@ -186,7 +188,7 @@ async fn known_brokers(cluster: &str, data_dir: &Path, findings: &mut Findings) 
             Err(_) => {
                 let path = membership_path(data_dir);
                 let message = format!(
-                    "{} has an invalid broker address {text:?}; expected IP:PORT",
+                    "{} has an invalid broker address {text:?}; expected HOST:PORT",
                     path.display()
                 );
                 findings.problem(cluster, message, rejoin);
@@ -197,12 +199,18 @@ async fn known_brokers(cluster: &str, data_dir: &Path, findings: &mut Findings) 
 }
 
 /// The broker's clock minus ours, in milliseconds. None without an operator certificate.
-async fn clock_skew(broker: SocketAddr, connector: Option<&BrokerConnector>) -> Result<Option<i128>, String> {
+async fn clock_skew(broker: &HostPort, connector: Option<&BrokerConnector>) -> Result<Option<i128>, String> {
     let Some(connector) = connector else {
-        return connects(broker).await.map(|()| None);
+        let addresses = resolve(broker).await.map_err(|error| error.to_string())?;
+        let answers = join_all(addresses.into_iter().map(connects)).await;
+        let best = answers
+            .into_iter()
+            .min()
+            .unwrap_or(Err("the name has no address".to_owned()));
+        return best.map(|()| None);
     };
     let before = now_unix_ms();
-    let status = timeout(CALL_TIMEOUT, group_status(&connector.for_broker(broker)))
+    let status = timeout(CALL_TIMEOUT, group_status(&connector.for_broker(broker.clone())))
         .await
         .map_err(|_| "no answer".to_owned())?;
     let status = status.map_err(|error| {
@@ -219,7 +227,7 @@ async fn clock_skew(broker: SocketAddr, connector: Option<&BrokerConnector>) -> 
     }))
 }
 
-fn check_skew(broker: SocketAddr, skew: Option<i128>, findings: &mut Findings) {
+fn check_skew(broker: &HostPort, skew: Option<i128>, findings: &mut Findings) {
     let Some(skew) = skew else { return };
     let skew_ms = u64::try_from(skew.unsigned_abs()).unwrap_or(u64::MAX);
     let skew_abs = Duration::from_millis(skew_ms);
@@ -242,7 +250,7 @@ mod tests {
 
     #[test]
     fn severity_depends_on_the_clock_skew() {
-        let broker: SocketAddr = "127.10.0.1:7400".parse().expect("an address");
+        let broker = &"127.10.0.1:7400".parse().expect("an address");
         let table = [
             (None, None),
             (Some(0), None),

@@ -192,7 +192,8 @@ async fn kill(
 
 async fn leader(connector: &BrokerConnector) -> Option<u64> {
     for broker in &connector.brokers {
-        if let Ok(Ok(status)) = timeout(REPORT_SLACK, group_status(&connector.for_broker(*broker))).await
+        if let Ok(Ok(status)) =
+            timeout(REPORT_SLACK, group_status(&connector.for_broker(broker.clone()))).await
             && status.leader != 0
         {
             return Some(status.leader);
@@ -209,7 +210,7 @@ async fn report(connector: &BrokerConnector, drill: &Drill, started: Instant) ->
         for broker in &connector.brokers {
             match timeout(
                 REPORT_WAIT + REPORT_SLACK,
-                report_at(&connector.for_broker(*broker), drill),
+                report_at(&connector.for_broker(broker.clone()), drill),
             )
             .await
             {

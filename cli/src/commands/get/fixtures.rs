@@ -233,6 +233,7 @@ pub(crate) fn west() -> ObservedCluster {
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
         refusing_ports: Default::default(),
+        transport: Default::default(),
         pods: Vec::new(),
     }
 }
@@ -251,6 +252,7 @@ pub(crate) fn east_without_gateway() -> ObservedCluster {
         failed_listeners: Vec::new(),
         unknown_listeners: Vec::new(),
         refusing_ports: Default::default(),
+        transport: Default::default(),
         pods: Vec::new(),
     }
 }

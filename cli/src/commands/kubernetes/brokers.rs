@@ -1,5 +1,8 @@
 //! `tombolo install broker --context`: installs or upgrades a broker group in a Kubernetes cluster.
 
+mod addresses;
+mod restore;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,8 +12,9 @@ use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::Seams;
+use tombolo_daemon::address::HostPort;
 use tombolo_install::brokers::{
-    BrokerOptions, BrokerPlan, BrokerValues, GroupMembers, IdentitySource, Installed, NAME,
+    Addresses, BrokerOptions, BrokerPlan, BrokerValues, GroupMembers, IdentitySource, Installed, NAME,
 };
 use tombolo_install::shell::brokers::{
     UnreadyReason, api_addresses, apply_broker, credential, delete_broker, disable_bootstrap, installed,
@@ -21,11 +25,15 @@ use tombolo_install::shell::platform;
 use tombolo_install::shell::progress::Progress as _;
 use tombolo_trust::shell::files::IdentityDir;
 
+pub(crate) use self::restore::receive;
+use self::restore::{Backup, check_no_brokers};
 use super::credential::store_credential;
 use super::progress::ProgressLines;
 use crate::args::{InstallBroker, Target};
 use crate::commands::broker_add;
+use crate::commands::broker_group::LOST_RESTRICTIONS;
 use crate::commands::status::group_status;
+use crate::operator::remembered::address_of;
 use crate::operator::{BrokerConnector, CALL_TIMEOUT};
 use crate::output::print;
 
@@ -67,10 +75,19 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         annotations,
         load_balancer_class,
         source_ranges,
+        restore,
         out,
     } = args;
+    let backup = match restore {
+        Some(file) => Some(Backup::open(file, &out).await?),
+        None => None,
+    };
+
     let given = BrokerValues {
-        clusterset,
+        clusterset: match &backup {
+            Some(backup) => backup.clusterset(clusterset)?,
+            None => clusterset,
+        },
         brokers,
         image,
         pull_secrets,
@@ -84,44 +101,46 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     };
     let cluster = Cluster::connect(&kube.context, kube.kubeconfig.as_deref()).await?;
     let existing = installed(&cluster, kube.namespace.as_str()).await?;
+    if backup.is_some() {
+        check_no_brokers(&cluster, &kube.namespace, &existing)?;
+    }
+
     let platform = platform::detect(&cluster).await?;
     let options = existing.options(kube.namespace, platform, given)?;
     let mut progress = ProgressLines { dry_run: false };
     let existing = preflight(&cluster, platform, &options, existing, &mut progress).await?;
-    let AnsweringGroup { connector, group } = match reach(&cluster, &options, &existing, &out).await {
-        Some(answering) => answering,
-        None => create_or_restart(&cluster, &options, &existing, &out, &mut progress).await?,
+    let answering = match &backup {
+        Some(backup) => restore_group(&cluster, &options, &existing, backup, &out, &mut progress).await?,
+        None => match reach(&cluster, &options, &existing, &out).await {
+            Some(answering) => answering,
+            None => create_or_restart(&cluster, &options, &existing, &out, &mut progress).await?,
+        },
     };
-    // Read again: the first broker may have been created since.
-    let after = installed(&cluster, options.namespace.as_str()).await?;
-    let started = after.started_ids();
-    let plan = BrokerPlan::new(options.count, &group, &after.installed_ids(), &started);
-    let mut all = prepare(&cluster, &options, &plan.to_run, &mut progress).await?;
-    // Start stopped brokers first. Taking down another one for its upgrade could cost the group its quorum.
-    let down = unready_brokers(&cluster, &options, &plan.to_run).await?;
-    all.sort_by_key(|(id, _)| (started.contains(id), !down.contains_key(id)));
-    for (id, addresses) in &all {
-        let origin = if started.contains(id) {
-            IdentitySource::Disk
-        } else {
-            IdentitySource::Seed(seed(&connector, *id, addresses.api, addresses.peer, &out).await?)
-        };
-        let one = connector.for_broker(addresses.api);
-        let was_reachable = started.contains(id) && one.connect().await.is_ok();
-        let result = start_broker(&cluster, &options, (*id, *addresses), origin, &mut progress).await;
-        result.with_context(|| match started.contains(id) && all.len() > 1 {
-            true => format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again"),
-            false => format!("broker {id} did not become ready; run this command again"),
-        })?;
-        delete_seed(&out, *id)?;
-        // Otherwise, a slow load balancer could make all brokers unreachable at the same time.
-        if was_reachable {
-            wait_until_reachable(&one, *id, &mut progress).await?;
+
+    let all = start_all(&cluster, &options, &answering, &out, &mut progress).await?;
+    let connector = BrokerConnector {
+        brokers: all
+            .iter()
+            .map(|(_, addresses)| addresses.api.into())
+            .chain(answering.connector.brokers)
+            .collect(),
+        identity: answering.connector.identity,
+    };
+    let host_names = installed(&cluster, options.namespace.as_str())
+        .await?
+        .host_names();
+    addresses::update(&connector, &all, &host_names, &mut progress).await?;
+
+    if backup.is_some() {
+        progress.action_required(LOST_RESTRICTIONS);
+        if !all
+            .iter()
+            .any(|(id, addresses)| existing.api_address(*id) == Some(addresses.api))
+        {
+            progress.action_required(&addresses::advice_for_members(&all));
         }
     }
-    for id in &plan.to_delete {
-        delete_broker(&cluster, &options, *id, &mut progress).await?;
-    }
+
     let brokers: BTreeMap<u64, SocketAddr> = all.iter().map(|(id, addresses)| (*id, addresses.api)).collect();
     let outcome = Outcome {
         clusterset: options.clusterset.to_string(),
@@ -132,6 +151,74 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     print(target.output, "brokers", &outcome, summary)
 }
 
+/// Adds missing brokers, upgrades the others one by one, and deletes removed ones. Returns those that run.
+async fn start_all(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    answering: &AnsweringGroup,
+    out: &Path,
+    progress: &mut ProgressLines,
+) -> Result<Vec<(u64, Addresses)>> {
+    let AnsweringGroup { connector, group } = answering;
+
+    // Read again: the first broker may have been created since.
+    let after = installed(cluster, options.namespace.as_str()).await?;
+    let started = after.started_ids();
+    let plan = BrokerPlan::new(options.count, group, &after.installed_ids(), &started);
+    let mut all = prepare(cluster, options, &plan.to_run, progress).await?;
+
+    // Start stopped brokers first. Taking down another one for its upgrade could cost the group its quorum.
+    let down = unready_brokers(cluster, options, &plan.to_run).await?;
+    all.sort_by_key(|(id, _)| (started.contains(id), !down.contains_key(id)));
+
+    for (id, addresses) in &all {
+        let origin = if started.contains(id) {
+            IdentitySource::Disk
+        } else {
+            IdentitySource::Seed(seed(connector, *id, addresses.api, addresses.peer, out).await?)
+        };
+        let one = connector.for_broker(addresses.api);
+        let was_reachable = started.contains(id) && one.connect().await.is_ok();
+
+        let result = start_broker(cluster, options, (*id, *addresses), origin, progress).await;
+        result.with_context(|| match started.contains(id) && all.len() > 1 {
+            true => format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again"),
+            false => format!("broker {id} did not become ready; run this command again"),
+        })?;
+        delete_seed(out, *id)?;
+
+        // Otherwise, a slow load balancer could make all brokers unreachable at the same time.
+        if was_reachable {
+            wait_until_reachable(&one, *id, progress).await?;
+        }
+    }
+
+    for id in &plan.to_delete {
+        delete_broker(cluster, options, *id, progress).await?;
+    }
+    Ok(all)
+}
+
+async fn restore_group(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    existing: &Installed,
+    backup: &Backup,
+    out: &Path,
+    progress: &mut ProgressLines,
+) -> Result<AnsweringGroup> {
+    let (id, addresses) = backup.restore(cluster, options, existing, out, progress).await?;
+    let connector = BrokerConnector {
+        brokers: vec![addresses.api.into()],
+        identity: identity(cluster, options, out).await?,
+    };
+
+    wait_until_reachable(&connector, id, progress).await?;
+    ask(connector)
+        .await
+        .context("the restored broker does not return the members of its group; run this command again without --restore")
+}
+
 /// The group, if it answers without changes. In that case, a lost broker does not block the others.
 async fn reach(
     cluster: &Cluster,
@@ -139,7 +226,11 @@ async fn reach(
     existing: &Installed,
     out: &Path,
 ) -> Option<AnsweringGroup> {
-    let brokers = api_addresses(existing).await;
+    let brokers: Vec<HostPort> = api_addresses(existing)
+        .await
+        .into_iter()
+        .map(Into::into)
+        .collect();
     if brokers.is_empty() {
         return None;
     }
@@ -183,7 +274,7 @@ async fn create_group(
     let first = *all.first().context("the number of brokers is 0")?;
     start_broker(cluster, options, first, IdentitySource::FirstBroker, progress).await?;
     let connector = BrokerConnector {
-        brokers: vec![first.1.api],
+        brokers: vec![first.1.api.into()],
         identity: identity(cluster, options, out).await?,
     };
     wait_until_reachable(&connector, first.0, progress).await?;
@@ -229,7 +320,7 @@ async fn restart_group(
 ) -> Result<BrokerConnector> {
     let ids: Vec<u64> = existing.started_ids().into_iter().collect();
     let all = prepare(cluster, options, &ids, progress).await?;
-    let brokers: Vec<SocketAddr> = all.iter().map(|(_, addresses)| addresses.api).collect();
+    let brokers: Vec<HostPort> = all.iter().map(|(_, addresses)| addresses.api.into()).collect();
     progress.waiting("for a broker to answer");
     let started = Instant::now();
     let mut deadline = started + REACHABLE_TIMEOUT;
@@ -305,13 +396,10 @@ fn unreachable_message() -> String {
 }
 
 /// The group status, from the broker with the latest state.
-async fn ask(connector: BrokerConnector) -> Option<AnsweringGroup> {
+async fn ask(mut connector: BrokerConnector) -> Option<AnsweringGroup> {
     let mut replies = Vec::new();
     for broker in &connector.brokers {
-        let one = BrokerConnector {
-            brokers: vec![*broker],
-            identity: connector.identity.clone(),
-        };
+        let one = connector.for_broker(broker.clone());
         replies.extend(
             timeout(CALL_TIMEOUT, group_status(&one))
                 .await
@@ -324,34 +412,28 @@ async fn ask(connector: BrokerConnector) -> Option<AnsweringGroup> {
         .into_iter()
         .filter(|reply| !reply.brokers.is_empty())
         .max_by_key(|reply| (reply.incarnation, reply.applied))?;
-    let members = reply.brokers.iter();
+
+    // The group may still have former addresses, so those of the load balancers come first.
+    for address in reply.brokers.iter().filter_map(address_of) {
+        if !connector.brokers.contains(&address) {
+            connector.brokers.push(address);
+        }
+    }
     Some(AnsweringGroup {
         group: GroupMembers {
-            members: members.clone().map(|broker| broker.id).collect(),
+            members: reply.brokers.iter().map(|broker| broker.id).collect(),
             removed: reply.removed.iter().copied().collect(),
         },
-        connector: BrokerConnector {
-            brokers: members
-                .filter_map(|broker| broker.api_address.parse().ok())
-                .collect(),
-            ..connector
-        },
+        connector,
     })
 }
 
 fn summary(outcome: &Outcome) -> String {
-    let also: String = outcome
-        .brokers
-        .iter()
-        .skip(1)
-        .map(|broker| format!(" --also-broker {broker}"))
-        .collect();
     format!(
-        "clusterset {} has {} brokers in {}\nTo use it: export TOMBOLO_BROKER={} TOMBOLO_IDENTITY={}\nTo join a cluster: TOMBOLO_TOKEN=$(tombolo token create --cluster ID) tombolo join --context CONTEXT{also} --image …\nKeep {} safe: it contains the operator's identity and the key-encryption key, which is needed to restore backups",
+        "clusterset {} has {} brokers in {}\nTo use it: export TOMBOLO_IDENTITY={}\nTo join a cluster: TOMBOLO_TOKEN=$(tombolo token create --cluster ID) tombolo join --context CONTEXT --image …\nKeep {} safe: it contains the operator's identity and the key-encryption key, which is needed to restore backups",
         outcome.clusterset,
         outcome.brokers.len(),
         outcome.context,
-        outcome.brokers.first().map_or("…", String::as_str),
         outcome.identity.display(),
         outcome.identity.parent().unwrap_or(Path::new(".")).display()
     )
@@ -368,7 +450,7 @@ async fn identity(cluster: &Cluster, options: &BrokerOptions, out: &Path) -> Res
     }
     let text = credential(cluster, options).await.with_context(|| {
         format!(
-            "{} contains no valid operator identity, and broker 1 did not provide one; pass the folder with the operator's identity and the brokers' `kek` file with --out",
+            "{} contains no valid operator identity, and the first broker did not provide one; pass the folder with the operator's identity and the brokers' `kek` file with --out",
             out.display()
         )
     })?;

@@ -3,14 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::Seams;
+use tombolo_install::brokers::AWAITS_BACKUP_FILE;
 use tombolo_trust::shell::files::IdentityDir;
 
 /// Largest file to read, bytes.
 const FILE_MAX: u64 = 64 * 1024;
+
+/// The file in a broker's data directory that ends the wait for a back-up, and how often it is looked for.
+pub(super) const RESTORED_FILE: &str = "restored";
+const RESTORE_CHECK: Duration = Duration::from_millis(250);
 
 /// The files of the first broker that the operator needs.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,7 +31,7 @@ struct Credential {
 /// renewed the certificate, unless that certificate has expired.
 pub(super) fn store_credential(text: &str, out: &Path) -> Result<PathBuf> {
     let credential: Credential = serde_json::from_str(text).context(
-        "broker 1 returned an invalid credential; check that --image has the same version as this command",
+        "the first broker returned an invalid credential; check that --image has the same version as this command",
     )?;
     let identity = out.join("operator");
     let is_new = !out.exists();
@@ -74,9 +80,22 @@ pub(crate) fn print_credential(config: &Path) -> Result<()> {
     crate::output::print_line(&serde_json::to_string(&Credential { operator, kek })?)
 }
 
-/// `tombolo broker seed`: copies a new broker's identity to its empty disk. Existing files are kept. The
-/// first broker has no files to copy and creates its own identity.
-pub(crate) fn copy_identity(from: &Path, to: &Path) -> Result<()> {
+/// `tombolo broker seed`: prepares the empty disk of a new broker, or waits until `tombolo broker receive` has done so.
+pub(crate) async fn seed(from: &Path, to: &Path) -> Result<()> {
+    if !from.join(AWAITS_BACKUP_FILE).exists() {
+        return copy_identity(from, to);
+    }
+    create_file(&to.join("kek"), read_text(&from.join("kek"))?.as_bytes())?;
+
+    while !to.join(RESTORED_FILE).exists() {
+        tokio::time::sleep(RESTORE_CHECK).await;
+    }
+    Ok(())
+}
+
+/// Copies a new broker's identity to its empty disk. Existing files are kept. The first broker has no files to copy and creates
+/// its own identity.
+fn copy_identity(from: &Path, to: &Path) -> Result<()> {
     let identity = to.join("identity");
     let pairs = [
         ("kek", to.join("kek")),

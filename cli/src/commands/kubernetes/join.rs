@@ -1,12 +1,12 @@
 //! `tombolo join --context`: installs Tombolo into a Kubernetes cluster and joins it to the clusterset.
 
-use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use serde_json::json;
 use tombolo_clusterset::{ClusterId, Label};
+use tombolo_daemon::address::HostPort;
 use tombolo_install::options::InstallOptions;
 use tombolo_install::preflight::{Finding, MemberRanges, Ranges, Verdict, verdict};
 use tombolo_install::shell::cluster::Cluster;
@@ -46,9 +46,9 @@ pub(super) struct AppliedObject {
 #[derive(Debug)]
 pub(crate) struct MembershipArgs {
     pub(crate) token: Option<String>,
-    pub(crate) brokers: Vec<SocketAddr>,
+    pub(crate) brokers: Vec<HostPort>,
     /// The brokers given with `--also-broker`.
-    pub(crate) also_brokers: Vec<SocketAddr>,
+    pub(crate) also_brokers: Vec<HostPort>,
     pub(crate) replace: bool,
 }
 

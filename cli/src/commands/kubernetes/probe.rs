@@ -10,6 +10,8 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::time::{Instant, sleep, timeout_at};
 use tombolo_daemon::Seams;
+use tombolo_daemon::address::HostPort;
+use tombolo_daemon::lookup;
 use tombolo_discovery::shell::broker_channel::{ALPN, connect};
 use tombolo_install::probe_pod::{BrokerResult, MESSAGE_FILE, NameResult, ProbeReport};
 use tombolo_kubernetes::Resolver;
@@ -32,7 +34,7 @@ pub(crate) async fn run(args: Probe) -> Result<ExitCode> {
         (Some(domain), Some(pin)) => Some((TrustDomain::parse(domain)?, parse_pin(pin)?)),
         _ => None,
     };
-    let brokers = args.to_broker.iter().map(|broker| reach(*broker, root.as_ref()));
+    let brokers = args.to_broker.iter().map(|broker| reach(broker, root.as_ref()));
     let answers = ProbeReport {
         brokers: join_all(brokers).await,
         name: match &args.name {
@@ -53,10 +55,28 @@ pub(super) fn report(message: &str) -> Result<()> {
     print_line(message)
 }
 
-/// Connects to the broker like a join does, but sends no request.
-async fn reach(broker: SocketAddr, root: Option<&(TrustDomain, Fingerprint)>) -> BrokerResult {
+/// Tries each IP address of `broker`.
+async fn reach(broker: &HostPort, root: Option<&(TrustDomain, Fingerprint)>) -> BrokerResult {
+    let error = match lookup::resolve(broker).await {
+        Ok(addresses) => {
+            let outcomes = join_all(addresses.into_iter().map(|address| try_address(address, root))).await;
+            // A success is less than every error.
+            outcomes.into_iter().min().and_then(Result::err)
+        }
+        Err(error) => Some(error.to_string()),
+    };
+
+    BrokerResult {
+        broker: broker.to_string(),
+        error,
+    }
+}
+
+/// Connects to a broker like a join does, but sends no request.
+async fn try_address(broker: SocketAddr, root: Option<&(TrustDomain, Fingerprint)>) -> Result<(), String> {
     let seams = Seams::host();
-    let outcome = match root {
+
+    match root {
         Some((domain, pin)) => {
             let tls = pinned_client_config(domain.clone(), *pin, None, ALPN);
             connect(&seams, tls, broker)
@@ -70,10 +90,6 @@ async fn reach(broker: SocketAddr, root: Option<&(TrustDomain, Fingerprint)>) ->
             .await
             .map(drop)
             .map_err(|error| error.to_string()),
-    };
-    BrokerResult {
-        broker: broker.to_string(),
-        error: outcome.err(),
     }
 }
 
@@ -226,9 +242,9 @@ mod tests {
             .await
             .expect("a listener");
         let address = closed.local_addr().expect("an address");
-        assert_eq!(reach(address, None).await.error, None);
+        assert_eq!(reach(&address.into(), None).await.error, None);
         drop(closed);
-        let answer = reach(address, None).await;
+        let answer = reach(&address.into(), None).await;
         assert_eq!(answer.broker, address.to_string());
         assert!(answer.error.is_some_and(|error| error.contains("refused")));
     }

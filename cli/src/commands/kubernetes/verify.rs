@@ -114,13 +114,16 @@ async fn item(
     let sites = verification.sites.iter();
     let involved: Vec<&Site> = to.map_or_else(|| sites.collect(), |to| vec![from, to]);
     let policies = try_join_all(involved.iter().map(|site| verification.network_policies(site))).await?;
+    let mut policies = policies.concat();
+    policies.sort();
+
     let link_failure = involved
         .iter()
         .find_map(|site| link_failures.get(&site.member.id));
     let circumstances = Circumstances {
         context: from.cluster.context(),
         link_failure: link_failure.map(String::as_str),
-        network_policies: &policies.concat(),
+        network_policies: &policies,
         tcp_works,
     };
 

@@ -200,10 +200,13 @@ fn broker_findings(view: &View, group: Option<&Group>, brokers: &[Broker]) -> Ve
         ));
     }
     for broker in brokers.iter().filter(|broker| !broker.reachable) {
-        let advice = "start it, or remove it with `tombolo broker remove`";
+        let advice = "start it, or remove it with `tombolo broker remove`. If it has moved, run `tombolo install broker` again, or `tombolo broker set-address`";
         findings.push(Finding::warning(
             format!("broker {}", broker.id),
-            format!("does not answer at {}", broker.api),
+            format!(
+                "does not answer at {}",
+                broker.dns_name.as_ref().unwrap_or(&broker.api)
+            ),
             advice,
         ));
     }
@@ -245,7 +248,7 @@ pub(super) fn unreachable(clusters: &[(String, String)]) -> Vec<Finding> {
 }
 
 fn link_findings(view: &View) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = pods::without_common_transport(&view.observed);
     for observed in &view.observed {
         if observed.links.is_empty() && observed.snapshot.clusters.len() > 1 {
             let advice = "start it, or check its log; until then, this cluster cannot reach other clusters";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::{LinkState, shortened_list};
+use tombolo_gateway::Transport;
 use tombolo_wire::convert::LinkReport;
 
 use super::findings::Finding;
@@ -23,6 +24,24 @@ pub(super) fn failing(observed: &ObservedCluster) -> impl Iterator<Item = Findin
             "see `kubectl describe pod`, its log and its node",
         ))
     })
+}
+
+/// Pairs of clusters without a link, of which one has only TCP and the other only UDP.
+pub(super) fn without_common_transport(clusters: &[ObservedCluster]) -> Vec<Finding> {
+    let with = |transport| clusters.iter().filter(move |one| one.transport == transport);
+    let pairs = with(Transport::H2).flat_map(|tcp| with(Transport::Quic).map(move |udp| (tcp, udp)));
+
+    let is_up = |link: &LinkReport| link.state == LinkState::Up;
+    let unlinked = pairs.filter(|(tcp, udp)| !tcp.links.get(&udp.cluster).is_some_and(is_up));
+
+    let finding = |(tcp, udp): (&ObservedCluster, &ObservedCluster)| {
+        Finding::problem(
+            format!("{} and {}", tcp.cluster, udp.cluster),
+            "have no transport in common: the first has only TCP, the second only UDP",
+            "add TCP to gateway.protocols of the second; outside Kubernetes, set gateway.transport",
+        )
+    };
+    unlinked.map(finding).collect()
 }
 
 /// Links that are not up. It is only a warning while another pod has the link.
@@ -93,6 +112,31 @@ mod tests {
             .chain(links(&west))
             .map(|finding| finding.line())
             .collect()
+    }
+
+    #[test]
+    fn clusters_without_a_link_and_a_common_transport_are_named() {
+        let findings = |transport, state| {
+            let mut west = fixtures::west();
+            west.transport = Transport::H2;
+            west.links.values_mut().for_each(|link| link.state = state);
+
+            let east = ObservedCluster {
+                cluster: tombolo_clusterset::ClusterId::parse("east").expect("an id"),
+                transport,
+                ..fixtures::west()
+            };
+            without_common_transport(&[east, west])
+        };
+
+        let named = findings(Transport::Quic, LinkState::Down);
+        assert!(
+            named[0]
+                .line()
+                .starts_with("problem: west and east: have no transport in common")
+        );
+        assert!(findings(Transport::Auto, LinkState::Down).is_empty());
+        assert!(findings(Transport::Quic, LinkState::Up).is_empty());
     }
 
     #[test]

@@ -109,6 +109,22 @@ impl Installed {
         services.filter(move |(id, _)| started.contains(id))
     }
 
+    /// The host names of these load balancers, where they have one.
+    #[must_use]
+    pub fn host_names(&self) -> BTreeMap<u64, String> {
+        let named = self.services().filter_map(|(id, service)| {
+            let ingress = service
+                .status
+                .as_ref()?
+                .load_balancer
+                .as_ref()?
+                .ingress
+                .as_ref()?;
+            Some((id, ingress.iter().find_map(|entry| entry.hostname.clone())?))
+        });
+        named.collect()
+    }
+
     /// Whether the clusterset already exists, so that no broker may create one.
     #[must_use]
     pub fn clusterset_exists(&self) -> bool {

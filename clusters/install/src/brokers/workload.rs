@@ -14,8 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{
-    ADMIN_PORT, API_PORT, BrokerOptions, CONFIG_DIR, CONFIG_FILE, DATA_DIR, DISK, PEER_PORT, SEED_DIR,
-    broker_meta, group_labels, labels, name, peer_name, seed_name, selector,
+    ADMIN_PORT, API_PORT, BrokerOptions, CONFIG_DIR, CONFIG_FILE, DATA_DIR, DISK, PEER_PORT, SEED_CONTAINER,
+    SEED_DIR, broker_meta, group_labels, labels, name, peer_name, seed_name, selector,
 };
 use crate::objects::{Object, container_security, pod_security};
 
@@ -116,9 +116,13 @@ fn pod(options: &BrokerOptions, id: u64) -> PodSpec {
         node_selector: Some(pod_settings.node_selector.clone()).filter(|selector| !selector.is_empty()),
         tolerations: Some(pod_settings.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
         init_containers: Some(vec![container(
-            "seed",
+            SEED_CONTAINER,
             &["broker", "seed", "--from", SEED_DIR, "--to", DATA_DIR],
-            vec![mount(DISK, DATA_DIR), mount("seed", SEED_DIR)],
+            vec![
+                mount(DISK, DATA_DIR),
+                mount("seed", SEED_DIR),
+                mount("config", CONFIG_DIR),
+            ],
         )]),
         containers: vec![Container {
             ports: Some(vec![

@@ -1,11 +1,11 @@
 //! Options of the gateway.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use serde::Serialize;
+use tombolo_daemon::address::HostPort;
 
 use super::{OptionError, invalid_choice, parse, text};
 use crate::values::GatewayValues;
@@ -81,7 +81,7 @@ pub struct Gateway {
     /// Address ranges that may use imports, besides the cluster's pods; empty: any.
     pub client_ranges: Vec<IpNet>,
     /// Addresses to advertise instead of those of the Service.
-    pub advertise: Vec<SocketAddr>,
+    pub advertise: Vec<HostPort>,
 }
 
 impl TryFrom<GatewayValues> for Gateway {
@@ -164,7 +164,7 @@ impl TryFrom<GatewayValues> for Gateway {
                     parse(
                         "gateway.advertise",
                         address,
-                        "use IP:PORT, for example 203.0.113.7:7443",
+                        "use IP:PORT or NAME:PORT, for example 203.0.113.7:7443",
                     )
                 })
                 .collect::<Result<_, _>>()?,

@@ -1,6 +1,7 @@
 //! Installs, upgrades and deletes brokers in a cluster.
 
 mod address;
+mod exec;
 mod pod;
 mod preflight;
 
@@ -9,19 +10,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, Pod, Service};
-use kube::api::{Api, AttachParams, ListParams};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+use kube::api::{Api, ListParams};
 use kube::runtime::wait::await_condition;
-use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
+use self::exec::Exec;
 use super::apply;
 use super::cluster::Cluster;
 use super::error::{Error, watch_failed};
 use super::events::last_warning;
 use super::progress::Progress;
 use crate::brokers::{
-    self, API_PORT, Addresses, BINARY, BrokerOptions, CONFIG_FILE, IdentitySource, Installed, PEER_PORT,
+    self, API_PORT, AWAITS_BACKUP_FILE, Addresses, BrokerOptions, CONFIG_FILE, IdentitySource, Installed,
+    PEER_PORT, SEED_CONTAINER,
 };
 use crate::objects::Object;
 use crate::pod_state::{PodState, pod_state};
@@ -33,8 +35,8 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for printing the credential, and for deleting the seed Secret.
 const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of the credential, bytes. The expected size is 8 KiB.
-const CREDENTIAL_MAX: u64 = 64 * 1024;
+/// Timeout for sending and restoring a back-up: the largest one at 10 Mbit/s.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for deleting an object. Deleting a load balancer can take minutes.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -228,46 +230,68 @@ pub async fn delete_broker(
     Ok(())
 }
 
-/// The credential of the first operator, printed by a command in the pod of the first broker. It is only
-/// transferred through the API server's TLS connection and not written to a log.
+/// Starts broker `id` from `backup`, whose root key is encrypted with `kek`. The back-up may be too large for a Secret, so the init
+/// container gets it as the input of a command.
+///
+/// # Errors
+/// If the pod does not start, or refuses the back-up.
+pub async fn restore_broker(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    broker: (u64, Addresses),
+    kek: Vec<u8>,
+    backup: &[u8],
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    let (id, _) = broker;
+    let files = [
+        ("kek".to_owned(), kek),
+        (AWAITS_BACKUP_FILE.to_owned(), Vec::new()),
+    ];
+    apply_broker(
+        cluster,
+        options,
+        broker,
+        IdentitySource::Seed(files.into()),
+        progress,
+    )
+    .await?;
+
+    progress.waiting(&format!("for the disk and the image of broker {id}"));
+    pod::wait_for_seed_container(cluster, options, id).await?;
+
+    progress.waiting(&format!("broker {id} is reading the back-up"));
+    let bytes = backup.len().to_string();
+    let receive = Exec {
+        broker: id,
+        container: SEED_CONTAINER,
+        arguments: &["broker", "receive", "--config", CONFIG_FILE, "--bytes", &bytes],
+        input: backup,
+        time_limit: RESTORE_TIMEOUT,
+    };
+    receive.run(cluster, options).await?;
+
+    start_broker(cluster, options, broker, IdentitySource::Disk, progress).await
+}
+
+/// The credential of the first operator. Only the broker that has created or restored the group has it, and that one has the lowest
+/// id.
 ///
 /// # Errors
 /// If the command cannot be run, or fails.
 pub async fn credential(cluster: &Cluster, options: &BrokerOptions) -> Result<String, Error> {
-    let api: Api<Pod> = Api::namespaced(cluster.client(), options.namespace.as_str());
-    let doing = "run `tombolo broker credential` in the pod of broker 1";
-    let command = [BINARY, "broker", "credential", "--config", CONFIG_FILE];
-    let parameters = AttachParams::default()
-        .container("broker")
-        .stdout(true)
-        .stderr(true);
-    let mut process = api
-        .exec(&pod::name(1), command, &parameters)
-        .await
-        .map_err(|error| Error::api(doing, &error))?;
-    let (mut stdout, mut stderr) = (String::new(), String::new());
-    let failed = |reason: String| Error::Api {
-        doing: doing.to_owned(),
-        reason,
+    let started = installed(cluster, options.namespace.as_str())
+        .await?
+        .started_ids();
+
+    let print = Exec {
+        broker: started.first().copied().unwrap_or(1),
+        container: "broker",
+        arguments: &["broker", "credential", "--config", CONFIG_FILE],
+        input: &[],
+        time_limit: CREDENTIAL_TIMEOUT,
     };
-    let read = async {
-        if let Some(pipe) = process.stdout() {
-            pipe.take(CREDENTIAL_MAX).read_to_string(&mut stdout).await?;
-        }
-        if let Some(pipe) = process.stderr() {
-            pipe.take(CREDENTIAL_MAX).read_to_string(&mut stderr).await?;
-        }
-        Ok::<(), std::io::Error>(())
-    };
-    match timeout(CREDENTIAL_TIMEOUT, read).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return Err(failed(error.to_string())),
-        Err(_) => return Err(failed("the command did not finish in time".to_owned())),
-    }
-    if stdout.is_empty() {
-        return Err(failed(stderr.trim().to_owned()));
-    }
-    Ok(stdout)
+    print.run(cluster, options).await
 }
 
 async fn apply_all(cluster: &Cluster, objects: &[Object], progress: &mut dyn Progress) -> Result<(), Error> {

@@ -17,10 +17,11 @@ use super::leave::remove_leaving_annotation;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::{self, Survey};
-use super::{apply, capture, dns, edge, installed_namespace, load_balancer, node_agent};
+use super::{apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent};
 use crate::certificate::WebhookCertificate;
 use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS, may_be_cloud_dns};
 use crate::istio::Presence;
+use crate::leave_plan::identity_secret;
 use crate::objects::{
     GATEWAY_SERVICE, JOIN_SECRET, Object, WEBHOOK_SECRET, all_object_names, namespace, objects,
     options_config_map, policy_names,
@@ -92,7 +93,17 @@ pub async fn join(
             ),
         });
     }
-    if survey.has_identity && !may_replace(cluster, options).await? {
+
+    let is_copy = survey.has_identity && copies::is_copy(cluster, options.namespace.as_str()).await?;
+    if is_copy && !options.join.as_ref().is_some_and(|join| join.replace) {
+        return Err(Error::Refused {
+            reason: format!(
+                "{0} is a copy: its identity belongs to another Kubernetes cluster. If it replaces that one, pass a new token and --replace. Otherwise run `tombolo leave --context {0}`, which does not affect the member",
+                cluster.context()
+            ),
+        });
+    }
+    if survey.has_identity && !is_copy && !may_replace(cluster, options).await? {
         return Err(Error::Refused {
             reason: format!(
                 "{0} still has its identity, so --replace has no effect. If it has just joined, run `tombolo join --context {1}` without --token and --replace. If it was evicted or its certificate has expired, run `tombolo evict {0} --yes` and `tombolo leave --context {1} --evicted`, then join with a new token",
@@ -162,6 +173,10 @@ pub async fn join(
         let change = write(cluster, survey, &object, request.dry_run, progress).await?;
         progress.object(&object, change);
         report.objects.push((object.to_string(), change));
+    }
+    if is_copy {
+        // The agents then join with the new token.
+        unneeded.push(identity_secret(options.namespace.as_str()));
     }
     for object in unneeded {
         if apply::delete_if_present(cluster, &object, request.dry_run).await? {

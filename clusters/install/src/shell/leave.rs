@@ -1,7 +1,7 @@
 //! `tombolo leave --context`: removes a cluster from the clusterset and uninstalls Tombolo without
 //! interrupting traffic.
 //!
-//! 0. With the service mesh: new pods start without a sidecar.
+//! 0. A pod checks that a broker answers. With the service mesh: new pods start without a sidecar.
 //! 1. *Withdraw*: the agent withdraws all exports, and other clusters move their traffic.
 //! 2. *Confirm*: the clusters given with `--peer-context` have removed this cluster from their imports.
 //! 3. *Drain*: the cluster's DNS stops forwarding clusterset.local, and the gateways end after their last flows.
@@ -27,7 +27,7 @@ use super::error::{Error, is_absent, watch_failed};
 use super::pods::{run_pod, unique_suffix};
 use super::progress::{Change, Progress};
 use super::upgrade::stored_options;
-use super::{apply, definitions, derived, dns, edge, installed_namespace, node_agent};
+use super::{apply, copies, definitions, derived, dns, edge, installed_namespace, node_agent};
 use crate::brokers;
 use crate::leave_plan::{self, Installed};
 use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds};
@@ -90,7 +90,11 @@ pub async fn leave(
     installed_namespace::check(cluster, own_namespace).await?;
     let installed = installed(cluster, own_namespace).await?;
     let exports = exports(cluster).await?;
-    leave_plan::check(&installed, &exports, request.purge, request.evicted)
+
+    // A copy has the identity of a member, and must not end that one's membership.
+    let is_copy = copies::is_copy(cluster, own_namespace).await?;
+    let is_member = !request.evicted && !is_copy;
+    leave_plan::check(&installed, &exports, request.purge, !is_member)
         .map_err(|reason| Error::Refused { reason })?;
     let mut report = LeaveReport {
         cluster: installed.cluster.clone(),
@@ -118,6 +122,10 @@ pub async fn leave(
         }
         return Ok(report);
     }
+    if is_member && installed.has_identity && installed.is_current {
+        check_brokers(cluster, own_namespace, &installed, progress).await?;
+    }
+
     remove(cluster, &policies, DELETE_TIMEOUT, progress, &mut report).await?;
     if installed.mesh {
         progress.action_required(&format!(
@@ -125,7 +133,7 @@ pub async fn leave(
             cluster.context()
         ));
     }
-    if installed.runs && !request.evicted {
+    if installed.runs && is_member {
         withdraw(cluster, own_namespace, progress).await?;
         confirm(request, installed.cluster.as_ref(), progress).await?;
     }
@@ -136,7 +144,9 @@ pub async fn leave(
     let drain_timeout = installed.grace_period + DRAIN_RESERVE;
     remove(cluster, &deployment, drain_timeout, progress, &mut report).await?;
     if installed.has_identity {
-        if request.evicted {
+        if is_copy {
+            progress.done("skipped the brokers: the cluster is a copy of a member");
+        } else if request.evicted {
             progress.done("skipped the brokers: the cluster was already evicted");
         } else {
             end_membership(cluster, own_namespace, &installed, progress).await?;
@@ -314,6 +324,26 @@ async fn confirm(
         progress.done(&format!("{} does not use {leaver} any more", peer.context()));
     }
     Ok(())
+}
+
+async fn check_brokers(
+    cluster: &Cluster,
+    own_namespace: &str,
+    installed: &Installed,
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    progress.waiting("for a pod that tries to reach the brokers");
+    let pod = leave_plan::leave_check_pod(installed, own_namespace, &unique_suffix());
+
+    match run_pod(cluster, &pod, END_MEMBERSHIP_TIMEOUT).await {
+        Err(Error::Stuck { why, .. }) => Err(Error::Refused {
+            reason: format!(
+                "nothing was removed, because {why}. If the brokers have moved, run `tombolo join --context {} --also-broker HOST:PORT`. Otherwise run `tombolo evict`, and then this command with --evicted",
+                cluster.context()
+            ),
+        }),
+        result => result.map(drop),
+    }
 }
 
 async fn end_membership(

@@ -81,6 +81,10 @@ pub const RELEASED_PORTS: &str = "tombolo-released-ports";
 pub const STATE_CONFIG_MAP: &str = "tombolo-state";
 /// The Secret with the cluster's identity.
 pub const IDENTITY_SECRET: &str = "tombolo-identity";
+/// Annotation of that Secret: the UID of [`IDENTIFYING_NAMESPACE`] in the cluster that the identity belongs to.
+pub const BOUND_TO: &str = "tombolo.io/cluster-uid";
+/// Every cluster has this Namespace, and a restore does not replace it.
+pub const IDENTIFYING_NAMESPACE: &str = "kube-system";
 /// The Secret with the join token.
 pub const JOIN_SECRET: &str = "tombolo-join";
 

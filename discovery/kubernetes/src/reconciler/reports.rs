@@ -106,14 +106,7 @@ impl Reconciler {
         let Some(port) = self.config.tunnel_port else {
             return OwnGateways::default();
         };
-        let gateways = self.cache.gateways(port, &self.resolved);
-        if self.config.advertised.is_empty() {
-            return gateways;
-        }
-        OwnGateways {
-            external: self.config.advertised.clone(),
-            ..gateways
-        }
+        self.cache.gateways(port, &self.resolved)
     }
 
     /// Takes the problems that were not reported yet.

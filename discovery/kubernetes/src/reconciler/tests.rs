@@ -42,7 +42,6 @@ impl Test {
                 zone: String::new(),
             },
             tunnel_port: None,
-            advertised: Vec::new(),
             node_notices: Vec::new(),
         };
         let http = [port("http", Tcp, 80)];

@@ -2,7 +2,7 @@
 //! the agent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::confirmation::Confirmation;
 use tombolo_clusterset::places::BoundPlaces;
+use tombolo_daemon::address::HostPort;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::Seams;
@@ -63,7 +64,7 @@ pub(super) struct Inputs {
     pub(super) view: watch::Receiver<Option<Arc<View>>>,
     pub(super) gateway_listeners: watch::Receiver<Arc<BoundPlaces>>,
     pub(super) leader_watch: LeaderWatch,
-    pub(super) resolved: watch::Receiver<Vec<IpAddr>>,
+    pub(super) resolved: watch::Receiver<Vec<SocketAddr>>,
     pub(super) identity_changed: watch::Receiver<u64>,
     pub(super) own_problems: watch::Receiver<OwnProblems>,
 }
@@ -79,7 +80,7 @@ pub(super) struct Controller {
     pub(super) leadership: Leadership,
     pub(super) updates: mpsc::Sender<PlatformEvent>,
     pub(super) notices: mpsc::Sender<Notice>,
-    pub(super) hostnames: watch::Sender<Vec<String>>,
+    pub(super) hostnames: watch::Sender<Vec<HostPort>>,
     pub(super) peers: watch::Sender<Vec<Peer>>,
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
     pub(super) secret_sync: SecretSync,
@@ -208,12 +209,12 @@ impl Controller {
                     self.read_port_records(&mut state);
                 }
                 Ok(()) = inputs.resolved.changed() => {
-                    let resolved = inputs.resolved.borrow_and_update().clone();
+                    let resolved = inputs.resolved.borrow_and_update().iter().map(SocketAddr::ip).collect();
                     self.reconciler.set_resolved_addresses(resolved);
                 }
                 Ok(()) = inputs.identity_changed.changed() => {
                     inputs.identity_changed.mark_unchanged();
-                    self.secret_sync.identity_rewritten(state.term.is_some());
+                    self.secret_sync.identity_rewritten();
                 }
                 // The next iteration publishes it.
                 Ok(()) = inputs.own_problems.changed() => {}
@@ -308,14 +309,13 @@ impl Controller {
                     tracing::info!("the initial lists of all watches are complete");
                     self.synced.mark_ready();
                 }
-                let hostnames = self.reconciler.hostnames();
-                self.hostnames.send_if_modified(|known| {
-                    let changed = known != hostnames;
-                    if changed {
-                        *known = hostnames.to_vec();
-                    }
-                    changed
-                });
+
+                // The reconciler adds the ports. The API server accepts only valid names.
+                let names = self.reconciler.hostnames().iter();
+                let names = names.filter_map(|name| Some(HostPort::Name(name.parse().ok()?, 0)));
+                let names: Vec<HostPort> = names.collect();
+                self.hostnames
+                    .send_if_modified(|known| std::mem::replace(known, names.clone()) != names);
             }
             WatchMessage::Identity(event) => {
                 if self.secret_sync.handle_event(*event, state.term.is_some()).await {

@@ -4,12 +4,12 @@
 //! in the Secret `tombolo-join`. It stores the identity in the Secret `tombolo-identity`, which is never overwritten while
 //! joining. Later, only the leader renews the identity and updates the Secret. The other replicas read it from there.
 
+mod binding;
 mod expiry;
 mod secret_sync;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,10 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
+use tombolo_daemon::address::HostPort;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::disk::Disk;
@@ -28,8 +29,9 @@ use tombolo_discovery::shell::identity::{IDENTITY_DIR, IDENTITY_FILES, membershi
 use tombolo_discovery::{Config, JoinArgs};
 use tombolo_trust::shell::files::IdentityDir;
 
+use self::binding::CopyReporter;
 use super::election::Candidate;
-use crate::api::well_known::{FIELD_MANAGER, IDENTITY_SECRET, JOIN_SECRET};
+use crate::api::well_known::{BOUND_TO, FIELD_MANAGER, IDENTITY_SECRET, JOIN_SECRET};
 
 pub(super) use expiry::ExpiryCheck;
 pub(super) use secret_sync::SecretSync;
@@ -107,13 +109,14 @@ fn files_of(secret: &Secret) -> Option<Files> {
     files.into_iter().collect()
 }
 
-fn secret_of(files: &Files) -> Secret {
+fn secret_of(files: &Files, uid: &str) -> Secret {
     let data = files
         .iter()
         .map(|(name, bytes)| (name.clone(), ByteString(bytes.clone())));
     Secret {
         metadata: ObjectMeta {
             name: Some(IDENTITY_SECRET.to_owned()),
+            annotations: Some([(BOUND_TO.to_owned(), uid.to_owned())].into()),
             ..ObjectMeta::default()
         },
         data: Some(data.collect()),
@@ -123,7 +126,7 @@ fn secret_of(files: &Files) -> Secret {
 }
 
 /// Waits until this cluster has an identity on disk and in the Secret. It comes from the Secret, or from joining with the
-/// token.
+/// token. Returns the UID that identifies the cluster.
 pub(super) async fn acquire(
     client: &Client,
     system: &Namespace,
@@ -132,15 +135,22 @@ pub(super) async fn acquire(
     expiry_check: &ExpiryCheck,
     blocker: &Blocker,
     seams: &Seams,
-) -> Result<(), IdentityError> {
+) -> Result<String, IdentityError> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), system.as_str());
-    let identity_files = IdentityFiles::new(&config.site.data_dir, seams);
+    let mut copy_reporter = CopyReporter::new(config, seams);
     let mut logged = String::new();
+
     loop {
-        let attempt = try_acquire(&secrets, &identity_files, config, candidate, expiry_check, seams);
-        let reason = match attempt.await? {
-            Attempt::Done => return Ok(()),
-            Attempt::Waiting(reason) => reason,
+        let reason = match binding::cluster_uid(client).await {
+            Err(reason) => reason,
+            Ok(uid) => match try_acquire(&secrets, &uid, config, candidate, expiry_check, seams).await? {
+                Attempt::Done => return Ok(uid),
+                Attempt::Waiting(reason) => reason,
+                Attempt::Copy(files) => {
+                    copy_reporter.report_if_due(&files, config, seams).await?;
+                    binding::reason_of_copy(config)
+                }
+            },
         };
         if reason != logged {
             tracing::warn!(reason, "waiting for a valid identity");
@@ -157,21 +167,35 @@ enum Attempt {
     Done,
     /// It is not available, for this reason.
     Waiting(String),
+    /// These files belong to another Kubernetes cluster.
+    Copy(Files),
 }
 
 async fn try_acquire(
     secrets: &Api<Secret>,
-    identity_files: &IdentityFiles,
+    uid: &str,
     config: &Config,
     candidate: &mut Candidate,
     expiry_check: &ExpiryCheck,
     seams: &Seams,
 ) -> Result<Attempt, IdentityError> {
-    let stored = match read(secrets, IDENTITY_SECRET).await {
-        Ok(secret) => secret.as_ref().and_then(files_of),
+    let identity_files = IdentityFiles::new(&config.site.data_dir, seams);
+    let secret = match read(secrets, IDENTITY_SECRET).await {
+        Ok(secret) => secret.unwrap_or_default(),
         Err(reason) => return Ok(Attempt::Waiting(reason)),
     };
-    if let Some(files) = stored {
+
+    if let Some(files) = files_of(&secret) {
+        match secret.annotations().get(BOUND_TO) {
+            Some(bound) if bound != uid => return Ok(Attempt::Copy(files)),
+            Some(_) => {}
+            None => {
+                if let Err(reason) = binding::bind(secrets, uid).await {
+                    return Ok(Attempt::Waiting(reason));
+                }
+            }
+        }
+
         // The agent cannot start with it.
         if let Some(problem) = expiry_check.problem(&files).await {
             return Ok(Attempt::Waiting(format!(
@@ -191,7 +215,7 @@ async fn try_acquire(
     if let Some(files) = identity_files.read().await?
         && is_complete(&config.site.data_dir)
     {
-        return Ok(create_secret(secrets, &files).await);
+        return Ok(create_secret(secrets, &files, uid).await);
     }
     let join = match read(secrets, JOIN_SECRET).await {
         Ok(Some(secret)) => secret,
@@ -239,7 +263,7 @@ async fn try_acquire(
         Ok(joined) => {
             tracing::info!(cluster = %joined.cluster, trust_domain = joined.trust_domain, "joined the clusterset");
             match identity_files.read().await? {
-                Some(files) => Ok(create_secret(secrets, &files).await),
+                Some(files) => Ok(create_secret(secrets, &files, uid).await),
                 None => Ok(Attempt::Waiting(
                     "the identity files on disk are incomplete".to_owned(),
                 )),
@@ -255,12 +279,12 @@ fn is_complete(data_dir: &Path) -> bool {
 }
 
 /// Creates the Secret. An existing one is not overwritten.
-async fn create_secret(secrets: &Api<Secret>, files: &Files) -> Attempt {
+async fn create_secret(secrets: &Api<Secret>, files: &Files, uid: &str) -> Attempt {
     let params = PostParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PostParams::default()
     };
-    let secret = secret_of(files);
+    let secret = secret_of(files, uid);
     match timeout(REQUEST_TIMEOUT, secrets.create(&params, &secret)).await {
         Ok(Ok(_)) => Attempt::Done,
         Ok(Err(error)) => Attempt::Waiting(format!("cannot write the Secret {IDENTITY_SECRET}: {error}")),
@@ -291,12 +315,12 @@ fn join_args(secret: &Secret, config: &Config) -> Result<JoinArgs, String> {
         format!("the Secret {JOIN_SECRET} has no `{name}`; run `tombolo join --context …` again")
     };
     let brokers = text("brokers").ok_or_else(|| missing("brokers"))?;
-    let brokers: Result<Vec<SocketAddr>, String> = brokers
+    let brokers: Result<Vec<HostPort>, String> = brokers
         .split(',')
         .map(|broker| {
             let broker = broker.trim();
             broker.parse().map_err(|_| {
-                format!("`brokers` of the Secret {JOIN_SECRET} names '{broker}', which is not IP:PORT")
+                format!("`brokers` of the Secret {JOIN_SECRET} names '{broker}', which is not HOST:PORT")
             })
         })
         .collect();

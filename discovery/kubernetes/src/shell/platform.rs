@@ -2,7 +2,7 @@
 //! to the API server.
 
 use std::env;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::TOKEN_AUDIENCE;
 use tombolo_daemon::admin::{self, Admin};
+use tombolo_daemon::lookup::Resolved;
 use tombolo_daemon::ready::Readiness;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
@@ -32,7 +33,7 @@ use super::own_problems::OwnProblems;
 use super::peers::Prober;
 use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
-use super::{events, hostnames, pod_addresses, watches};
+use super::{events, pod_addresses, watches};
 use crate::api::well_known::LEASE;
 use crate::desired::OwnPod;
 use crate::reconciler::{Reconciler, ReconcilerConfig};
@@ -81,8 +82,6 @@ pub enum PrepareError {
 pub struct Tunnels {
     /// Port on which the gateways accept tunnels. None if the gateways only connect to others.
     pub port: Option<u16>,
-    /// Addresses of the gateways for other networks, if the operator sets them.
-    pub advertised: Vec<SocketAddr>,
 }
 
 /// A Kubernetes cluster with an identity, ready to be started by the agent.
@@ -90,6 +89,8 @@ pub struct Kubernetes {
     section: KubernetesSection,
     client: Client,
     pod: OwnPod,
+    /// The UID that identifies the cluster.
+    uid: String,
     tunnels: Tunnels,
     candidate: Candidate,
     leader_watch: LeaderWatch,
@@ -194,14 +195,14 @@ impl Kubernetes {
         let probes = admin::serve(listener, admin.router(), seams.clock.clone());
         let system = &section.system_namespace;
         let expiry_check = ExpiryCheck::new(client.clone(), system, &pod.name, config, seams);
-        tokio::select! {
+        let uid = tokio::select! {
             result = identity::acquire(&client, system, config, &mut candidate, &expiry_check, &blocker, seams) => result?,
             ended = probes => {
                 ended.map_err(PrepareError::AdminEnded)?;
                 return Err(PrepareError::Drained);
             }
             () = shutdown.drain() => return Err(PrepareError::Drained),
-        }
+        };
         // The agent reports its own readiness from here on.
         blocker.mark_ready();
         Ok(Self {
@@ -209,6 +210,7 @@ impl Kubernetes {
             tokens: Arc::new(TokenReviews::new(client.clone(), TOKEN_AUDIENCE, seams.clone())),
             client,
             pod,
+            uid,
             tunnels,
             candidate,
             leader_watch,
@@ -252,6 +254,7 @@ impl Platform for Kubernetes {
                 section,
                 client,
                 pod,
+                uid,
                 tunnels,
                 candidate,
                 leader_watch,
@@ -285,7 +288,7 @@ impl Platform for Kubernetes {
                 metrics.clone(),
             ));
             tasks.spawn(pod_addresses::follow(client.clone(), pods, seams.clone()));
-            tasks.spawn(hostnames::resolve(hostnames_watch, resolved_sender));
+            tasks.spawn(Resolved::default().follow(hostnames_watch, resolved_sender));
             let (peers, peers_watch) = watch::channel(Vec::new());
             let prober = Prober {
                 pods: Api::namespaced(client.clone(), system.as_str()),
@@ -315,7 +318,6 @@ impl Platform for Kubernetes {
                 node_notices: section.node_notices.clone(),
                 pod,
                 tunnel_port: tunnels.port,
-                advertised: tunnels.advertised,
             };
             let inputs = Inputs {
                 watch_tasks: watches::start(&client, &system, section.istio_kinds, &seams, &to_controller),
@@ -330,7 +332,7 @@ impl Platform for Kubernetes {
             drop(to_controller);
             let controller = Controller {
                 reconciler: Reconciler::new(config, seams.clock.now().into_std()),
-                secret_sync: SecretSync::new(client.clone(), &system, &site.data_dir, seams.clone()),
+                secret_sync: SecretSync::new(client.clone(), &system, uid, &site.data_dir, seams.clone()),
                 client,
                 system,
                 seams,

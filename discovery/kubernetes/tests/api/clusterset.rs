@@ -208,7 +208,7 @@ pub(crate) fn gateway(site: ClusterSite, listen: SocketAddr, own_ports: bool) ->
     let config = tombolo_gateway::Config {
         site,
         section: tombolo_gateway::Section {
-            advertise: Some(vec![listen]),
+            advertise: Some(vec![listen.into()]),
             transport: tombolo_gateway::Transport::H2,
             drain_seconds: 1,
             ..tombolo_gateway::Section::new(listen, free(listen.ip()))

@@ -46,12 +46,12 @@ impl Outside {
                 mesh_socket: None,
                 leaf_ttl_hours: 12,
             },
-            gateways: vec![listen],
+            gateways: vec![listen.into()],
             layout: FileLayout::Shared,
         };
         let args = JoinArgs {
             token: clusterset.token(name),
-            brokers: vec![clusterset.broker],
+            brokers: vec![clusterset.broker.into()],
             config: config.clone(),
             replace: false,
         };

@@ -70,7 +70,7 @@ impl Member {
                     mesh_socket: None,
                     leaf_ttl_hours: 12,
                 },
-                gateways: vec![listen],
+                gateways: vec![listen.into()],
                 layout: FileLayout::Shared,
             },
             listen,
@@ -132,7 +132,6 @@ impl Replica {
         let (config, kubeconfig) = (self.config.clone(), self.kubeconfig.clone());
         let tunnels = Tunnels {
             port: Some(self.listen.port()),
-            advertised: vec![self.listen],
         };
         let pod = OwnPod {
             name: self.pod.clone(),

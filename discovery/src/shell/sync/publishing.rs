@@ -1,18 +1,20 @@
 //! The publish stream: exports and description of this cluster, and its lease renewals.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{interval_at, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::Export;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_wire::refusal::SUPERSEDED;
 use tombolo_wire::v1;
+use tombolo_wire::v1::copy_report::Kind;
 use tombolo_wire::v1::publish_reply::Reply;
 use tombolo_wire::v1::publish_request::Request;
 use tombolo_wire::v1::sync_client::SyncClient;
@@ -23,6 +25,7 @@ use tonic::{Code, Status};
 use super::{FromBroker, OPEN_TIMEOUT, Session, SessionEnd, TrustAck};
 use crate::publish::{Grant, MAX_IN_FLIGHT, request};
 use crate::renewal::{RenewalAction, Renewals};
+use crate::shell::known_brokers::{COPY_REPORT_INTERVAL, report_copy};
 use crate::shell::metrics::gauge;
 
 /// Capacity of the queue of messages to the broker. All changes in flight fit, and leave room for other messages.
@@ -70,7 +73,7 @@ impl Session {
 
     async fn publish_until_superseded(&mut self, client: SyncClient<Channel>) -> SessionEnd {
         if !*self.superseded.borrow() {
-            let ended = self.publish(client).await;
+            let ended = self.publish(client.clone()).await;
             let SessionEnd::Stream { status, .. } = &ended else {
                 return ended;
             };
@@ -89,7 +92,12 @@ impl Session {
             self.publisher.lock().forget_epoch();
             self.superseded.send_replace(true);
         }
-        self.until_no_publisher().await;
+
+        let reports = report_other_publisher(client, self.no_publisher.clone());
+        tokio::select! {
+            () = self.until_no_publisher() => {}
+            never = reports => match never {},
+        }
         tracing::warn!("the other agent has stopped; publishing again");
         self.superseded.send_replace(false);
         SessionEnd::Closed("publish")
@@ -219,7 +227,7 @@ impl Session {
                         RenewalAction::Renew => {
                             let unix_ms = unix_ms(self.seams.clock.wall());
                             let problems = self.problems.borrow().iter().map(Into::into).collect();
-                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true });
+                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true, reports_copies: true });
                             let is_queued = outbox.try_send(request(renew)).is_ok();
 
                             // In the stream, the renewal waits behind the changes.
@@ -280,6 +288,10 @@ impl Session {
             lease_term_ms: granted.lease_term_ms,
             incarnation: granted.incarnation,
         });
+        if granted.is_intermediate_unknown {
+            self.unknown_intermediate.notify_one();
+        }
+
         self.metrics.lease_term_ms.set(gauge(granted.lease_term_ms));
         tracing::info!(
             epoch = granted.epoch,
@@ -340,6 +352,22 @@ impl Session {
         running
             .as_ref()
             .is_some_and(|running| running.drill.silences(&self.site.cluster, running.age(now)))
+    }
+}
+
+/// Tells the broker again and again that two agents have this identity. The first report waits, because the newer epoch may belong
+/// to an abandoned connection of this agent.
+async fn report_other_publisher(
+    client: SyncClient<Channel>,
+    no_publisher: watch::Receiver<bool>,
+) -> Infallible {
+    loop {
+        sleep(COPY_REPORT_INTERVAL).await;
+
+        let has_publisher = !*no_publisher.borrow();
+        if has_publisher {
+            report_copy(client.clone(), Kind::Superseded).await;
+        }
     }
 }
 

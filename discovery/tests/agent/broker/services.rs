@@ -75,6 +75,7 @@ impl Membership for Services {
         self.0.apply(
             "brokers",
             Entry::Brokers(v1::Brokers {
+                names: Vec::new(),
                 addresses: vec![address.clone()],
                 removed: Vec::new(),
             }),
@@ -121,6 +122,10 @@ impl Sync for Services {
     type PublishStream = Events<v1::PublishReply>;
     type WatchStream = Events<v1::WatchEvent>;
 
+    async fn report_copy(&self, _: Request<v1::CopyReport>) -> Result<Response<v1::ReportCopyReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn publish(
         &self,
         request: Request<Streaming<v1::PublishRequest>>,
@@ -156,6 +161,7 @@ impl Sync for Services {
                         state.descriptions.push(open.network_gateways);
                         core.grants.fetch_add(1, Ordering::Relaxed);
                         Some(PublishReply::Granted(v1::PublishGranted {
+                            is_intermediate_unknown: false,
                             epoch: granted_epoch,
                             lease_term_ms: 1_000,
                             incarnation: INCARNATION,

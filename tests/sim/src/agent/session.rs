@@ -132,6 +132,7 @@ impl Agent {
                     unix_ms,
                     problems: Vec::new(),
                     follows_drains: true,
+                    reports_copies: true,
                 }));
                 env.net.send_frame(
                     env.now,

@@ -63,6 +63,34 @@ pub(super) async fn wait_until_ready(
     options: &BrokerOptions,
     id: u64,
 ) -> Result<(), Error> {
+    wait_for(cluster, options, id, pod_state).await
+}
+
+/// Waits until the init container of the current revision runs.
+pub(super) async fn wait_for_seed_container(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    id: u64,
+) -> Result<(), Error> {
+    let state_of = |pod: &Pod| {
+        let statuses = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.init_container_statuses.as_ref());
+        let running = statuses.and_then(|all| all.first()?.state.as_ref()?.running.as_ref());
+
+        running.map_or_else(|| pod_state(pod), |_| PodState::Ready)
+    };
+    wait_for(cluster, options, id, state_of).await
+}
+
+/// Waits until `pod_state` says that the pod of the current revision is ready.
+async fn wait_for(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    id: u64,
+    pod_state: fn(&Pod) -> PodState,
+) -> Result<(), Error> {
     // Check the revision, because the pod of an earlier version may still be ready before it is replaced.
     let revision = revision(cluster, options, id).await?;
     let own_namespace = options.namespace.as_str();

@@ -17,9 +17,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tombolo_clusterset::Namespace;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
+use tombolo_discovery::shell::identity::MEMBERSHIP_FILE;
 
 use super::{IdentityFiles, REQUEST_TIMEOUT, files_of};
-use crate::api::well_known::{FIELD_MANAGER, IDENTITY_SECRET};
+use crate::api::well_known::{BOUND_TO, FIELD_MANAGER, IDENTITY_SECRET};
 
 /// Delays between attempts to store a renewed identity. It is renewed weeks before it expires.
 const RETRY_BASE: Duration = Duration::from_millis(500);
@@ -29,6 +30,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(in crate::shell) struct SecretSync {
     secrets: Api<Secret>,
+    /// The UID that identifies the cluster.
+    uid: String,
     identity_files: IdentityFiles,
     seams: Seams,
     rng: StdRng,
@@ -44,9 +47,16 @@ pub(in crate::shell) struct SecretSync {
 }
 
 impl SecretSync {
-    pub(in crate::shell) fn new(client: Client, system: &Namespace, data_dir: &Path, seams: Seams) -> Self {
+    pub(in crate::shell) fn new(
+        client: Client,
+        system: &Namespace,
+        uid: String,
+        data_dir: &Path,
+        seams: Seams,
+    ) -> Self {
         Self {
             secrets: Api::namespaced(client, system.as_str()),
+            uid,
             identity_files: IdentityFiles::new(data_dir, &seams),
             rng: seams.entropy.rng(),
             seams,
@@ -59,10 +69,10 @@ impl SecretSync {
         }
     }
 
-    /// The agent has rewritten a file. Only the replica that represents the cluster at the broker renews the identity, so
-    /// others ignore this.
-    pub(in crate::shell) fn identity_rewritten(&mut self, represents_cluster: bool) {
-        self.needs_store |= represents_cluster;
+    /// The agent has rewritten a file. It is stored when this replica leads: a follower may be the only one that has reached a moved
+    /// broker.
+    pub(in crate::shell) fn identity_rewritten(&mut self) {
+        self.needs_store = true;
     }
 
     /// Handles a watch event for the Secret. Returns whether the files were replaced by its content.
@@ -88,7 +98,7 @@ impl SecretSync {
                 return false;
             }
         };
-        let Some(files) = files_of(&secret).filter(|_| !represents_cluster) else {
+        let Some(mut files) = files_of(&secret).filter(|_| !represents_cluster) else {
             return false;
         };
         let known = match self.identity_files.read().await {
@@ -98,6 +108,11 @@ impl SecretSync {
                 return false;
             }
         };
+
+        // Each agent keeps its own list of brokers up to date.
+        if let Some(own) = known.as_ref().and_then(|known| known.get(MEMBERSHIP_FILE)) {
+            files.insert(MEMBERSHIP_FILE.to_owned(), own.clone());
+        }
         if known.as_ref() == Some(&files) {
             return false;
         }
@@ -122,7 +137,8 @@ impl SecretSync {
             (self.needs_store, self.secret_missing) = (false, false);
             self.next_try = None;
             let (secrets, identity_files) = (self.secrets.clone(), self.identity_files.clone());
-            self.storing.spawn(store(secrets, identity_files));
+            self.storing
+                .spawn(store(secrets, identity_files, self.uid.clone()));
         }
         let Some(stored) = self.storing.join_next().await else {
             return pending().await;
@@ -141,7 +157,7 @@ impl SecretSync {
     }
 }
 
-async fn store(secrets: Api<Secret>, identity_files: IdentityFiles) -> Result<(), String> {
+async fn store(secrets: Api<Secret>, identity_files: IdentityFiles, uid: String) -> Result<(), String> {
     let files = identity_files.read().await.map_err(|error| error.to_string())?;
     let files = files.ok_or("the identity files on disk are incomplete")?;
     let data: BTreeMap<String, ByteString> = files
@@ -149,7 +165,8 @@ async fn store(secrets: Api<Secret>, identity_files: IdentityFiles) -> Result<()
         .map(|(name, bytes)| (name, ByteString(bytes)))
         .collect();
     let secret = serde_json::json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": IDENTITY_SECRET}, "data": data,
+        "apiVersion": "v1", "kind": "Secret", "data": data,
+        "metadata": {"name": IDENTITY_SECRET, "annotations": {BOUND_TO: uid}},
     });
     let params = PatchParams::apply(FIELD_MANAGER).force();
     match timeout(
@@ -176,7 +193,7 @@ mod tests {
         let server = Config::new("http://127.0.0.1:1".parse().unwrap());
         let client = Client::try_from(server).unwrap();
         let system = Namespace::parse("tombolo-system").unwrap();
-        let mut secret_sync = SecretSync::new(client, &system, folder.path(), Seams::host());
+        let mut secret_sync = SecretSync::new(client, &system, String::new(), folder.path(), Seams::host());
         let steps = [
             (Event::Init, false),
             (Event::InitApply(Secret::default()), false),

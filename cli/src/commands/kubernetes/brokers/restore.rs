@@ -1,0 +1,145 @@
+//! `tombolo install broker --restore`: starts the first broker of a group from a back-up.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use tombolo_broker::BackupContents;
+use tombolo_clusterset::Label;
+use tombolo_daemon::Seams;
+use tombolo_install::brokers::{Addresses, BrokerOptions, Installed};
+use tombolo_install::shell::brokers::{prepare, restore_broker};
+use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::progress::Progress;
+
+use crate::commands::kubernetes::credential::RESTORED_FILE;
+use crate::output::print_line;
+
+/// Members refuse the ids that were removed after the back-up, and nobody knows how many these are. So a group in a new place
+/// begins at the next multiple of this number.
+const ID_GAP: u64 = 100;
+
+/// A back-up that fits the key-encryption key in the operator's folder.
+#[derive(Debug)]
+pub(super) struct Backup {
+    file: PathBuf,
+    contents: BackupContents,
+}
+
+impl Backup {
+    /// Checks `file` with the key in the folder `out`.
+    pub(super) async fn open(file: PathBuf, out: &Path) -> Result<Self> {
+        let kek = out.join("kek");
+        ensure!(
+            kek.exists(),
+            "{} does not exist; pass the folder with the brokers' `kek` file as --out",
+            kek.display()
+        );
+
+        let contents = tombolo_broker::inspect_backup(&file, &kek, &Seams::host()).await?;
+        Ok(Self { file, contents })
+    }
+
+    /// The name of the clusterset. `given` is that of `--clusterset`.
+    pub(super) fn clusterset(&self, given: Option<Label>) -> Result<Option<Label>> {
+        let stored = self.contents.clusterset.clone();
+
+        if let (Some(given), Some(stored)) = (&given, &stored) {
+            ensure!(
+                given == stored,
+                "the back-up is of the clusterset {stored}, not of {given}; leave out --clusterset"
+            );
+        }
+        Ok(stored.or(given))
+    }
+
+    /// Starts one broker from the back-up. The operator's identity in `out` is put aside, because the restore issues a new one.
+    pub(super) async fn restore(
+        &self,
+        cluster: &Cluster,
+        options: &BrokerOptions,
+        existing: &Installed,
+        out: &Path,
+        progress: &mut dyn Progress,
+    ) -> Result<(u64, Addresses)> {
+        let id = restored_id(&existing.installed_ids(), &self.contents);
+        let all = prepare(cluster, options, &[id], progress).await?;
+        let broker = *all.first().context("the broker has no address")?;
+
+        let read =
+            |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        let kek = read(&out.join("kek"))?;
+        restore_broker(cluster, options, broker, kek, &read(&self.file)?, progress).await?;
+
+        let operator = out.join("operator");
+        if operator.exists() {
+            let now = tombolo_daemon::seam::clock::unix_ms(Seams::host().clock.wall());
+            let aside = out.join(format!("operator-before-restore-{}", now / 1_000));
+
+            std::fs::rename(&operator, &aside)
+                .with_context(|| format!("cannot rename {}", operator.display()))?;
+            progress.done(&format!("moved the former identity to {}", aside.display()));
+        }
+        Ok(broker)
+    }
+}
+
+/// Refuses a restore beside brokers or their disks. They may be the only copy of newer data.
+pub(super) fn check_no_brokers(cluster: &Cluster, namespace: &Label, existing: &Installed) -> Result<()> {
+    ensure!(
+        existing.started_ids().is_empty(),
+        "the namespace {namespace} still has brokers or their disks. If most of them are lost for good, delete all with \
+         `kubectl --context {} -n {namespace} delete statefulsets,persistentvolumeclaims --all`, and run this command again. \
+         That keeps their addresses",
+        cluster.context()
+    );
+    Ok(())
+}
+
+/// `tombolo broker receive`: restores the back-up of `bytes` on the standard input. Runs in the pod of the broker.
+pub(crate) async fn receive(config: &Path, bytes: u64) -> Result<()> {
+    let config = crate::roles::broker_config(config)?;
+    let path = config.data_dir.join("received.backup");
+    let cannot_write = |path: &Path| format!("cannot write {}", path.display());
+
+    let mut file = std::fs::File::create(&path).with_context(|| cannot_write(&path))?;
+    let received =
+        std::io::copy(&mut std::io::stdin().take(bytes), &mut file).with_context(|| cannot_write(&path))?;
+    ensure!(received == bytes, "only {received} of {bytes} bytes have arrived");
+
+    tombolo_broker::restore(&path, &config, &Seams::host()).await?;
+    std::fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+    print_line("restored")?;
+
+    // The container ends when it sees this file.
+    let marker = config.data_dir.join(RESTORED_FILE);
+    std::fs::write(&marker, "").with_context(|| cannot_write(&marker))
+}
+
+/// A broker whose load balancer still exists keeps its id, so that members find it.
+fn restored_id(installed: &BTreeSet<u64>, backup: &BackupContents) -> u64 {
+    let kept = installed.difference(&backup.removed).next().copied();
+    let highest = backup.brokers.iter().chain(&backup.removed).max().copied();
+
+    kept.unwrap_or_else(|| (highest.unwrap_or_default() / ID_GAP + 1) * ID_GAP + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_restored_broker_has_an_id_that_no_member_refuses() {
+        let backup = |brokers: [u64; 3]| BackupContents {
+            clusterset: None,
+            brokers: brokers.into(),
+            removed: [1].into(),
+        };
+
+        assert_eq!(restored_id(&[1, 3, 4].into(), &backup([2, 3, 4])), 3);
+        assert_eq!(restored_id(&[1].into(), &backup([2, 3, 4])), 101);
+        assert_eq!(restored_id(&[].into(), &backup([2, 3, 4])), 101);
+        assert_eq!(restored_id(&[].into(), &backup([101, 102, 103])), 201);
+    }
+}
