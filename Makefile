@@ -196,7 +196,7 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences sweep transparency egress-seeds stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains real-verdicts production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
+NIGHTLY := licences sweep transparency egress-seeds stories network-seeds-0 network-seeds-50 discovery-seeds-0 discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage drains real-verdicts policies balancers recovery production access shared-network flagger istio earlier earlier-brokers dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; } | sha256sum | cut -c1-16)
@@ -331,7 +331,7 @@ edge-scale: programs release ## The edge with 5,000 routes: the time until a new
 .PHONY: sidecars
 sidecars: programs release $(EARLIER_SIDECARS) ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
 	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production:: --skip verdicts::
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture --skip access:: --skip applications:: --skip cloud:: --skip dist:: --skip drains:: --skip edge:: --skip edge_scale:: --skip egress:: --skip end_to_end:: --skip flagger:: --skip node_agent:: --skip outage:: --skip production:: --skip verdicts::
 
 .PHONY: applications
 applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
@@ -352,6 +352,19 @@ drains: programs release ## A drain, the end of a spot node, and the failover of
 .PHONY: real-verdicts
 real-verdicts: programs release ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture verdicts::
+
+.PHONY: policies
+policies: programs release ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names; needs root
+	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::policies::
+
+.PHONY: balancers
+balancers: programs release ## An upgrade under traffic, behind load balancers that behave like those of AKS, GKE and EKS; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture cloud::balancers::
+
+.PHONY: recovery
+recovery: programs release ## A lost hub is restored by the runbook, and a restored copy of a member takes no calls; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::recovery::
 
 .PHONY: production
 production: programs release $(EARLIER_MESH) ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root

@@ -1,21 +1,15 @@
 //! Brokers in a real cluster, installed with `tombolo install broker`. They are created and upgraded, broker 1 is replaced
-//! after the loss of its disk, and a backup is restored after the loss of all brokers. The last step follows
-//! `docs/guide/operations.md`.
+//! after the loss of its disk, a load balancer moves, and a backup is restored after the loss of all brokers.
 //!
 //! Needs root. `TOMBOLO_BIN` names the Tombolo binary (default: `target/release/tombolo`).
 
-use std::env;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tombolo_bed::{
-    Cluster, ClusterSpec, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, TOOLS_IMAGES, Testbed, run, tombolo_image,
-};
-use tombolo_test_support::{binary, repository, within};
+use tombolo_bed::{Cluster, ClusterSpec, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Testbed, run, tombolo_image};
+use tombolo_test_support::{binary, within};
 
 const NAMESPACE: &str = "tombolo-brokers";
 /// Three brokers, the replacement of broker 1, the restored broker, and two more.
@@ -30,7 +24,9 @@ fn brokers_are_installed_upgraded_and_replaced() {
     let archive = tombolo_image(&binary()).expect("the image is built");
     cluster.load_image(&archive).expect("the image is loaded");
     let work = tempfile::tempdir().expect("a folder");
-    make_disks(cluster, work.path());
+    cluster
+        .add_volumes(work.path(), DISKS)
+        .expect("the volumes are made");
     let operator = Operator {
         cluster,
         folder: work.path().join("operator"),
@@ -96,37 +92,40 @@ fn brokers_are_installed_upgraded_and_replaced() {
     operator.run(&replaced[0], &join);
     assert!(operator.run(&replaced[0], &["get", "clusters"]).contains("c1"));
 
+    let moved = move_broker_4(&operator);
+    assert_eq!(operator.install(&[])[2], moved);
+    assert_eq!(operator.wait_for_brokers(&replaced), [2, 3, 4]);
+
     let backup = operator.folder.join("prod.backup");
     operator.run(
         &replaced[0],
         &["broker", "backup", "--out", &backup.to_string_lossy()],
     );
-    restore_backup(&operator, 2);
-    let restored = operator.install(&[]);
+    let restore = ["--restore", &backup.to_string_lossy()];
+    let refused = operator
+        .try_install(&restore)
+        .expect_err("the brokers run")
+        .to_string();
+    assert!(
+        refused.contains("delete statefulsets,persistentvolumeclaims --all"),
+        "{refused}"
+    );
+
+    let delete = [
+        "delete",
+        "statefulsets,persistentvolumeclaims",
+        "--all",
+        "--namespace",
+        NAMESPACE,
+    ];
+    cluster
+        .plane()
+        .run_kubectl(&delete)
+        .expect("the brokers are deleted");
+    let restored = operator.install(&restore);
     assert_eq!(restored[0], replaced[0], "the address is unchanged");
     assert_eq!(operator.wait_for_brokers(&restored), [2, 5, 6]);
     assert!(operator.run(&restored[0], &["get", "clusters"]).contains("c1"));
-}
-
-/// Creates PersistentVolumes that match every claim. They are folders on this machine that all users can write to.
-fn make_disks(cluster: &Cluster, work: &Path) {
-    for number in 1..=DISKS {
-        let path = work.join(format!("disk-{number}"));
-        fs::create_dir(&path).expect("a folder");
-        fs::set_permissions(&path, Permissions::from_mode(0o777)).expect("the mode is set");
-        let volume = json!({
-            "apiVersion": "v1",
-            "kind": "PersistentVolume",
-            "metadata": { "name": format!("disk-{number}") },
-            "spec": {
-                "capacity": { "storage": "10Gi" },
-                "accessModes": ["ReadWriteOnce"],
-                "persistentVolumeReclaimPolicy": "Retain",
-                "hostPath": { "path": path },
-            },
-        });
-        cluster.plane().apply(&volume.to_string()).expect("a volume");
-    }
 }
 
 /// Broker 1 loses its disk. It must not create a second clusterset.
@@ -153,51 +152,23 @@ fn lose_disk_of_broker_1(operator: &Operator<'_>) {
     });
 }
 
-/// Follows the steps in `docs/guide/operations.md`.
-fn restore_backup(operator: &Operator<'_>, id: u64) {
-    let page =
-        fs::read_to_string(repository().join("docs/guide/operations.md")).expect("the page is readable");
-    let section = page
-        .split("### In Kubernetes\n")
-        .nth(1)
-        .expect("the page has the section");
-    let recipe: String = section
-        .lines()
-        .take_while(|line| !line.starts_with('#'))
-        .filter_map(|line| line.strip_prefix("    "))
-        .map(|line| format!("{line}\n"))
-        .collect();
-    let mut script = recipe;
-    for (word, here) in [
-        ("ID=1 ", format!("ID={id} ").as_str()),
-        ("--context hub", "--context c1"),
-        ("image: busybox", &format!("image: {}", TOOLS_IMAGES[0])),
-        (
-            concat!("REGISTRY/tombolo:", env!("CARGO_PKG_VERSION")),
-            TOMBOLO_NEXT_IMAGE,
-        ),
-    ] {
-        assert!(script.contains(word), "the instructions do not contain '{word}'");
-        script = script.replace(word, here);
-    }
-    let kubectl = operator.cluster.plane().kubectl();
-    let tombolo = binary();
-    let programs =
-        [Path::new(kubectl.get_program()), &tombolo].map(|program| program.parent().expect("a folder"));
-    let path = env::var_os("PATH").unwrap_or_default();
-    let path = env::join_paths(
-        programs
-            .map(Path::to_owned)
-            .into_iter()
-            .chain(env::split_paths(&path)),
-    );
-    let mut shell = Command::new("timeout");
-    shell
-        .args(["300", "bash", "-euxc", &script])
-        .current_dir(&operator.folder)
-        .env("PATH", path.expect("a path"))
-        .env("KUBECONFIG", operator.cluster.plane().kubeconfig());
-    run(&mut shell).expect("the broker is restored");
+/// Gives the load balancer of broker 4 another address, and returns it.
+fn move_broker_4(operator: &Operator<'_>) -> String {
+    let name = "tombolo-broker-4";
+    let address = operator.cluster.spare_address().expect("an address").to_string();
+    let change = json!({ "spec": { "loadBalancerIP": address } }).to_string();
+
+    let patch = ["patch", "service", name, "--namespace", NAMESPACE, "-p", &change];
+    operator
+        .cluster
+        .plane()
+        .run_kubectl(&patch)
+        .expect("the Service is changed");
+    within(TIMEOUT, "the load balancer has moved", || {
+        let ingress = operator.get("service", name)["status"]["loadBalancer"]["ingress"].clone();
+        (ingress[0]["ip"] == address).then_some(()).ok_or(ingress)
+    });
+    format!("{address}:7400")
 }
 
 /// The operator who installs the brokers, with the operator identity that they issue.

@@ -55,6 +55,8 @@ pub enum Program {
     KubeProxy,
     /// `coredns`, with the plugins that the Corefile uses.
     CoreDns,
+    /// `kube-router`, which enforces NetworkPolicies, as in k3s.
+    KubeRouter,
     /// `helm`, for the tests of the chart. Not part of a cluster.
     Helm,
 }
@@ -85,6 +87,7 @@ impl Program {
             Self::Kubelet => "kubelet",
             Self::KubeProxy => "kube-proxy",
             Self::CoreDns => "coredns",
+            Self::KubeRouter => "kube-router",
             Self::Helm => "helm",
         }
     }
@@ -134,6 +137,7 @@ impl Program {
     fn module(self) -> &'static str {
         match self {
             Self::ApiServer(version) => version.module(),
+            Self::KubeRouter => self.name(),
             _ => Version::Newest.module(),
         }
     }
@@ -142,6 +146,7 @@ impl Program {
         match self {
             Self::Etcd => "go.etcd.io/etcd/server/v3".to_owned(),
             Self::CoreDns => ".".to_owned(),
+            Self::KubeRouter => "github.com/cloudnativelabs/kube-router/v2/cmd/kube-router".to_owned(),
             Self::Helm => "helm.sh/helm/v4/cmd/helm".to_owned(),
             _ => format!("k8s.io/kubernetes/cmd/{}", self.name()),
         }
@@ -151,7 +156,7 @@ impl Program {
     /// scripts.
     fn linker_flags(self, folder: &Path) -> Result<String> {
         let stripped = "-s -w".to_owned();
-        if matches!(self, Self::Etcd | Self::CoreDns | Self::Helm) {
+        if matches!(self, Self::Etcd | Self::CoreDns | Self::KubeRouter | Self::Helm) {
             return Ok(stripped);
         }
         let release = release_in(&folder.join("go.mod"))?;

@@ -1,8 +1,10 @@
 //! A whole cluster: control plane, nodes, DNS and load balancers.
 
 mod balancer;
+mod forwarder;
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -16,8 +18,9 @@ use crate::fabric::{Fabric, add_address};
 use crate::images::COREDNS_IMAGE;
 use crate::node::{Node, NodeComponent};
 use crate::plan::{ClusterPlan, routes};
-use crate::spec::ClusterSpec;
+use crate::spec::{BalancerKind, ClusterSpec};
 use balancer::Balancer;
+use forwarder::Forwarder;
 
 /// Time limit for all nodes to be ready, on two processors.
 const NODES_DEADLINE: Duration = Duration::from_secs(120);
@@ -36,6 +39,7 @@ pub struct Cluster {
     // Dropped in this order: clients of the API server first, and the nodes last, because the API server uses the namespaces
     // of a node.
     _balancer: Balancer,
+    _forwarder: Option<Forwarder>,
     plane: ControlPlane,
     nodes: Vec<Node>,
     plan: ClusterPlan,
@@ -50,7 +54,8 @@ impl Cluster {
         let plan = plans[index].clone();
         let nodes = make_nodes(plans, index, shared)?;
         let first = nodes.first().context("a cluster without a node")?;
-        for address in plan.balancers.iter().flatten() {
+        let is_forwarded = plan.spec.balancer != BalancerKind::FirstNode;
+        for address in plan.balancers.iter().flatten().filter(|_| !is_forwarded) {
             let length = if address.is_ipv4() { 32 } else { 128 };
             add_address(&first.network(), "eth0", ipnet::IpNet::new(*address, length)?)?;
         }
@@ -84,9 +89,11 @@ impl Cluster {
         for node in &nodes {
             node.join(&plane, &plan)?;
         }
-        let balancer = Balancer::start(&plane, plan.balancers.clone())?;
+        let balancer = Balancer::start(&plane, plan.balancers.clone(), plan.spec.balancer)?;
+        let forwarder = is_forwarded.then(|| Forwarder::start(&plane, &plan, shared));
         let cluster = Self {
             _balancer: balancer,
+            _forwarder: forwarder.transpose()?,
             plane,
             nodes,
             plan,
@@ -113,6 +120,10 @@ impl Cluster {
             let spec = json!({"spec": {"podCIDR": subnets.first(), "podCIDRs": subnets}}).to_string();
             self.plane
                 .run_kubectl(&["patch", &name, "--type=merge", "-p", &spec])?;
+
+            if self.plan.spec.enforces_policies {
+                node.enforce_policies(&self.plane, &self.plan)?;
+            }
         }
         let rollout = [
             "rollout",
@@ -169,6 +180,33 @@ impl Cluster {
     /// If a node refuses it.
     pub fn load_image(&self, archive: &Path) -> Result<()> {
         self.nodes.iter().try_for_each(|node| node.load_image(archive))
+    }
+
+    /// Creates `count` PersistentVolumes of 10 GiB. They are folders in `folder` that all users can write to.
+    ///
+    /// # Errors
+    /// If a folder or an object cannot be created.
+    pub fn add_volumes(&self, folder: &Path, count: usize) -> Result<()> {
+        for number in 1..=count {
+            let name = format!("disk-{number}");
+            let path = folder.join(&name);
+            fs::create_dir_all(&path)?;
+            fs::set_permissions(&path, Permissions::from_mode(0o777))?;
+
+            let volume = json!({
+                "apiVersion": "v1",
+                "kind": "PersistentVolume",
+                "metadata": { "name": name },
+                "spec": {
+                    "capacity": { "storage": "10Gi" },
+                    "accessModes": ["ReadWriteOnce"],
+                    "persistentVolumeReclaimPolicy": "Retain",
+                    "hostPath": { "path": path },
+                },
+            });
+            self.plane.apply(&volume.to_string())?;
+        }
+        Ok(())
     }
 
     /// Stops a component on every node.

@@ -47,21 +47,7 @@ impl Fabric {
     /// # Errors
     /// If the namespace or the interface cannot be created. This needs root.
     pub(crate) fn new(folder: &Path) -> Result<Self> {
-        let hold = ["unshare", "--net", "sleep", "infinity"].map(Into::into).to_vec();
-        let namespace = Process::start("fabric", Place::Host, hold, folder.join("fabric.log"))?;
-        let pid = namespace
-            .id()
-            .context("the network namespace of the fabric has ended")?;
-        let own = std::fs::read_link("/proc/self/ns/net")?;
-        try_within(
-            NAMESPACE_DEADLINE,
-            "the fabric has a network namespace",
-            || match std::fs::read_link(format!("/proc/{pid}/ns/net")) {
-                Ok(theirs) if theirs != own => Ok(()),
-                other => Err(format!("{other:?}: {}", namespace.log_tail())),
-            },
-        )
-        .map_err(anyhow::Error::msg)?;
+        let (namespace, pid) = network_namespace(BRIDGE, folder)?;
         let subnets = connect_host(pid)?;
         let inside = Place::Network(pid);
         ip(&inside, &["link", "add", BRIDGE, "type", "bridge"])?;
@@ -151,6 +137,27 @@ impl Drop for Fabric {
             eprintln!("the fabric: {error:#}");
         }
     }
+}
+
+/// A process that keeps a new network namespace, and its ID. Its log is in `folder`.
+pub(crate) fn network_namespace(name: &str, folder: &Path) -> Result<(Process, u32)> {
+    let hold = ["unshare", "--net", "sleep", "infinity"].map(Into::into).to_vec();
+    let namespace = Process::start(name, Place::Host, hold, folder.join(format!("{name}.log")))?;
+    let pid = namespace
+        .id()
+        .with_context(|| format!("the network namespace of {name} has ended"))?;
+
+    let own = std::fs::read_link("/proc/self/ns/net")?;
+    try_within(
+        NAMESPACE_DEADLINE,
+        &format!("{name} has a network namespace"),
+        || match std::fs::read_link(format!("/proc/{pid}/ns/net")) {
+            Ok(theirs) if theirs != own => Ok(()),
+            other => Err(format!("{other:?}: {}", namespace.log_tail())),
+        },
+    )
+    .map_err(anyhow::Error::msg)?;
+    Ok((namespace, pid))
 }
 
 /// Runs `ip` in a place.

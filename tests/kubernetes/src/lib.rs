@@ -31,5 +31,5 @@ pub use images::{
 pub use installation::Installation;
 pub use node::{Node, NodeComponent};
 pub use process::{is_running, run};
-pub use spec::{ClusterSpec, ProxyMode};
+pub use spec::{BalancerKind, ClusterSpec, ProxyMode};
 pub use testbed::Testbed;

@@ -43,6 +43,8 @@ pub enum NodeComponent {
     Kubelet,
     /// `kube-proxy`. Its rules stay without it.
     KubeProxy,
+    /// `kube-router`, if the cluster enforces NetworkPolicies.
+    KubeRouter,
 }
 
 /// A running node. All its processes end on drop.
@@ -212,6 +214,25 @@ impl Node {
             NodeComponent::KubeProxy,
             kube_proxy.into_iter().chain(gates).collect(),
         )
+    }
+
+    /// Starts kube-router with only its firewall. The Node object must exist.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub(crate) fn enforce_policies(&self, plane: &ControlPlane, cluster: &ClusterPlan) -> Result<()> {
+        let mut argv = vec![
+            Program::KubeRouter.path()?.into_os_string(),
+            flag("--kubeconfig", plane.kubeconfig()),
+            format!("--hostname-override={}", self.plan.name).into(),
+            "--run-router=false".into(),
+            "--run-service-proxy=false".into(),
+            "--enable-cni=false".into(),
+        ];
+        let ranges = cluster.spec.service_cidrs.iter();
+        argv.extend(ranges.map(|range| format!("--service-cluster-ip-range={range}").into()));
+
+        self.start(NodeComponent::KubeRouter, argv)
     }
 
     /// Name of the node.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
@@ -33,6 +34,23 @@ impl ProxyMode {
     }
 }
 
+/// How the load balancers of a cluster behave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BalancerKind {
+    /// The first node has their addresses. There are no health checks.
+    #[default]
+    FirstNode,
+    /// As on AKS and GKE, they forward to each node that passes kube-proxy's health check. Azure notices a failure after 5 to 10 s.
+    /// It then keeps the node's TCP connections, and moves its UDP flows (Azure Load Balancer health probes, "Probe down behavior").
+    Nodes,
+    /// As with the AWS Load Balancer Controller, they have a host name, and forward to pods (its `docs/deploy/pod_readiness_gate.md`
+    /// and its issue 2366). A Network Load Balancer keeps a UDP flow on its target until the flow is idle.
+    Pods {
+        /// A new pod gets flows after this time. A removed one still gets them for two thirds of it.
+        delay: Duration,
+    },
+}
+
 /// The spec of one cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterSpec {
@@ -56,6 +74,10 @@ pub struct ClusterSpec {
     pub feature_gates: BTreeMap<String, bool>,
     /// Whether CoreDNS uses a changed Corefile within 3 s. With the settings of kubeadm, it takes up to 45 s.
     pub has_quick_dns: bool,
+    /// How its load balancers behave.
+    pub balancer: BalancerKind,
+    /// Whether kube-router enforces NetworkPolicies. It needs `ipset`.
+    pub enforces_policies: bool,
 }
 
 impl ClusterSpec {
@@ -73,6 +95,8 @@ impl ClusterSpec {
             zones: Vec::new(),
             feature_gates: BTreeMap::new(),
             has_quick_dns: false,
+            balancer: BalancerKind::default(),
+            enforces_policies: false,
         }
     }
 

@@ -7,6 +7,7 @@ mod access;
 mod addresses;
 mod applications;
 mod callers;
+mod cloud;
 mod dist;
 mod drains;
 mod earlier;

@@ -1,7 +1,4 @@
-//! Load balancers. A Service of type LoadBalancer gets an address of the first node, like from a cloud controller.
-//!
-//! The addresses are on the node's interface, and kube-proxy sends their traffic to the endpoints of the Service. With
-//! `externalTrafficPolicy: Local`, only endpoints on this node are used.
+//! Gives each Service of type LoadBalancer an address, like a cloud controller. [`BalancerKind`] says where its packets go.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -19,6 +16,10 @@ use serde_json::{Deserializer, Value, json};
 use crate::binaries::Program;
 use crate::control_plane::ControlPlane;
 use crate::process::{Place, run, spawn};
+use crate::spec::BalancerKind;
+
+/// The host name of a load balancer is that of a headless Service. It ends with this, and begins with `lb-` and the address.
+const HOST_SUFFIX: &str = ".kube-system.svc.cluster.local";
 
 /// Pause between two watches. Tests may stop the API server for any time.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -36,17 +37,29 @@ impl Balancer {
     ///
     /// # Errors
     /// If there is no `kubectl`.
-    pub(super) fn start(plane: &ControlPlane, addresses: Vec<Vec<IpAddr>>) -> Result<Self> {
+    pub(super) fn start(
+        plane: &ControlPlane,
+        addresses: Vec<Vec<IpAddr>>,
+        kind: BalancerKind,
+    ) -> Result<Self> {
+        let has_host_names = matches!(kind, BalancerKind::Pods { .. });
+        if has_host_names {
+            let records: Vec<Value> = addresses.iter().flatten().flat_map(dns_record).collect();
+            plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": records}).to_string())?;
+        }
+
         let (stop, stopped) = channel();
         let watch = Arc::new(Mutex::new(None));
         let client = Client {
             kubectl: Program::Kubectl.path()?,
             kubeconfig: plane.kubeconfig().to_owned(),
             watch: Arc::clone(&watch),
+            kind,
         };
         let mut claims = Claims {
             addresses,
             taken: BTreeMap::new(),
+            class: has_host_names.then_some("service.k8s.aws/nlb"),
         };
         let thread = thread::spawn(move || client.serve(&mut claims, &stopped));
         Ok(Self {
@@ -82,6 +95,7 @@ struct Client {
     kubectl: PathBuf,
     kubeconfig: PathBuf,
     watch: Arc<Mutex<Option<Child>>>,
+    kind: BalancerKind,
 }
 
 impl Client {
@@ -134,7 +148,11 @@ impl Client {
         let ingress: Vec<Value> = grant
             .addresses
             .iter()
-            .map(|ip| json!({"ip": ip, "ipMode": "VIP"}))
+            .map(|ip| match self.kind {
+                BalancerKind::FirstNode => json!({"ip": ip, "ipMode": "VIP"}),
+                BalancerKind::Nodes => json!({"ip": ip, "ipMode": "Proxy"}),
+                BalancerKind::Pods { .. } => json!({"hostname": record_name(ip) + HOST_SUFFIX}),
+            })
             .collect();
         let status = json!({"status": {"loadBalancer": {"ingress": ingress}}}).to_string();
         let patch = [
@@ -150,6 +168,31 @@ impl Client {
             .args(["--type=merge", "-p", &status]))
         .map(drop)
     }
+}
+
+/// The address of the load balancer with this host name.
+pub(super) fn address_of_host_name(name: &str) -> Option<IpAddr> {
+    let address = name.strip_prefix("lb-")?.strip_suffix(HOST_SUFFIX)?;
+    address.replace('-', ".").parse().ok()
+}
+
+fn record_name(address: &IpAddr) -> String {
+    format!("lb-{}", address.to_string().replace('.', "-"))
+}
+
+/// The objects with which the cluster's DNS resolves the host name of `address`.
+fn dns_record(address: &IpAddr) -> [Value; 2] {
+    let name = record_name(address);
+    let metadata =
+        json!({"name": name, "namespace": "kube-system", "labels": {"kubernetes.io/service-name": name}});
+
+    [
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"clusterIP": "None"}}),
+        json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata,
+            "addressType": "IPv4", "endpoints": [{"addresses": [address]}], "ports": [{"port": 1}],
+        }),
+    ]
 }
 
 fn kubectl(program: &Path, kubeconfig: &Path) -> std::process::Command {
@@ -172,6 +215,8 @@ struct Claims {
     addresses: Vec<Vec<IpAddr>>,
     /// By the UID of the Service. If a Service is deleted while no watch is running, its addresses stay assigned.
     taken: BTreeMap<String, usize>,
+    /// The `loadBalancerClass` that is served.
+    class: Option<&'static str>,
 }
 
 impl Claims {
@@ -179,8 +224,8 @@ impl Claims {
     fn decide(&mut self, event: &Value) -> Option<Grant> {
         let service = &event["object"];
         let uid = service["metadata"]["uid"].as_str()?.to_owned();
-        let is_ours =
-            service["spec"]["type"] == "LoadBalancer" && service["spec"]["loadBalancerClass"].is_null();
+        let is_ours = service["spec"]["type"] == "LoadBalancer"
+            && service["spec"]["loadBalancerClass"].as_str() == self.class;
         if event["type"] == "DELETED" || !is_ours {
             self.taken.remove(&uid);
             return None;
@@ -233,6 +278,7 @@ mod tests {
         Claims {
             addresses: addresses.map(parse).to_vec(),
             taken: BTreeMap::new(),
+            class: None,
         }
     }
 
