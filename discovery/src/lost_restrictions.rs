@@ -15,7 +15,7 @@ const WARNING_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Most restrictions that the warning names. Brokers cut long messages.
 const NAMED_MAX: usize = 8;
 
-/// The restrictions before a restore, and those of them that nobody has repeated.
+/// The restrictions before a restore, and which of them are still missing.
 #[derive(Debug)]
 pub(crate) struct LostRestrictions {
     grants: Grants,

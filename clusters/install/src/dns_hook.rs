@@ -119,7 +119,7 @@ pub enum HookError {
 pub fn detect(state: &DnsState) -> ClusterDns {
     match state.platform.cloud() {
         Some(Cloud::Aks) => ClusterDns::CoreDnsCustom,
-        // Autopilot keeps a Deployment `kube-dns`, which answers nobody.
+        // Autopilot keeps a Deployment `kube-dns`, but pods do not use it.
         Some(Cloud::Gke) if state.platform == Platform::GkeAutopilot => ClusterDns::CloudDns,
         Some(Cloud::Gke) if state.has_kube_dns => ClusterDns::KubeDns,
         Some(Cloud::Gke) if !state.has_coredns => ClusterDns::CloudDns,

@@ -20,7 +20,7 @@ const FIRST_POD: &str = "broker 1 is not ready yet";
 /// A user with a kubeconfig and an empty folder.
 pub(crate) struct User {
     kubeconfig: PathBuf,
-    /// No broker listens there. Only the simulated probe pod is told about it.
+    /// No broker listens at this address. Only the simulated probe pod gets it.
     broker: String,
     folder: TempDir,
 }

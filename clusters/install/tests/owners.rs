@@ -22,7 +22,7 @@ gateway:
   advertise: ['192.0.2.7:7443']
 ";
 
-/// Runs Helm in the namespace of Tombolo. `CHART` stands for the chart. Returns its standard output and its standard error.
+/// Runs Helm in the namespace of Tombolo. The word `CHART` is replaced by the path of the chart. Returns both outputs.
 async fn helm(cluster: &TestCluster, words: &str) -> (String, String) {
     let chart = repository().join("clusters/chart");
     let mut helm = Command::new(Program::Helm.path().expect("helm"));

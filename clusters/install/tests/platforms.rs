@@ -239,7 +239,7 @@ async fn gke_works_at_once() {
     );
 }
 
-/// Autopilot lets nobody write ConfigMaps or Roles in `kube-system`: terraform-google-kubernetes-engine#2348, cert-manager#3713.
+/// Autopilot denies all writes of ConfigMaps and Roles in `kube-system`: terraform-google-kubernetes-engine#2348, cert-manager#3713.
 #[tokio::test(flavor = "multi_thread")]
 async fn gke_autopilot_joins_without_permissions_in_kube_system() {
     let platform = imitations::gke_autopilot().start().await;

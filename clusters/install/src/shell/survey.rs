@@ -118,7 +118,7 @@ impl Survey {
             .iter()
             .filter(|crd| crd.metadata.name.as_deref().is_some_and(is_our_crd))
             .find_map(foreign_owner)
-            // Whoever has applied the chart has applied its definitions too.
+            // The definitions were installed together with the chart.
             .filter(|_| foreign.is_none());
         let names = known_definitions
             .iter()

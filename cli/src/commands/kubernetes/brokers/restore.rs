@@ -16,8 +16,8 @@ use tombolo_install::shell::progress::Progress;
 use crate::commands::kubernetes::credential::RESTORED_FILE;
 use crate::output::print_line;
 
-/// Members refuse the ids that were removed after the back-up, and nobody knows how many these are. So a group in a new place
-/// begins at the next multiple of this number.
+/// Members refuse the id of a removed broker. The back-up lacks later removals, so a group in another cluster skips to the next
+/// multiple of this number.
 const ID_GAP: u64 = 100;
 
 /// A back-up that fits the key-encryption key in the operator's folder.
