@@ -2,6 +2,7 @@
 //!
 //! Pure: [`crate::shell::meshed`] asks the API server.
 
+pub mod conditions;
 pub mod coverage;
 pub mod explain;
 pub mod modes;

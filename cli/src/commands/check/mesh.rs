@@ -7,7 +7,7 @@ use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::meshed::{Scope, explain_all, review_access};
+use tombolo_install::shell::meshed::{Scope, explain_all, review_access, review_status};
 use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
 
@@ -38,11 +38,14 @@ pub(super) async fn check(
     findings.record_check(format!("sidecars of {context}"));
     findings.record_check(format!("NetworkPolicies of {context}"));
     findings.record_check(format!("access policies of {context}"));
-    let (mistakes, gaps) = review_access(cluster, &scope).await?;
-    for gap in listed.gaps.into_iter().chain(gaps).collect::<BTreeSet<String>>() {
+    findings.record_check(format!("status of the policies of {context}"));
+    let (of_access, access_gaps) = review_access(cluster, &scope).await?;
+    let (of_status, status_gaps) = review_status(cluster, &scope).await?;
+    let gaps = listed.gaps.into_iter().chain(access_gaps).chain(status_gaps);
+    for gap in gaps.collect::<BTreeSet<String>>() {
         findings.warning(context, gap, "ask for the permission");
     }
-    for mistake in mistakes {
+    for mistake in of_access.into_iter().chain(of_status) {
         findings.warning(
             format!("{} in {context}", mistake.policy),
             mistake.text,

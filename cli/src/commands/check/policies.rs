@@ -8,7 +8,6 @@ use tombolo_edge_rules::{Document, ISTIO, Ingresses};
 use tombolo_traffic::Kind;
 use tombolo_traffic_api::{Object, Severity};
 use tombolo_traffic_tools::review::review;
-use tombolo_trust::{ServiceAccount, SpiffeError};
 
 use super::Findings;
 
@@ -85,10 +84,6 @@ pub(super) fn check(manifests: &Manifests, location: Location<'_>, findings: &mu
         for missing in missing_targets(&policy.object, manifests) {
             findings.warning(place(policy), format!("{name} {missing}"), "correct the name");
         }
-        for error in invalid_accounts(&policy.object) {
-            let message = format!("{name} has a caller that matches nobody: {error}");
-            findings.warning(place(policy), message, "name each account, or only the namespace");
-        }
     }
     for (name, finding) in review(manifests.policies.values().map(|policy| &policy.object)) {
         if let Some(policy) = manifests.policies.get(&name) {
@@ -106,20 +101,6 @@ pub(super) fn check(manifests: &Manifests, location: Location<'_>, findings: &mu
 /// What a finding says, and its advice if it has one.
 fn split(sentence: &str) -> (&str, &str) {
     sentence.rsplit_once("; ").unwrap_or((sentence, ""))
-}
-
-/// The callers of an AccessPolicy whose `serviceAccount` no pod can have, such as `batch-*`.
-fn invalid_accounts(object: &Object) -> Vec<SpiffeError> {
-    if object.name.kind != Kind::AccessPolicy {
-        return Vec::new();
-    }
-
-    let rules = object.spec["rules"].as_array().into_iter().flatten();
-    let callers = rules.flat_map(|rule| rule["from"].as_array().into_iter().flatten());
-    let accounts = callers.filter_map(|caller| caller["serviceAccount"].as_str());
-    accounts
-        .filter_map(|name| ServiceAccount::parse(name).err())
-        .collect()
 }
 
 /// The Services and port names that an object names and the files do not have, each as the rest of a sentence.

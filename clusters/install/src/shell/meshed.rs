@@ -26,6 +26,7 @@ use super::list;
 use super::progress::Progress;
 use super::workloads::sets_istio_kinds;
 use crate::istio;
+use crate::meshed::conditions;
 use crate::meshed::coverage::{self, Backend, Mistake};
 use crate::meshed::explain::{PodExplanation, explain};
 use crate::meshed::modes::Modes;
@@ -154,6 +155,37 @@ pub async fn review_access(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mist
         }
     }
     Ok((coverage::review(&policies, &backends), reader.gaps))
+}
+
+/// Finds the mistakes in the status of routes and of Tombolo's own policies. The second value is what the caller may not read.
+///
+/// # Errors
+/// If policies cannot be read.
+pub async fn review_status(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mistake>, Vec<String>), Error> {
+    const UNCHECKED: &str = "the status of policies is not checked";
+    const KINDS: [Kind; 5] = [
+        Kind::AccessPolicy,
+        Kind::TrafficPolicy,
+        Kind::TelemetryPolicy,
+        Kind::HttpRoute,
+        Kind::GrpcRoute,
+    ];
+    let mut reader = Reader {
+        cluster,
+        scope,
+        gaps: Vec::new(),
+    };
+
+    let read = |kind: Kind, policy: DynamicObject| {
+        let name = observe::policy(kind, &policy).ok()?.object.name;
+        Some(conditions::review(
+            &name,
+            policy.metadata.generation?,
+            &policy.data["status"],
+        ))
+    };
+    let mistakes = reader.objects(&KINDS, BTreeSet::new(), UNCHECKED, read).await?;
+    Ok((mistakes.into_iter().flatten().flatten().collect(), reader.gaps))
 }
 
 /// Waits until every pod that should have a sidecar has a ready one. After `within`, returns the pods as they are then.
@@ -376,6 +408,19 @@ impl Reader<'_> {
         namespaces: BTreeSet<&str>,
         consequence: &str,
     ) -> Result<Option<Vec<Object>>, Error> {
+        // An invalid policy counts as sidecars get it.
+        let read = |kind: Kind, policy: DynamicObject| Some(observe::policy(kind, &policy).ok()?.object);
+        self.objects(kinds, namespaces, consequence, read).await
+    }
+
+    /// What `read` returns for each of these policies.
+    async fn objects<T>(
+        &mut self,
+        kinds: &[Kind],
+        namespaces: BTreeSet<&str>,
+        consequence: &str,
+        read: impl Fn(Kind, DynamicObject) -> Option<T>,
+    ) -> Result<Option<Vec<T>>, Error> {
         let scope = self.scope;
         let mut namespaces = namespaces;
         namespaces.extend(scope.namespace.as_ref().map(Namespace::as_str));
@@ -390,9 +435,7 @@ impl Reader<'_> {
         let mut policies = Vec::new();
         for &kind in kinds {
             for api in apis(kind) {
-                // An invalid policy counts as sidecars get it.
-                let read = |policy: DynamicObject| Some(observe::policy(kind, &policy).ok()?.object);
-                let found = match list::all(&api, ListParams::default(), read).await {
+                let found = match list::all(&api, ListParams::default(), |policy| read(kind, policy)).await {
                     Err(error) if is_absent(&error) => Ok(Vec::new()),
                     found => found,
                 };

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, shortened_list};
 use tombolo_traffic::Kind;
-use tombolo_traffic_api::Finding;
+use tombolo_traffic_api::{Defect, Finding};
 use tombolo_traffic_tools::review::parent_path;
 
 /// Names Tombolo in the status of routes.
@@ -20,9 +20,11 @@ const MESSAGE_CHARS: usize = 4_000;
 /// Most pods that a message names.
 const PODS_NAMED: usize = 5;
 
-const ACCEPTED: &str = "Accepted";
+/// The condition that says whether a policy applies, and what has no effect.
+pub const ACCEPTED: &str = "Accepted";
 const ENFORCED: &str = "Enforced";
-const RESOLVED_REFS: &str = "ResolvedRefs";
+/// The condition that says whether its backends and targets exist.
+pub const RESOLVED_REFS: &str = "ResolvedRefs";
 
 /// The parts of a policy that its status depends on, and the status itself.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,6 +34,8 @@ pub struct PolicyState {
     generation: i64,
     parents: Vec<Reference>,
     backends: Vec<Reference>,
+    /// The services in `targetRefs`.
+    targets: Vec<ServiceKey>,
     status: Value,
 }
 
@@ -92,11 +96,16 @@ impl PolicyState {
             let all = written.into_iter();
             all.map(|written| Reference::read(written, namespace)).collect()
         };
+        let targets = list(spec, "targetRefs");
         Some(Self {
             resource_version: metadata.resource_version.clone().unwrap_or_default(),
             generation: metadata.generation.unwrap_or_default(),
             parents: references(list(spec, "parentRefs")),
             backends: references(backends),
+            targets: targets
+                .iter()
+                .filter_map(|target| read_target(target, namespace))
+                .collect(),
             status: data.get("status").cloned().unwrap_or_default(),
         })
     }
@@ -105,7 +114,8 @@ impl PolicyState {
     #[must_use]
     pub fn names(&self, service: &ServiceKey) -> bool {
         let mut all = self.parents.iter().chain(&self.backends);
-        all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
+        self.targets.contains(service)
+            || all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
     }
 
     /// The status that the policy should have. None if it has it. `exists` tells whether there is a service with a port of this
@@ -128,7 +138,13 @@ impl PolicyState {
             )
         } else {
             let enforced = review.enforcement.map(|pods| (ENFORCED, enforced(pods)));
-            let verdicts = [(ACCEPTED, accepted(review))].into_iter().chain(enforced);
+            let missing = self
+                .missing_target(&exists)
+                .map(|verdict| (RESOLVED_REFS, verdict));
+            let verdicts = [(ACCEPTED, accepted(review))]
+                .into_iter()
+                .chain(enforced)
+                .chain(missing);
             let conditions = self.conditions(&self.status["conditions"], verdicts.collect(), now);
             ("conditions", conditions)
         };
@@ -145,7 +161,7 @@ impl PolicyState {
     ) -> Vec<Value> {
         let before = self.status["parents"].as_array().cloned().unwrap_or_default();
         let is_own = |entry: &Value| entry["controllerName"] == CONTROLLER;
-        let resolved = self.resolved_refs(&exists);
+        let resolved = self.resolved_refs(review, &exists);
         let mut wanted = Vec::new();
         for (position, parent) in self.parents.iter().enumerate() {
             let Some((service, port)) = &parent.target else {
@@ -198,7 +214,11 @@ impl PolicyState {
         parents
     }
 
-    fn resolved_refs(&self, exists: &impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool) -> Verdict {
+    fn resolved_refs(
+        &self,
+        review: Review<'_>,
+        exists: &impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool,
+    ) -> Verdict {
         for backend in &self.backends {
             match &backend.target {
                 None => {
@@ -212,7 +232,20 @@ impl PolicyState {
                 Some(_) => {}
             }
         }
-        (true, RESOLVED_REFS, String::new())
+
+        match review.findings.iter().find(|finding| is_about_backend(finding)) {
+            Some(finding) => (false, "BackendNotFound", format!("the route {}", finding.text)),
+            None => (true, RESOLVED_REFS, String::new()),
+        }
+    }
+
+    /// The policy stays accepted, because it must be able to come before its Service.
+    fn missing_target(
+        &self,
+        exists: &impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool,
+    ) -> Option<Verdict> {
+        let missing = self.targets.iter().find(|service| !exists(service, None, None))?;
+        Some((false, "TargetNotFound", format!("there is no service {missing}")))
     }
 
     /// `verdicts` as conditions, after those of others. A condition with an unchanged status keeps its time.
@@ -245,11 +278,30 @@ fn accepted(review: Review<'_>) -> Verdict {
     match review.problem {
         Some(problem) => (false, "UnsupportedValue", problem.to_owned()),
         None => {
-            let between = review.findings.iter().map(Finding::sentence);
+            let between = review
+                .findings
+                .iter()
+                .filter(|finding| !is_about_backend(finding));
+            let between = between.map(Finding::sentence);
             let all: Vec<String> = review.warnings.iter().cloned().chain(between).collect();
             (true, ACCEPTED, all.join("; "))
         }
     }
+}
+
+/// Such a finding belongs to the condition `ResolvedRefs`.
+fn is_about_backend(finding: &Finding) -> bool {
+    finding.defect == Defect::MissingSubset
+}
+
+/// The service that an entry of `targetRefs` names. None for Gateways and routes, which the agent does not know.
+fn read_target(target: &Value, namespace: &str) -> Option<ServiceKey> {
+    if !matches!(target["kind"].as_str(), None | Some("Service" | "ServiceImport")) {
+        return None;
+    }
+
+    let name = ServiceName::parse(target["name"].as_str()?).ok()?;
+    Some(ServiceKey::new(Namespace::parse(namespace).ok()?, name))
 }
 
 fn enforced(pods: &Enforcement) -> Verdict {
@@ -401,7 +453,21 @@ mod tests {
             findings: &lost,
             ..OK
         };
+        let subset = [Finding {
+            defect: Defect::MissingSubset,
+            ..Finding::new(tombolo_traffic_api::Severity::Warning, "", "names no subset")
+        }];
+        let without_subset = Review {
+            findings: &subset,
+            ..OK
+        };
         let table = [
+            (
+                &web,
+                &web,
+                without_subset,
+                ["True Accepted", "False BackendNotFound"],
+            ),
             (&http, &web, OK, ["True Accepted", "True ResolvedRefs"]),
             (
                 &other_name,
@@ -473,6 +539,35 @@ mod tests {
         // The route leaves the service.
         let without = next(&route(&json!([]), &web, &second), OK, 3).unwrap();
         assert_eq!(without, json!({"parents": [foreign]}));
+    }
+
+    #[test]
+    fn a_policy_has_a_condition_while_its_service_is_missing() {
+        let metadata = ObjectMeta {
+            namespace: Some("shop".into()),
+            ..ObjectMeta::default()
+        };
+        let next = |target: &Value, status: &Value, exists: bool| {
+            let data = json!({"spec": {"targetRefs": [target]}, "status": status});
+            let state = PolicyState::read(Kind::TrafficPolicy, &metadata, &data).unwrap();
+            let now = jiff::Timestamp::UNIX_EPOCH;
+            state
+                .next_status(Kind::TrafficPolicy, OK, |_, _, _| exists, now)
+                .unwrap()
+        };
+        let service = json!({"kind": "ServiceImport", "name": "web"});
+
+        let missing = next(&service, &Value::Null, false);
+        assert_eq!(missing["conditions"][0]["status"], "True");
+        assert_eq!(
+            missing["conditions"][1]["message"],
+            "there is no service shop/web"
+        );
+
+        let only_accepted = json!({"conditions": [missing["conditions"][0]]});
+        assert_eq!(next(&service, &missing, true), only_accepted);
+        let gateway = json!({"kind": "Gateway", "name": "web"});
+        assert_eq!(next(&gateway, &Value::Null, false), only_accepted);
     }
 
     #[test]

@@ -101,8 +101,17 @@ fn policies_tell_whether_sidecars_use_them() {
         ]
     };
     east.until("a missing backend", &reasons("False BackendNotFound"), of_route);
+
+    let mut early = timeout("early");
+    early["spec"]["targetRefs"][0]["name"] = json!("gone");
+    east.apply(&early);
+    let of_policy = |east: &Member| conditions(east, "trafficpolicy/early", "conditions[*]");
+    east.until("a missing target", &reasons("False TargetNotFound"), of_policy);
+
     east.service("shop/gone", &json!({"ports": [{"port": 80}]}));
     east.until("a backend that has come", &reasons("True ResolvedRefs"), of_route);
+    let accepted = vec!["Accepted True Accepted".to_owned()];
+    east.until("a target that has come", &accepted, of_policy);
     replica.stop_agent();
 }
 

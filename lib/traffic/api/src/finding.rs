@@ -42,6 +42,8 @@ pub enum Defect {
         /// The fields to use instead.
         alternatives: &'static [&'static str],
     },
+    /// A backend is a subset that no policy defines.
+    MissingSubset,
     /// Anything else.
     Other,
 }
@@ -52,7 +54,7 @@ impl Defect {
         match self {
             Self::UnknownField { meant } => meant == Some(field),
             Self::UnsupportedField { alternatives } => alternatives.contains(&field),
-            Self::Other => false,
+            Self::MissingSubset | Self::Other => false,
         }
     }
 }

@@ -28,6 +28,6 @@ pub mod read;
 pub mod schema;
 pub mod settings;
 
-pub use finding::{Finding, Findings, Severity};
+pub use finding::{Defect, Finding, Findings, Severity};
 pub use object::Object;
 pub use policies::Policies;

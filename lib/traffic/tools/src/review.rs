@@ -1,4 +1,4 @@
-//! Finds what is wrong between objects: conflicts, contradicting modes, and subsets and authorizers that are not defined.
+//! Finds what is wrong between objects: conflicts, contradicting modes, and names of subsets, authorizers and accounts that cannot match.
 
 mod egress;
 mod outside;
@@ -9,7 +9,8 @@ use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_traffic::model::Action;
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::kinds::access::authorizer;
-use tombolo_traffic_api::{Finding, Object, Policies, Severity};
+use tombolo_traffic_api::{Defect, Finding, Object, Policies, Severity};
+use tombolo_trust::ServiceAccount;
 
 pub use self::outside::{ChangedWay, WayChange, changed_ways};
 
@@ -70,6 +71,7 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
     }
     let objects: Vec<&Object> = objects.into_iter().collect();
     missing_authorizers(&objects, &mut findings);
+    invalid_accounts(&objects, &mut findings);
     findings.extend(egress::review(&objects));
     findings.extend(outside::unused_fields(&objects));
     for (position, conflict) in lost {
@@ -119,6 +121,22 @@ fn missing_authorizers(objects: &[&Object], findings: &mut Vec<(ObjectName, Find
     }
 }
 
+/// The callers of AccessPolicies whose `serviceAccount` no pod can have, such as `batch-*`.
+fn invalid_accounts(objects: &[&Object], findings: &mut Vec<(ObjectName, Finding)>) {
+    for policy in objects.iter().filter(|one| one.name.kind == Kind::AccessPolicy) {
+        let rules = policy.spec["rules"].as_array().into_iter().flatten();
+        let callers = rules.flat_map(|rule| rule["from"].as_array().into_iter().flatten());
+        let accounts = callers.filter_map(|caller| caller["serviceAccount"].as_str());
+
+        for error in accounts.filter_map(|name| ServiceAccount::parse(name).err()) {
+            let text = format!(
+                "has a caller that matches nobody: {error}; name each account, or only the namespace"
+            );
+            findings.push((policy.name.clone(), warning(text)));
+        }
+    }
+}
+
 fn missing_subsets(policies: &Policies, findings: &mut Vec<(ObjectName, Finding)>) {
     for rule in policies.visible_rules() {
         let Action::Forward(backends) = &rule.action else {
@@ -143,7 +161,11 @@ fn missing_subsets(policies: &Policies, findings: &mut Vec<(ObjectName, Finding)
                 "sends requests to the subset '{subset}' of {}, which is not defined; {instead}",
                 backend.service
             );
-            findings.push((rule.object.clone(), warning(text)));
+            let finding = Finding {
+                defect: Defect::MissingSubset,
+                ..warning(text)
+            };
+            findings.push((rule.object.clone(), finding));
         }
     }
 }

@@ -17,7 +17,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("lib/tunnel", "clusterset daemon trust wire"),
     ("lib/traffic", "clusterset"),
     ("lib/traffic/api", "clusterset traffic"),
-    ("lib/traffic/tools", "clusterset traffic traffic-api"),
+    ("lib/traffic/tools", "clusterset trust traffic traffic-api"),
     ("lib/observability", "clusterset traffic traffic-api"),
     ("lib/observability/dashboard", "clusterset daemon observability"),
     (
