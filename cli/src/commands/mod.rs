@@ -10,6 +10,7 @@ mod ca;
 mod capture;
 mod check;
 mod cluster;
+mod completions;
 mod convert;
 mod counts;
 mod dashboard;
@@ -34,7 +35,6 @@ mod up;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use clap::CommandFactory;
 
 use crate::args::{
     Access, Args, Broker, BrokerCommand, Cluster, Command, Explain, ExplainCommand, Get, GetCommand,
@@ -175,11 +175,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
         Command::Check { config, .. } => return check::run(&target, config).await,
         Command::BugReport(args) => bug_report::run(args).await?,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Args::command(), "tombolo", &mut script);
-            crate::output::print_line(String::from_utf8_lossy(&script).trim_end())?;
-        }
+        Command::Completions { shell } => completions::run(shell)?,
     }
     Ok(ExitCode::SUCCESS)
 }
