@@ -191,7 +191,7 @@ pub(crate) enum Command {
         /// DNS name, for example checkout.shop.svc.clusterset.local
         name: String,
         /// The cluster on this machine whose DNS server is asked
-        #[arg(long, conflicts_with = "contexts")]
+        #[arg(long, alias = "from", conflicts_with = "contexts")]
         cluster: Option<ClusterId>,
         /// Record type: A, AAAA, SRV, TXT, SOA or NS
         #[arg(long = "type", default_value = "A", value_name = "TYPE")]
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn old_spellings_mean_the_same_as_the_new_ones() {
+    fn aliases_mean_the_same_as_their_options() {
         let parse = |line: &str| match Args::try_parse_from(line.split(' ')) {
             Ok(args) => format!("{args:?}"),
             Err(error) => panic!("{line}: {error}"),
@@ -353,6 +353,8 @@ mod tests {
             check(command, "--namespace mesh", "--tombolo-namespace mesh");
         }
         check("upgrade --context a", "--plan", "--dry-run");
+        check("explain shop/web", "--cluster a", "--from a");
+        check("resolve shop/web", "--from a", "--cluster a");
         check("join --context a", "--compare-context b", "--peer-context b");
         check("broker restore --config a", "--from b", "--from-backup b");
         check("install broker --context a", "--restore b", "--from-backup b");

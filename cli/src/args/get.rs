@@ -1,6 +1,6 @@
 //! The arguments of `tombolo get`.
 
-use clap::{Args as ClapArgs, Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
@@ -94,9 +94,12 @@ pub(crate) struct NetworkPolicy {
     pub(crate) ranges: Vec<(ClusterId, IpNet)>,
 }
 
-fn parse_kind(text: &str) -> Result<ResourceKind, &'static str> {
-    ResourceKind::from_str(text, false)
-        .map_err(|_| "write a command of `tombolo get --help`, then its options")
+fn parse_kind(text: &str) -> Result<ResourceKind, String> {
+    ResourceKind::from_str(text, false).map_err(|_| {
+        let get = GetCommand::augment_subcommands(Command::new("get"));
+        let nouns: Vec<&str> = get.get_subcommands().map(Command::get_name).collect();
+        format!("write one of {}, then its options", nouns.join(", "))
+    })
 }
 
 fn parse_range(text: &str) -> Result<(ClusterId, IpNet), String> {

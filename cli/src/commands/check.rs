@@ -190,7 +190,7 @@ fn sites(target: &Target, config: Option<&Path>, findings: &mut Findings) -> Res
     let clusters = Layout::new(&target.data_dir).clusters();
     if clusters.is_empty() {
         bail!(
-            "there is no clusterset in {}; pass the right --data-dir, or a cluster.toml with --config",
+            "there is no clusterset in {}; pass the right --data-dir, a cluster.toml with --config, or a Kubernetes cluster with --context",
             target.data_dir.display()
         );
     }

@@ -157,7 +157,7 @@ impl DrainTarget {
     async fn open(target: &Target, cluster: ClusterId, clusters: Option<&args::Clusters>) -> Result<Self> {
         let view = async {
             match clusters {
-                Some(clusters) => View::gather_with(target, clusters).await,
+                Some(clusters) => View::gather_to_act(target, clusters).await,
                 None => View::gather(target).await,
             }
         };
@@ -166,9 +166,7 @@ impl DrainTarget {
         if view.source.from == From::Agent {
             bail!("no broker answers; see `tombolo status`");
         }
-        let member = view.records.members.get(&cluster);
-        let member =
-            member.with_context(|| format!("there is no cluster {cluster}; see `tombolo get clusters`"))?;
+        let member = view.member(&cluster)?;
         let connector = status::all_brokers(target, &groups)?;
         let outdated = groups.into_iter().flat_map(|group| group.outdated_members);
         let mut watched = Self {

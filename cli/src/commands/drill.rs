@@ -139,7 +139,10 @@ async fn stop(target: &Target, connector: &BrokerConnector, drill: &Drill) -> Re
 async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     let kind = kind(args)?;
     check_args(kind, args)?;
-    let (view, groups) = tokio::join!(View::gather_with(target, &args.clusters), status::groups(target));
+    let (view, groups) = tokio::join!(
+        View::gather_to_act(target, &args.clusters),
+        status::groups(target)
+    );
     let connector = status::all_brokers(target, &groups)?;
     let view = view?;
     require_broker(&view)?;
@@ -205,6 +208,10 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
 
 /// The cluster that fails, and the calling one.
 fn clusters(view: &View, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
+    for cluster in args.target.iter().chain(&args.from) {
+        view.member(cluster)?;
+    }
+
     match (&args.target, &args.from) {
         (Some(target), Some(from)) => Ok((target.clone(), from.clone())),
         (Some(target), None) if args.kind == args::DrillKind::ServiceDown => {

@@ -147,7 +147,7 @@ impl Remainder {
             Some(failure) => lines.push(format!("  the callers are unknown: {failure}")),
             None if self.unheard.is_empty() => {}
             None => lines.push(format!(
-                "  no report of {}: its agent is away or older than 0.4, so its callers may not follow the drain",
+                "  no report of {} yet: its agent is late, away or older than 0.4, so its callers may not follow the drain",
                 shortened_list(&self.unheard, NAMED_MAX)
             )),
         }

@@ -112,7 +112,7 @@ fn server(target: &Target, cluster: Option<ClusterId>) -> Result<(ClusterId, Soc
     };
     if known.is_empty() {
         bail!(
-            "there is no clusterset in {}; start one with `tombolo up`, or pass the right --data-dir",
+            "there is no clusterset in {}; start one with `tombolo up`, pass the right --data-dir, or name a Kubernetes cluster with --context",
             target.data_dir.display()
         );
     }

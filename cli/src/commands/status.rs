@@ -424,7 +424,7 @@ mod tests {
     use super::super::get::fixtures;
     use super::*;
     use crate::operator::BrokerRecords;
-    use crate::operator::view::From;
+    use crate::operator::view::{BrokerFailure, From};
 
     fn view() -> View {
         let observed = fixtures::west();
@@ -528,12 +528,15 @@ mod tests {
     fn unreachable_brokers_are_a_finding_with_the_reason() {
         let mut view = view();
         view.source.from = From::Agent;
-        view.broker_failure = Some("--identity needs --broker".into());
-        let status = Status::of(&view, &[], None, None);
-        assert_eq!(
-            status.findings[0].message,
-            "no broker answers, and this view is 0ms old: --identity needs --broker"
-        );
+
+        for (has_asked, expected) in [
+            (true, "no broker answers, and this view is 0ms old: the cause"),
+            (false, "were not asked: the cause"),
+        ] {
+            let reason = "the cause".to_owned();
+            view.broker_failure = Some(BrokerFailure { reason, has_asked });
+            assert_eq!(Status::of(&view, &[], None, None).findings[0].message, expected);
+        }
     }
 
     #[test]

@@ -29,6 +29,12 @@ impl KnownBrokers {
 
 /// The brokers that the folder `identity` remembers.
 pub(crate) fn brokers(identity: &Path) -> Result<Vec<HostPort>> {
+    ensure!(
+        identity.is_dir(),
+        "there is no folder {}; correct --identity or TOMBOLO_IDENTITY",
+        identity.display()
+    );
+
     let advice = "pass --broker HOST:PORT; `tombolo status` then stores all brokers in that folder";
     let remembered =
         read(identity).with_context(|| format!("{} names no broker; {advice}", identity.display()))?;

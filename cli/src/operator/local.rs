@@ -110,7 +110,7 @@ pub(crate) async fn query_all(target: &Target) -> Result<(Vec<ObservedCluster>, 
     let clusters = clusters(target);
     if clusters.is_empty() {
         bail!(
-            "there is no clusterset in {}; start one with `tombolo up`, or pass the right --data-dir",
+            "there is no clusterset in {}; start one with `tombolo up`, pass the right --data-dir, or name a Kubernetes cluster with --context",
             target.data_dir.display()
         );
     }

@@ -11,14 +11,15 @@ use tokio::time::timeout;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::address::HostPort;
 use tombolo_daemon::seam::clock::unix_ms;
+use tombolo_install::shell::cluster::require_context;
 use tombolo_wire::v1;
 
 use super::local::{ObservedCluster, query_all};
 use super::pods::{query_contexts, query_each_context};
-use super::{BrokerConnector, BrokerRecords, CALL_TIMEOUT, status_error};
+use super::{BrokerConnector, BrokerRecords, CALL_TIMEOUT, MemberRecord, status_error};
 use crate::args::{Clusters, Target};
 use crate::layout::{ClusterAddresses, Layout};
-use crate::output::{eprint_line, format_duration};
+use crate::output::{eprint_line, format_duration, warn};
 
 /// Timeout for the first answer of a broker. A broker without a quorum blocks here, and the next one is
 /// tried.
@@ -44,12 +45,21 @@ pub(crate) struct Source {
     pub(crate) fresh: bool,
 }
 
+/// Why a view does not come from a broker.
+#[derive(Debug, Clone)]
+pub(crate) struct BrokerFailure {
+    /// One line.
+    pub(crate) reason: String,
+    /// False if the command has no identity, or knows no broker.
+    pub(crate) has_asked: bool,
+}
+
 /// The state of the clusterset and of the local processes.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     pub(crate) source: Source,
-    /// Why no broker answered, in one line. None if the view comes from a broker.
-    pub(crate) broker_failure: Option<String>,
+    /// None if the view comes from a broker.
+    pub(crate) broker_failure: Option<BrokerFailure>,
     pub(crate) records: BrokerRecords,
     /// The clusters of `--context`, or else those whose processes run on this machine. May be empty.
     pub(crate) observed: Vec<ObservedCluster>,
@@ -85,7 +95,9 @@ impl View {
         target: &Target,
         agents: impl Future<Output = (Vec<ObservedCluster>, Vec<(String, String)>)>,
     ) -> Result<Self> {
-        let records = async { from_brokers(&BrokerConnector::from_target(target)?).await };
+        let connector = BrokerConnector::from_target(target);
+        let has_asked = connector.is_ok();
+        let records = async { from_brokers(&connector?).await };
         let (records, (observed, unreachable)) = tokio::join!(records, agents);
         let addresses = addresses(target);
         let (source, broker_failure, records) = match records {
@@ -113,7 +125,7 @@ impl View {
                 };
                 let reason = join_lines(&error);
                 eprint_line(&stale_line(&reason, &source));
-                (source, Some(reason), records)
+                (source, Some(BrokerFailure { reason, has_asked }), records)
             }
         };
         Ok(Self {
@@ -163,6 +175,30 @@ impl View {
     /// Asks the gateways and sidecars on this machine for ports without a listener.
     pub(crate) async fn query_listeners(&mut self) {
         join_all(self.observed.iter_mut().map(ObservedCluster::query_listeners)).await;
+    }
+
+    /// The record of a cluster that the user has named.
+    pub(crate) fn member(&self, cluster: &ClusterId) -> Result<&MemberRecord> {
+        let member = self.records.members.get(cluster);
+        member.with_context(|| format!("there is no cluster {cluster}; see `tombolo get clusters`"))
+    }
+
+    /// As [`gather_with`](Self::gather_with), for a command that moves calls. A misspelt context stops it. A cluster that does not
+    /// answer gets a warning, because its failure may be the reason for the command.
+    pub(crate) async fn gather_to_act(target: &Target, clusters: &Clusters) -> Result<Self> {
+        for context in &clusters.contexts {
+            require_context(context, clusters.kubeconfig.as_deref())?;
+        }
+
+        let view = Self::gather_with(target, clusters).await?;
+        for (context, reason) in view
+            .unreachable
+            .iter()
+            .filter(|(name, _)| clusters.contexts.contains(name))
+        {
+            warn(&format!("the context {context} is left out: {reason}"));
+        }
+        Ok(view)
     }
 
     /// The view of a cluster's own processes.

@@ -238,9 +238,18 @@ pub(super) fn routed(
         conflicts: conflicts
             .map(|conflict| format!("{} {}", conflict.loser, conflict.sentence()))
             .chain(policy.refusal.as_deref().map(str::to_owned))
-            .chain(down.map(|backend| format!("{} has no ready endpoint for this caller", backend.service)))
+            .chain(down.map(describe_outage))
             .collect(),
     }
+}
+
+fn describe_outage(backend: &Backend) -> String {
+    let subset = backend.subset.as_ref().map(|name| format!(" subset {name}"));
+    format!(
+        "{}{} has no ready endpoint for this caller",
+        backend.service,
+        subset.unwrap_or_default()
+    )
 }
 
 /// The status if the sidecar answers every such request itself: with an injected error, or to a preflight request.

@@ -126,11 +126,45 @@ fn every_refusal_has_a_solution() {
         &["nowhere", AKS],
     );
 
+    misspelt_names_stop_a_command(&clusterset);
     unknown_keys_are_reported_with_a_suggestion(&clusterset);
     bad_yaml_beside_good(&clusterset);
 }
 
 /// A misspelt key must be reported with file, line and the nearest known key.
+fn misspelt_names_stop_a_command(clusterset: &Clusterset) {
+    let kubeconfig = clusterset.path("kubeconfig");
+    fs::write(&kubeconfig, "contexts: [{name: east, context: {cluster: east}}]").expect("written");
+    let drain = |context: &str| {
+        format!(
+            "drain {AKS} --dry-run --force --kubeconfig {} --context {context}",
+            kubeconfig.display()
+        )
+    };
+    let run = |line: &str| clusterset.tombolo(&line.split(' ').collect::<Vec<_>>());
+
+    for (line, expected) in [
+        (drain("esat").as_str(), "cannot use context esat"),
+        (
+            "drill run --kind service-down --target esat --service shop/checkout",
+            "there is no cluster esat",
+        ),
+        ("get gateways --cluster esat", "there is no cluster esat"),
+        ("get cluster", "clusters, exports"),
+        ("token list --identity absent", "there is no folder absent"),
+    ] {
+        refused(line, &run(line), &[expected]);
+    }
+
+    // A cluster that cannot be reached may be the reason for the drain.
+    let unreachable = run(&drain("east"));
+    assert_eq!(unreachable.code, 0, "{unreachable:?}");
+    assert!(
+        unreachable.stderr.contains("the context east is left out"),
+        "{unreachable:?}"
+    );
+}
+
 fn unknown_keys_are_reported_with_a_suggestion(clusterset: &Clusterset) {
     let good = fs::read_to_string(clusterset.clusters().join(AKS).join("cluster.toml")).expect("readable");
     let folder = clusterset.path("misspelt");

@@ -50,7 +50,7 @@ async fn of_context(context: &str, args: &Clusters) -> Result<Vec<GatewayItem>> 
     let cluster = Cluster::connect(context, args.kubeconfig.as_deref()).await?;
     let system = &args.tombolo_namespace;
     let (cluster, gateways) = of_controller(&cluster, system).await?.with_context(|| {
-        format!("no edge controller is ready in {system} of {context}; `tombolo upgrade --context {context} --edge` installs it")
+        format!("no edge controller is ready in {system} of {context}; `tombolo join --context {context} --edge` installs it")
     })?;
     let item = |gateway| GatewayItem {
         cluster: cluster.clone(),
@@ -82,9 +82,17 @@ pub(crate) async fn of_controller(
 }
 
 async fn of_this_machine(target: &Target, only: Option<&ClusterId>) -> Result<Vec<GatewayItem>> {
-    let clusters = Layout::new(&target.data_dir).clusters().into_iter();
-    let clusters = clusters.filter(|(name, _)| only.is_none_or(|only| only.as_str() == name));
+    let mut clusters = Layout::new(&target.data_dir).clusters();
+    clusters.retain(|(name, _)| only.is_none_or(|only| only.as_str() == name));
+    ensure!(
+        !clusters.is_empty(),
+        "there is no cluster{} in {}; see `tombolo get clusters`, or name a Kubernetes cluster with --context",
+        only.map(|only| format!(" {only}")).unwrap_or_default(),
+        target.data_dir.display()
+    );
+
     let edges = clusters
+        .into_iter()
         .filter_map(|(name, folder)| Some((name, *ClusterAddresses::load(&folder)?.admin.get("edge")?)));
     let mut items = Vec::new();
     let mut has_answer = false;

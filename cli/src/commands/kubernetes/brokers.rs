@@ -448,12 +448,14 @@ async fn ask(mut connector: BrokerConnector) -> Option<AnsweringGroup> {
 }
 
 fn summary(outcome: &Outcome) -> String {
+    // The variable must also work in other folders.
+    let identity = std::path::absolute(&outcome.identity).unwrap_or_else(|_| outcome.identity.clone());
     format!(
         "clusterset {} has {} brokers in {}\nTo use it: export TOMBOLO_IDENTITY={}\nTo join a cluster: TOMBOLO_TOKEN=$(tombolo token create --cluster ID) tombolo join --context CONTEXT --image …\nKeep {} safe: it contains the operator's identity and the key-encryption key, which is needed to restore backups",
         outcome.clusterset,
         outcome.brokers.len(),
         outcome.context,
-        outcome.identity.display(),
+        identity.display(),
         outcome.identity.parent().unwrap_or(Path::new(".")).display()
     )
 }

@@ -187,8 +187,12 @@ fn summary(outcome: &Outcome, request: &JoinRequest) -> String {
     };
     let created = count(Change::Created);
     let changed = count(Change::Changed);
+    let deleted = match count(Change::Deleted) {
+        0 => String::new(),
+        deleted => format!(", {deleted} deleted"),
+    };
     if outcome.dry_run {
-        return format!("nothing changed; {created} objects would be created and {changed} changed");
+        return format!("nothing changed; {created} objects would be created and {changed} changed{deleted}");
     }
     let name = if outcome.resolves {
         format!("; {RESOLVED_NAME} resolves from a pod")
@@ -198,7 +202,7 @@ fn summary(outcome: &Outcome, request: &JoinRequest) -> String {
         String::new()
     };
     format!(
-        "{} is installed in {} (namespace {}): {created} objects created, {changed} changed{name}",
+        "{} is installed in {} (namespace {}): {created} objects created, {changed} changed{deleted}{name}",
         outcome.cluster, outcome.context, request.options.namespace
     )
 }

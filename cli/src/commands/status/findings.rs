@@ -7,7 +7,7 @@ use tombolo_clusterset::{ClusterId, Lease, shortened_list};
 use tombolo_wire::v1;
 
 use super::{Broker, Group, ProcessInfo, pods, services};
-use crate::operator::view::{From, View, now_unix_ms};
+use crate::operator::view::{BrokerFailure, From, View, now_unix_ms};
 use crate::output::{Tone, format_duration, paint};
 
 /// An intermediate certificate is valid for 30 days and renewed after 15. Less than 7 days left means that
@@ -164,7 +164,16 @@ pub(super) fn of(
 
 fn broker_findings(view: &View, group: Option<&Group>, brokers: &[Broker]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if let Some(reason) = &view.broker_failure {
+    if let Some(BrokerFailure { reason, has_asked }) = &view.broker_failure {
+        if !has_asked {
+            let advice = "set TOMBOLO_IDENTITY to the folder of an operator";
+            return vec![Finding::problem(
+                "the brokers",
+                format!("were not asked: {reason}"),
+                advice,
+            )];
+        }
+
         let age = view.source.age_ms.map_or_else(
             || "of unknown age".to_owned(),
             |age| format!("{} old", format_duration(age)),

@@ -94,7 +94,7 @@ pub async fn prepare(
     for &id in ids {
         let name = brokers::name(id);
         let peer = brokers::peer_name(id);
-        progress.waiting(&format!("the load balancer of broker {id} has no address yet"));
+        progress.waiting(&format!("for the address of the load balancer of broker {id}"));
         let service =
             wait_for_address(cluster, options, &name, |service| !ingress(service).is_empty()).await?;
         if ingress(&service).iter().all(|entry| entry.ip.is_none()) {

@@ -34,6 +34,37 @@ impl fmt::Debug for Cluster {
     }
 }
 
+/// Checks that the kubeconfig has `context`. It runs no login plugin.
+///
+/// # Errors
+/// [`Error::Context`] if it has not, or cannot be read.
+pub fn require_context(context: &str, kubeconfig: Option<&Path>) -> Result<(), Error> {
+    let file = read_kubeconfig(context, kubeconfig)?;
+
+    match file.contexts.iter().any(|known| known.name == context) {
+        true => Ok(()),
+        false => Err(Error::Context {
+            context: context.to_owned(),
+            reason: "the kubeconfig has none of this name".to_owned(),
+        }),
+    }
+}
+
+fn read_kubeconfig(context: &str, kubeconfig: Option<&Path>) -> Result<Kubeconfig, Error> {
+    let read = match kubeconfig {
+        Some(file) => Kubeconfig::read_from(file),
+        None => default_kubeconfig(),
+    };
+
+    read.map_err(|error| Error::Context {
+        context: context.to_owned(),
+        reason: match error {
+            KubeconfigError::ReadConfig(cause, file) => format!("cannot read {}: {cause}", file.display()),
+            error => innermost(&error),
+        },
+    })
+}
+
 impl Cluster {
     /// Connects to the cluster of `context`, using `kubeconfig` or the default of kubectl.
     ///
@@ -44,21 +75,11 @@ impl Cluster {
             context: context.to_owned(),
             reason: innermost(error),
         };
-        let read = match kubeconfig {
-            Some(file) => Kubeconfig::read_from(file),
-            None => default_kubeconfig(),
-        };
         let options = KubeConfigOptions {
             context: Some(context.to_owned()),
             ..KubeConfigOptions::default()
         };
-        let file = read.map_err(|error| match error {
-            KubeconfigError::ReadConfig(cause, file) => Error::Context {
-                context: context.to_owned(),
-                reason: format!("cannot read {}: {cause}", file.display()),
-            },
-            error => refused(&error),
-        })?;
+        let file = read_kubeconfig(context, kubeconfig)?;
         let proxy = proxy_settings(&file, context);
         let mut config = kube::Config::from_custom_kubeconfig(file, &options)
             .await

@@ -301,9 +301,16 @@ fn summary(deployment: &Deployment, states: &BTreeMap<&str, &PodState>) -> Strin
             "the load balancer gets {seconds} s to find a new pod (minReadySeconds)"
         ));
     }
-    format!("{available} of {wanted} pods available; {}", reasons.join("; "))
-        .trim_end_matches("; ")
-        .to_owned()
+    if available > wanted {
+        reasons.push("old pods have not stopped yet".to_owned());
+    }
+    format!(
+        "{} of {wanted} pods available; {}",
+        available.min(wanted),
+        reasons.join("; ")
+    )
+    .trim_end_matches("; ")
+    .to_owned()
 }
 
 fn report_if_changed(progress: &mut dyn Progress, last: &mut String, text: String) {
