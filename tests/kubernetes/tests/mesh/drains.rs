@@ -84,7 +84,15 @@ fn check_shares(installation: &Installation, callers: &[Callers<'_>; 2], command
         while !command.is_finished() {
             let asked = Instant::now();
             let count = callers.each_ref().map(Callers::count);
+            let logs_took = asked.elapsed();
             let percent = accepted_percent(installation);
+            if asked.elapsed() > SPREAD {
+                println!(
+                    "a sample took {:?}, of which the logs took {logs_took:?}",
+                    asked.elapsed()
+                );
+            }
+
             if asked >= *first_seen.entry(percent).or_insert_with(Instant::now) + SPREAD {
                 counts.entry(percent).or_default().push(count);
             }
@@ -104,7 +112,10 @@ fn check_shares(installation: &Installation, callers: &[Callers<'_>; 2], command
             }
         });
         println!("intended {intended} %; without and with a sidecar: {shares:?}");
-        assert!(shares.iter().all(|share| share.is_near(intended)));
+        assert!(
+            shares.iter().all(|share| share.is_near(intended)),
+            "calls at each sample: {counts:?}"
+        );
     }
 }
 
