@@ -62,7 +62,7 @@ impl BrokerConnector {
                 let identity = layout.operator();
                 if !identity.is_dir() {
                     bail!(
-                        "there is no clusterset in {}; start one with `tombolo up`, or pass the right --data-dir. For Kubernetes, pass --identity or set TOMBOLO_IDENTITY",
+                        "there is no clusterset in {}; start one with `tombolo up`, pass the right --data-dir, or pass --identity",
                         target.data_dir.display()
                     );
                 }

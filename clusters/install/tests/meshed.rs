@@ -8,7 +8,9 @@ use tombolo_install::meshed::modes::Mtls;
 use tombolo_install::meshed::{Installation, State};
 use tombolo_install::objects::objects;
 use tombolo_install::options::DEFAULT_NAMESPACE;
-use tombolo_install::shell::meshed::{PodListing, Scope, explain_pod, list, review_access, wait};
+use tombolo_install::shell::meshed::{
+    PodListing, Scope, explain_pod, list, review_access, review_status, wait,
+};
 use tombolo_install::{VERSION, yaml};
 use tombolo_test_support::within;
 
@@ -46,6 +48,15 @@ items:
   metadata: {name: web, namespace: shop}
   spec: {targetRefs: [{kind: Service, name: web}], action: Deny, rules: [{ports: [80]}]}
 ";
+
+const HAS_AN_INVALID_TIMEOUT: &str = "
+apiVersion: mesh.tombolo.io/v1alpha1
+kind: TrafficPolicy
+metadata: {name: slow, namespace: shop}
+spec: {targetRefs: [{kind: Service, name: web}], timeouts: {request: soon}}
+";
+
+const REFUSAL: &str = r#"{"status":{"conditions":[{"type":"Accepted","status":"False","reason":"UnsupportedValue","message":"invalid","observedGeneration":1,"lastTransitionTime":"2026-01-01T00:00:00Z"}]}}"#;
 
 /// A Deployment of one pod in namespace `shop`.
 fn deployment(name: &str, label: &str, user: u32) -> String {
@@ -211,6 +222,18 @@ async fn pods_with_and_without_a_sidecar_are_listed_with_reasons() {
         matches!(&mistakes[..], [only] if only.advice == "use 8080"),
         "{mistakes:?}"
     );
+
+    // The agent refuses this policy, and says so in its status.
+    test_cluster.apply(HAS_AN_INVALID_TIMEOUT).await;
+    let patch = "patch trafficpolicy slow -n shop --subresource=status --type=merge --patch";
+    test_cluster.kubectl(&format!("{patch} {REFUSAL}")).await;
+    let (complaints, gaps) = review_status(&cluster, &own).await.unwrap();
+    assert_eq!(gaps, Vec::<String>::new());
+    assert!(
+        matches!(&complaints[..], [only] if only.is_invalid && only.message == "invalid"),
+        "{complaints:?}"
+    );
+
     let gone = explain_pod(&viewer, system_namespace, shop, &old)
         .await
         .unwrap_err()

@@ -39,13 +39,20 @@ pub(super) async fn check(
     findings.record_check(format!("NetworkPolicies of {context}"));
     findings.record_check(format!("access policies of {context}"));
     findings.record_check(format!("status of the policies of {context}"));
-    let (of_access, access_gaps) = review_access(cluster, &scope).await?;
-    let (of_status, status_gaps) = review_status(cluster, &scope).await?;
+    let (mistakes, access_gaps) = review_access(cluster, &scope).await?;
+    let (complaints, status_gaps) = review_status(cluster, &scope).await?;
     let gaps = listed.gaps.into_iter().chain(access_gaps).chain(status_gaps);
     for gap in gaps.collect::<BTreeSet<String>>() {
         findings.warning(context, gap, "ask for the permission");
     }
-    for mistake in of_access.into_iter().chain(of_status) {
+    for complaint in complaints {
+        let about = format!("{} in {context}", complaint.policy);
+        match complaint.is_invalid {
+            true => findings.problem(about, complaint.message, "correct the object"),
+            false => findings.warning(about, complaint.message, ""),
+        }
+    }
+    for mistake in mistakes {
         findings.warning(
             format!("{} in {context}", mistake.policy),
             mistake.text,

@@ -3,14 +3,23 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use tombolo_kubernetes::desired::policy_status::{ACCEPTED, CONTROLLER, RESOLVED_REFS};
+use tombolo_kubernetes::desired::policy_status::{ACCEPTED, CONTROLLER, INVALID, RESOLVED_REFS};
 use tombolo_traffic::ObjectName;
 
-use super::coverage::Mistake;
+/// The message of a condition. A sound policy has none.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Complaint {
+    /// The policy.
+    pub policy: ObjectName,
+    /// What is wrong.
+    pub message: String,
+    /// Whether the policy does not apply as written.
+    pub is_invalid: bool,
+}
 
-/// The messages of the conditions about this `generation` of a policy. A sound policy has none.
+/// The complaints about this `generation` of a policy.
 #[must_use]
-pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> Vec<Mistake> {
+pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> BTreeSet<Complaint> {
     let parents = elements(&status["parents"]).filter(|parent| parent["controllerName"] == CONTROLLER);
     let conditions = parents
         .chain([status])
@@ -19,20 +28,20 @@ pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> Vec<Mista
     let is_current = |condition: &&Value| condition["observedGeneration"] == generation;
     let is_about_mistakes =
         |condition: &&Value| condition["type"] == ACCEPTED || condition["type"] == RESOLVED_REFS;
-    let conditions = conditions.filter(is_current).filter(is_about_mistakes);
-    let messages: BTreeSet<&str> = conditions
-        .filter_map(|condition| condition["message"].as_str())
-        .collect();
-
-    let mistake = |message: &str| Mistake {
-        policy: policy.clone(),
-        text: message.to_owned(),
-        advice: "correct it".to_owned(),
+    let complaint = |condition: &Value| {
+        let message = condition["message"]
+            .as_str()
+            .filter(|message| !message.is_empty())?;
+        Some(Complaint {
+            policy: policy.clone(),
+            message: message.to_owned(),
+            is_invalid: condition["reason"] == INVALID,
+        })
     };
-    messages
-        .into_iter()
-        .filter(|message| !message.is_empty())
-        .map(mistake)
+    conditions
+        .filter(is_current)
+        .filter(is_about_mistakes)
+        .filter_map(complaint)
         .collect()
 }
 
@@ -48,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_current_messages_of_the_agent_are_mistakes() {
+    fn only_current_messages_of_the_agent_are_complaints() {
         let policy = ObjectName {
             kind: Kind::HttpRoute,
             namespace: "shop".parse().unwrap(),
@@ -78,8 +87,8 @@ mod tests {
             (json!({"parents": [parent("example.com/other")]}), &[]),
             (Value::Null, &[]),
         ] {
-            let mistakes = review(&policy, 2, &status);
-            let texts: Vec<&str> = mistakes.iter().map(|mistake| mistake.text.as_str()).collect();
+            let complaints = review(&policy, 2, &status);
+            let texts: Vec<&str> = complaints.iter().map(|one| one.message.as_str()).collect();
             assert_eq!(texts, expected, "{status}");
         }
     }

@@ -17,7 +17,7 @@ use tombolo_clusterset::mesh::MESH_LABEL;
 use tombolo_clusterset::{EndpointSlice as Slice, Namespace, ServiceKey};
 use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
-use tombolo_traffic::Kind;
+use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::Object;
 
 use super::cluster::Cluster;
@@ -26,7 +26,7 @@ use super::list;
 use super::progress::Progress;
 use super::workloads::sets_istio_kinds;
 use crate::istio;
-use crate::meshed::conditions;
+use crate::meshed::conditions::{self, Complaint};
 use crate::meshed::coverage::{self, Backend, Mistake};
 use crate::meshed::explain::{PodExplanation, explain};
 use crate::meshed::modes::Modes;
@@ -161,7 +161,7 @@ pub async fn review_access(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mist
 ///
 /// # Errors
 /// If policies cannot be read.
-pub async fn review_status(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mistake>, Vec<String>), Error> {
+pub async fn review_status(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Complaint>, Vec<String>), Error> {
     const UNCHECKED: &str = "the status of policies is not checked";
     const KINDS: [Kind; 5] = [
         Kind::AccessPolicy,
@@ -177,15 +177,19 @@ pub async fn review_status(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Mist
     };
 
     let read = |kind: Kind, policy: DynamicObject| {
-        let name = observe::policy(kind, &policy).ok()?.object.name;
+        let name = ObjectName {
+            kind,
+            namespace: Namespace::parse(policy.metadata.namespace.as_deref()?).ok()?,
+            name: policy.metadata.name.as_deref()?.into(),
+        };
         Some(conditions::review(
             &name,
             policy.metadata.generation?,
             &policy.data["status"],
         ))
     };
-    let mistakes = reader.objects(&KINDS, BTreeSet::new(), UNCHECKED, read).await?;
-    Ok((mistakes.into_iter().flatten().flatten().collect(), reader.gaps))
+    let complaints = reader.objects(&KINDS, BTreeSet::new(), UNCHECKED, read).await?;
+    Ok((complaints.into_iter().flatten().flatten().collect(), reader.gaps))
 }
 
 /// Waits until every pod that should have a sidecar has a ready one. After `within`, returns the pods as they are then.

@@ -26,6 +26,9 @@ const ENFORCED: &str = "Enforced";
 /// The condition that says whether its backends and targets exist.
 pub const RESOLVED_REFS: &str = "ResolvedRefs";
 
+/// The reason of [`ACCEPTED`] for an invalid policy.
+pub const INVALID: &str = "UnsupportedValue";
+
 /// The parts of a policy that its status depends on, and the status itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PolicyState {
@@ -276,7 +279,7 @@ impl PolicyState {
 
 fn accepted(review: Review<'_>) -> Verdict {
     match review.problem {
-        Some(problem) => (false, "UnsupportedValue", problem.to_owned()),
+        Some(problem) => (false, INVALID, problem.to_owned()),
         None => {
             let between = review
                 .findings
