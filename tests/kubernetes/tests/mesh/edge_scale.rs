@@ -71,12 +71,14 @@ fn thousands_of_routes() {
     let address = await_address(&testbed, &installation, "public");
     let proxy = Proxy::start(cluster);
     let mut api = Http::connect(&proxy.address);
-    let mut edge = Http::connect(&address);
 
     in_parallel(&proxy, 0..ROUTES, |api, number| {
         api.create(ROUTES_PATH, &route(number, "web", 80))
     });
     await_attached(cluster, ROUTES);
+
+    // The edge would close a connection that is silent while the routes are created.
+    let mut edge = Http::connect(&address);
     let measure = |number| {
         api.create(ROUTES_PATH, &route(number, "web", 80));
         let took = edge.await_route(number);
