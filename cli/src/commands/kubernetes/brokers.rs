@@ -448,8 +448,8 @@ async fn ask(mut connector: BrokerConnector) -> Option<AnsweringGroup> {
 }
 
 fn summary(outcome: &Outcome) -> String {
-    // The variable must also work in other folders.
-    let identity = std::path::absolute(&outcome.identity).unwrap_or_else(|_| outcome.identity.clone());
+    // The variable must also work in other folders. The shell expands `$PWD`, even if it has spaces.
+    let identity = Path::new("$PWD").join(&outcome.identity);
     format!(
         "clusterset {} has {} brokers in {}\nTo use it: export TOMBOLO_IDENTITY={}\nTo join a cluster: TOMBOLO_TOKEN=$(tombolo token create --cluster ID) tombolo join --context CONTEXT --image …\nKeep {} safe: it contains the operator's identity and the key-encryption key, which is needed to restore backups",
         outcome.clusterset,
