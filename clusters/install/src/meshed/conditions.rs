@@ -6,6 +6,8 @@ use serde_json::Value;
 use tombolo_kubernetes::desired::policy_status::{ACCEPTED, CONTROLLER, INVALID, RESOLVED_REFS};
 use tombolo_traffic::ObjectName;
 
+use super::coverage::elements;
+
 /// The message of a condition. A sound policy has none.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Complaint {
@@ -43,10 +45,6 @@ pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> BTreeSet<
         .filter(is_about_mistakes)
         .filter_map(complaint)
         .collect()
-}
-
-fn elements(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -186,7 +186,7 @@ fn named_ports(policy: &Object) -> BTreeSet<u16> {
     lists.into_iter().flat_map(elements).filter_map(number).collect()
 }
 
-fn elements(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn elements(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
