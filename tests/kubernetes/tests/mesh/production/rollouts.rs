@@ -1,4 +1,4 @@
-//! Rollouts of Tombolo under the requests of pods with sidecars.
+//! Rollouts of Tombolo under the requests of pods with and without sidecars.
 
 use std::time::Instant;
 
@@ -13,6 +13,9 @@ const REQUESTS_PER_SECOND_MIN: f64 = 200.0;
 
 /// No sidecar repeats a POST that may have arrived, so nothing hides a broken connection. Each caller sends up to 83 requests a second.
 const OPTIONS: &str = "--data x --rate 100/s";
+
+/// Each connection lasts 20 s, so it is open while its gateway drains, and ends before the gateway resets it.
+const OPTIONS_WITHOUT_SIDECAR: &str = "--data x --rate 5/s";
 
 #[test]
 #[ignore = "`make production` runs it"]
@@ -41,10 +44,13 @@ fn rollouts_of_tombolo_fail_no_request() {
     let url = "http://web.shop.svc.clusterset.local";
     let callers = ["first", "second", "third", "fourth"]
         .map(|namespace| Callers::with_options(two, namespace, "enabled", OPTIONS, url));
+    let without_sidecar = ["fifth", "sixth", "seventh", "eighth"]
+        .map(|namespace| Callers::with_options(two, namespace, "disabled", OPTIONS_WITHOUT_SIDECAR, url));
     let count = || callers.iter().map(Callers::count).sum::<usize>();
     let failures = || {
         callers
             .iter()
+            .chain(&without_sidecar)
             .flat_map(Callers::failures_after_start)
             .collect::<Vec<_>>()
     };
@@ -66,6 +72,9 @@ fn rollouts_of_tombolo_fail_no_request() {
     callers
         .iter()
         .for_each(|callers| callers.await_count(callers.count() + 200));
+    without_sidecar
+        .iter()
+        .for_each(|callers| callers.await_count(callers.count() + 100));
     println!("{sent} requests, {rate:.0} a second, failed: {:?}", failures());
     assert_eq!(failures(), [""; 0]);
     assert!(

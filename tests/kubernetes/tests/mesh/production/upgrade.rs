@@ -76,14 +76,14 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         |check| check["healthy"] == true,
     );
 
-    // A sidecar of the earlier release can leave one request unanswered when a gateway of that release stops. The guide says so.
+    // A pod of the earlier release is not ready while its gateway drains, so kube-proxy cuts its tunnels. Each caller has one
+    // connection through it, whose next request can stay unanswered.
     let lost = callers.each_ref().map(Callers::failures_after_start);
-    let [local, through_gateway, without_sidecar] = &lost;
-    assert!(local.is_empty() && without_sidecar.is_empty(), "{lost:?}");
-    assert!(
-        through_gateway.is_empty() || *through_gateway == ["000"],
-        "{lost:?}"
-    );
+    let [local, through_gateway @ ..] = &lost;
+    assert!(local.is_empty(), "{lost:?}");
+    for failed in through_gateway {
+        assert!(failed.is_empty() || *failed == ["000"], "{lost:?}");
+    }
 
     println!("earlier sidecars follow a rollout of the new release");
     roll_out(&[one, two]);
