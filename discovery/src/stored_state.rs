@@ -91,6 +91,24 @@ impl StoredState {
         });
         Ok(cached)
     }
+
+    /// Whether `state` has newer members, trust or grants. False after a restore, because the leader must still read this state.
+    #[must_use]
+    pub fn lacks_access_of(&self, cluster: &ClusterId, state: &ClustersetState) -> bool {
+        let is_older = self.version.trust_domain == state.trust.trust_domain
+            && self.version.incarnation == state.incarnation
+            && self.version.revision < state.revision;
+
+        is_older
+            && !cache::decode(cluster, &self.members)
+                .is_ok_and(|stored| has_same_access(&stored.watched, state))
+    }
+}
+
+/// Whether two states have the same members, trust and grants.
+#[must_use]
+pub fn has_same_access(one: &ClustersetState, other: &ClustersetState) -> bool {
+    one.trust == other.trust && one.grants == other.grants && one.members.keys().eq(other.members.keys())
 }
 
 /// The last state that this replica has stored.
@@ -118,10 +136,7 @@ impl LastWrite {
         if (stored.incarnation, stored.revision) == (state.incarnation, state.revision) {
             return None;
         }
-        let has_same_access = stored.trust == state.trust
-            && stored.grants == state.grants
-            && stored.members.keys().eq(state.members.keys());
-        Some(match has_same_access && has_brokers {
+        Some(match has_same_access(stored, state) && has_brokers {
             true => self.next_routine_write,
             false => now,
         })
@@ -169,6 +184,30 @@ mod tests {
         ] {
             let last = LastWrite::new(Arc::new(self::state(5)), bytes, now);
             assert_eq!(last.next_write(&state, has_brokers, now), expected, "{state:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_adds_only_newer_access_of_the_same_incarnation() {
+        let here = cluster("here");
+        let stored = StoredState::encode(&here, &state(5), 1);
+        let evicted = |revision, incarnation| {
+            let mut state = state(revision);
+            state.incarnation = incarnation;
+            state.trust.denied.push([7; 32]);
+            state
+        };
+        let mut foreign = evicted(6, 1);
+        foreign.trust.trust_domain = "other-aaaa2222".to_owned();
+
+        for (state, expected) in [
+            (evicted(6, 1), true),
+            (state(6), false),
+            (evicted(4, 1), false),
+            (evicted(6, 2), false),
+            (foreign, false),
+        ] {
+            assert_eq!(stored.lacks_access_of(&here, &state), expected, "{state:?}");
         }
     }
 

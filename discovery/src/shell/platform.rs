@@ -60,6 +60,9 @@ pub trait StateStore: Send + Sync + std::fmt::Debug {
 
     /// Stores `state`, unless a newer one is stored: first its members, then its exports.
     fn store(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>>;
+
+    /// The same without the exports, so that it cannot mix them with those that another replica writes.
+    fn store_members(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// A platform that is not started yet.

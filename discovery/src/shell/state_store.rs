@@ -13,12 +13,15 @@ use tombolo_daemon::seam::clock::at;
 use super::platform::StateStore;
 use crate::cache::CacheContents;
 use crate::platform::ClusterProblem;
-use crate::stored_state::{LastWrite, StoredState};
+use crate::stored_state::{LastWrite, StoredState, has_same_access};
 use crate::watched::ClustersetState;
 
 /// How long an agent without a cache waits for a broker. A reachable one answers much faster. After this time the agent uses the stored
 /// state, or serves only the services of its own cluster.
 const BROKER_WAIT: Duration = Duration::from_secs(3);
+
+/// How long a follower lets the leader store a change of access. It is shorter than [`BROKER_WAIT`], so a new pod finds the change.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Attempts to load the state. The agent serves nothing meanwhile.
 const LOAD_ATTEMPTS: u32 = 3;
@@ -58,7 +61,7 @@ async fn load(store: &dyn StateStore) -> Option<StoredState> {
     None
 }
 
-/// Stores the state while this agent is the leader.
+/// Stores the state. The leader stores all of it, and a follower the changes of access that the leader has missed.
 #[derive(Debug)]
 pub(super) struct StateWriter {
     pub(super) store: Arc<dyn StateStore>,
@@ -80,11 +83,61 @@ impl StateWriter {
             tokio::select! {
                 biased;
                 Ok(()) = leading.changed() => self.report(None),
-                () = self.write_changes(), if leads => break,
-                else => break,
+                () = self.write_as(leads) => break,
             }
         }
         std::future::pending().await
+    }
+
+    async fn write_as(&mut self, leads: bool) {
+        match leads {
+            true => self.write_changes().await,
+            false => self.write_missed_access().await,
+        }
+    }
+
+    /// The leader may be gone, or may not have reached the brokers. New pods would then trust an evicted cluster again.
+    async fn write_missed_access(&mut self) {
+        let mut checked: Option<Arc<ClustersetState>> = None;
+        let mut backoff = Backoff::full(RETRY_AFTER, RETRY_MAX);
+        let mut rng = self.seams.entropy.rng();
+        loop {
+            let state = self.states.borrow_and_update().clone();
+            let is_new = |state: &Arc<_>| {
+                !checked
+                    .as_ref()
+                    .is_some_and(|checked| has_same_access(checked, state))
+            };
+            if let Some(state) = state.clone().filter(is_new) {
+                sleep(LEADER_WAIT).await;
+                if let Err(error) = self.write_members_if_missed(state).await {
+                    tracing::warn!(error, "cannot store the members of the clusterset; retrying");
+                    sleep(backoff.next(&mut rng)).await;
+                    continue;
+                }
+                backoff.reset();
+            }
+
+            checked = state;
+            if self.states.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn write_members_if_missed(&self, state: Arc<ClustersetState>) -> Result<(), String> {
+        let stored = self.store.load().await?;
+        if !stored.is_some_and(|stored| stored.lacks_access_of(&self.cluster, &state)) {
+            return Ok(());
+        }
+
+        let confirmed = self
+            .snapshots
+            .borrow()
+            .as_ref()
+            .map(|snapshot| snapshot.confirmed_unix_ms);
+        let encoded = self.encode(state, confirmed.unwrap_or_default()).await?;
+        self.store.store_members(encoded).await
     }
 
     async fn write_changes(&mut self) {
@@ -151,13 +204,21 @@ impl StateWriter {
 
     /// Returns the size of the exports.
     async fn write(&self, state: Arc<ClustersetState>, confirmed_unix_ms: u64) -> Result<usize, String> {
-        let cluster = self.cluster.clone();
-        let encode = move || StoredState::encode(&cluster, &state, confirmed_unix_ms);
-        let stored = self.seams.disk.blocking(encode).await;
-        let stored = stored.map_err(|error| error.to_string())?;
+        let stored = self.encode(state, confirmed_unix_ms).await?;
         let bytes = stored.exports.len();
         self.store.store(stored).await?;
         Ok(bytes)
+    }
+
+    async fn encode(
+        &self,
+        state: Arc<ClustersetState>,
+        confirmed_unix_ms: u64,
+    ) -> Result<StoredState, String> {
+        let cluster = self.cluster.clone();
+        let encode = move || StoredState::encode(&cluster, &state, confirmed_unix_ms);
+        let stored = self.seams.disk.blocking(encode).await;
+        stored.map_err(|error| error.to_string())
     }
 
     fn report(&self, error: Option<&String>) {

@@ -33,6 +33,10 @@ impl StateStore for StateMaps {
     fn store(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(self.write(state))
     }
+
+    fn store_members(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.write_members(&state.version, state.members).await.map(drop) })
+    }
 }
 
 impl StateMaps {
@@ -71,18 +75,11 @@ impl StateMaps {
             members,
             exports,
         } = state;
-        let head = match self.head().await? {
-            Some(head) => head,
-            None => self.create_head().await?,
-        };
-        if json_of::<StateVersion>(&head, VERSION_KEY).is_some_and(|stored| stored.is_newer_than(&version)) {
+        let Some(head) = self.write_members(&version, members).await? else {
             return Ok(());
-        }
-        let current = json_of::<Parts>(&head, PARTS_KEY);
-        let members = ByteString(convert(compress, members).await?);
-        let change = json!({ "data": { VERSION_KEY: json!(version).to_string() }, "binaryData": { BYTES_KEY: members } });
-        let head = self.change_head(&head, change).await?;
+        };
 
+        let current = json_of::<Parts>(&head, PARTS_KEY);
         let exports = convert(compress, exports).await?;
         let (parts, chunks) = Parts::divide(&exports, version, current.as_ref())?;
         for (name, chunk) in parts.names().zip(chunks) {
@@ -97,6 +94,25 @@ impl StateMaps {
         }
         let change = json!({ "data": { PARTS_KEY: json!(parts).to_string() } });
         self.change_head(&head, change).await.map(drop)
+    }
+
+    /// Returns the changed ConfigMap. None if it has a newer state.
+    async fn write_members(
+        &self,
+        version: &StateVersion,
+        members: Vec<u8>,
+    ) -> Result<Option<ConfigMap>, String> {
+        let head = match self.head().await? {
+            Some(head) => head,
+            None => self.create_head().await?,
+        };
+        if json_of::<StateVersion>(&head, VERSION_KEY).is_some_and(|stored| stored.is_newer_than(version)) {
+            return Ok(None);
+        }
+
+        let members = ByteString(convert(compress, members).await?);
+        let change = json!({ "data": { VERSION_KEY: json!(version).to_string() }, "binaryData": { BYTES_KEY: members } });
+        self.change_head(&head, change).await.map(Some)
     }
 
     async fn head(&self) -> Result<Option<ConfigMap>, String> {

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tombolo_clusterset::{ClusterId, Label, Locality};
 use tombolo_daemon::{Seams, Shutdown};
-use tombolo_discovery::shell::broker_channel::{ALPN, connect};
+use tombolo_discovery::shell::broker_channel::{ALPN, BrokerChannel, connect};
 use tombolo_test_support::within;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::state::TrustState;
@@ -164,7 +164,26 @@ impl Clusterset {
         self.try_token(cluster).unwrap()
     }
 
+    /// Evicts `cluster`.
+    pub(crate) fn evict(&self, cluster: &str) {
+        let request = v1::EvictRequest {
+            cluster: cluster.to_owned(),
+        };
+        let mut operator = OperatorClient::new(self.connect_as_operator().unwrap().channel);
+        self.runtime.block_on(operator.evict(request)).unwrap();
+    }
+
     fn try_token(&self, cluster: &str) -> Result<String, String> {
+        let request = v1::CreateTokenRequest {
+            cluster: cluster.to_owned(),
+            ttl_ms: TOKEN_MS,
+        };
+        let mut operator = OperatorClient::new(self.connect_as_operator()?.channel);
+        let reply = self.runtime.block_on(operator.create_token(request));
+        Ok(reply.map_err(|status| status.to_string())?.into_inner().token)
+    }
+
+    fn connect_as_operator(&self) -> Result<BrokerChannel, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let dir = IdentityDir::new(&self.operator);
         let identity = dir.load().map_err(|error| text(&error))?;
@@ -177,20 +196,10 @@ impl Clusterset {
             Permit::AnyBroker,
             ALPN,
         );
-        self.runtime.block_on(async {
-            let connected = connect(&Seams::host(), config, self.broker)
-                .await
-                .map_err(|error| text(&error))?;
-            let request = v1::CreateTokenRequest {
-                cluster: cluster.to_owned(),
-                ttl_ms: TOKEN_MS,
-            };
-            let reply = OperatorClient::new(connected.channel)
-                .create_token(request)
-                .await
-                .map_err(|status| text(&status))?;
-            Ok(reply.into_inner().token)
-        })
+        let connected = self
+            .runtime
+            .block_on(connect(&Seams::host(), config, self.broker));
+        connected.map_err(|error| text(&error))
     }
 }
 

@@ -74,6 +74,38 @@ fn a_replica_without_a_broker_replaces_no_better_one() {
     writes_in_parts(east, &maps);
 }
 
+#[test]
+fn a_follower_stores_an_eviction_that_the_leader_has_missed() {
+    let mut stage = Stage::set(Options::default());
+    let Stage {
+        east,
+        far,
+        replica: leader,
+        clusterset,
+    } = &mut stage;
+    let maps = StateMaps::new(
+        east.runtime.block_on(client(east.account.clone())).unwrap(),
+        &SYSTEM.parse().unwrap(),
+    );
+    let stored = |east: &Member| {
+        let stored = east.runtime.block_on(maps.load()).unwrap()?;
+        let state = stored.decode(&"east".parse().unwrap()).unwrap().watched;
+        Some((state.members.len(), state.records.len()))
+    };
+    far.export("shop/web", 80, &["10.2.0.1"]);
+    east.until("the import", &true, |east| east.import("shop/web").is_some());
+    leader.stop_agent();
+    leader.deaf_to = Some(clusterset.broker);
+    leader.start_agent();
+    east.until("both members and the export", &Some((2, 1)), stored);
+    let _follower = east.replica("tombolo-2");
+
+    clusterset.evict("far");
+
+    east.until("the stored eviction", &Some((1, 0)), stored);
+    assert_eq!(east.leader(), leader.pod, "the lease was not handed over first");
+}
+
 /// Random exports cannot be compressed, so each 900 KiB need a ConfigMap.
 fn writes_in_parts(east: &Member, maps: &StateMaps) {
     let state = |revision: u8, bytes: usize| {
