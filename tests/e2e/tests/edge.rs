@@ -9,6 +9,7 @@ mod mistakes;
 mod responses;
 mod site;
 mod steps;
+mod uploads;
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

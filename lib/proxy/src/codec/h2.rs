@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod settings;
+pub(crate) mod small_frames;
 pub(crate) mod windows;
 
 use std::io;
@@ -12,6 +13,7 @@ use http::header::HeaderName;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 
+use self::body::Receiver;
 use super::h1::head::FIELDS_MAX;
 use super::message::{Headers, Length, RequestHead, ResponseHead};
 
@@ -64,7 +66,7 @@ pub(crate) fn to_map(headers: &Headers) -> HeaderMap {
     map
 }
 
-pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
+pub(crate) fn request_head(request: &Request<Receiver>) -> RequestHead {
     let uri = request.uri();
     let map = request.headers();
     let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
@@ -97,7 +99,7 @@ pub(crate) fn request_head(request: &Request<h2::RecvStream>) -> RequestHead {
             None => host.unwrap_or_default(),
         },
         headers,
-        length: match (request.body().is_end_stream(), length) {
+        length: match (request.body().is_over(), length) {
             (true, _) => Length::Empty,
             (false, Some(length)) => Length::Known(length),
             (false, None) => Length::Unknown,

@@ -1,6 +1,7 @@
 //! The client's side: reads requests from a connection one after the other (HTTP/1), or many at once
 //! (HTTP/2).
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h1::head::{Connection, Malformed, TOO_LARGE};
 use crate::codec::h2::body::Receiver;
+use crate::codec::h2::small_frames::{BatchReader, Bodies};
 use crate::codec::h2::windows::{Sizes, Windows};
 use crate::codec::h2::{self as convert, of_h2, settings};
 use crate::codec::message::RequestHead;
@@ -227,10 +229,12 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
         true => settings::public_server(),
         false => settings::server(),
     };
-    let handshake = gathered.drive(settings.handshake::<_, Bytes>(gathered.clone()));
-    let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
 
     let mut uploads = Uploads::of(session);
+    let reader = BatchReader::new(gathered.clone(), uploads.as_ref().map(|uploads| &uploads.bodies));
+    let handshake = gathered.drive(settings.handshake::<_, Bytes>(reader));
+    let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
+
     let accept = async {
         let mut drain = pin!(session.upstream.process.shutdown.drain());
         let mut going_away = pin!(session.downstream.going_away.notified());
@@ -239,16 +243,26 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
         let mut used = session.upstream.process.now();
 
         loop {
+            let next = poll_fn(|cx| {
+                let accepted = connection.poll_accept(cx);
+                if let Some(uploads) = uploads.as_ref().filter(|_| accepted.is_pending()) {
+                    uploads.bodies.finish_batch(cx);
+                }
+                accepted
+            });
+
             tokio::select! {
-                accepted = connection.accept() => {
+                accepted = next => {
                     let Some(accepted) = accepted else { return Ok(()) };
                     let (request, respond) = accepted.map_err(of_h2)?;
                     let handler = Arc::clone(&handler);
                     used = session.upstream.process.now();
-                    let has_body = !request.body().is_end_stream();
-                    let upload = uploads.as_mut().filter(|_| has_body).map(|uploads| uploads.begin(&mut connection));
+                    let request = request.map(|body| match &mut uploads {
+                        Some(uploads) if !body.is_end_stream() => uploads.begin(&mut connection, body),
+                        _ => Receiver::new(body),
+                    });
                     // The runtime moves the future of a task several times.
-                    tokio::spawn(boxed(|| serve_stream(handler, request, respond, upload)));
+                    tokio::spawn(boxed(|| serve_stream(handler, request, respond)));
                     continue;
                 }
                 () = &mut drain, if !drains => {}
@@ -284,8 +298,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
 /// The running requests with a body on the connection of a client of the edge.
 #[derive(Debug)]
 struct Uploads {
-    /// Each holds a clone.
-    running: Arc<()>,
+    bodies: Bodies,
     windows: Windows,
     announced: Sizes,
 }
@@ -296,7 +309,7 @@ impl Uploads {
         let budget = session.downstream.public.as_ref()?.windows.clone();
 
         Some(Self {
-            running: Arc::default(),
+            bodies: Bodies::default(),
             windows: Windows::new(budget, source_of(session.client.ip())),
             announced: Sizes::FIRST,
         })
@@ -306,8 +319,11 @@ impl Uploads {
     fn begin(
         &mut self,
         connection: &mut h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
-    ) -> Arc<()> {
-        let sizes = self.windows.for_uploads(Arc::strong_count(&self.running));
+        body: h2::RecvStream,
+    ) -> Receiver {
+        let receiver = self.bodies.add(body);
+
+        let sizes = self.windows.for_uploads(self.bodies.count());
         if sizes.of_connection != self.announced.of_connection {
             connection.set_target_window_size(sizes.of_connection);
             self.announced.of_connection = sizes.of_connection;
@@ -320,16 +336,15 @@ impl Uploads {
             self.announced.of_stream = sizes.of_stream;
         }
 
-        Arc::clone(&self.running)
+        receiver
     }
 }
 
 /// Serves one HTTP/2 request.
 async fn serve_stream(
     handler: Arc<impl Handler>,
-    request: http::Request<h2::RecvStream>,
+    request: http::Request<Receiver>,
     respond: h2::server::SendResponse<Bytes>,
-    _upload: Option<Arc<()>>,
 ) {
     let stall_max = handler
         .session()
@@ -345,7 +360,7 @@ async fn serve_stream(
         let answer = answer::error(&head, TOO_LARGE.status, TOO_LARGE.reason);
         reply.answer(answer, head.is("HEAD")).await
     } else {
-        let body = Body::Http2(Receiver::new(request.into_body()));
+        let body = Body::Http2(request.into_body());
         handler.serve(&mut Exchange { head, body, reply }).await.map(drop)
     };
 

@@ -30,6 +30,11 @@ pub(super) struct Site {
 impl Site {
     /// `settings` are further lines of `[edge]`.
     pub(super) fn start(settings: &str) -> Self {
+        Self::start_with(settings, MANIFESTS)
+    }
+
+    /// The same with other manifests.
+    pub(super) fn start_with(settings: &str, manifests: &str) -> Self {
         let mut clusterset = Clusterset::prepared();
         let config = clusterset.clusters().join(AKS).join("cluster.toml");
         let text = fs::read_to_string(&config).expect("readable");
@@ -38,7 +43,7 @@ impl Site {
         for host in ["www.example", "backend.example"] {
             apply(&clusterset, AKS, host, &secret(&clusterset, host).to_string());
         }
-        apply(&clusterset, AKS, "site", MANIFESTS);
+        apply(&clusterset, AKS, "site", manifests);
         let nginx = nginx(&clusterset);
         let live = TcpListener::bind("127.11.1.40:8099").expect("a free port");
         live.set_nonblocking(true).expect("an option");

@@ -3,9 +3,11 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
-use std::task::{Poll, ready};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 
 use super::{from_map, of_h2};
 use crate::codec::message::Frame;
@@ -16,7 +18,28 @@ const PART_MAX: usize = 64 * 1024;
 
 /// The receiving half of a stream.
 #[derive(Debug)]
-pub(crate) struct Receiver {
+pub(crate) struct Receiver(Access);
+
+/// Lets the task of the connection join the waiting frames of a [`Receiver`].
+#[derive(Debug)]
+pub(super) struct Gatherer(Weak<Mutex<WatchedInbox>>);
+
+#[derive(Debug)]
+enum Access {
+    Exclusive(Inbox),
+    WithGatherer(Arc<Mutex<WatchedInbox>>),
+}
+
+#[derive(Debug)]
+struct WatchedInbox {
+    inbox: Inbox,
+    /// The task of the request. `h2` wakes only the last task that has polled a stream.
+    reader: Waker,
+}
+
+/// What has arrived of a body.
+#[derive(Debug)]
+struct Inbox {
     stream: h2::RecvStream,
     /// Data that has arrived while the other side was not ready. It still counts against the stream's window.
     gathered: BytesMut,
@@ -26,6 +49,73 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     pub(crate) fn new(stream: h2::RecvStream) -> Self {
+        Self(Access::Exclusive(Inbox::new(stream)))
+    }
+
+    pub(super) fn with_gatherer(stream: h2::RecvStream) -> (Self, Gatherer) {
+        let watched = Arc::new(Mutex::new(WatchedInbox {
+            inbox: Inbox::new(stream),
+            reader: Waker::noop().clone(),
+        }));
+        let gatherer = Gatherer(Arc::downgrade(&watched));
+
+        (Self(Access::WithGatherer(watched)), gatherer)
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        match &self.0 {
+            Access::Exclusive(inbox) => inbox.is_over(),
+            Access::WithGatherer(watched) => watched.lock().inbox.is_over(),
+        }
+    }
+
+    /// The next part. None at the end.
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
+        poll_fn(|cx| self.with_inbox(cx, Inbox::poll_next)).await
+    }
+
+    /// Joins the frames that arrive while the other side is not ready. In `h2`, each waiting frame takes
+    /// about 250 bytes, even if it carries one.
+    pub(crate) async fn gather(&mut self) -> Infallible {
+        poll_fn(|cx| {
+            self.with_inbox(cx, Inbox::gather);
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn with_inbox<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: impl FnOnce(&mut Inbox, &mut Context<'_>) -> T,
+    ) -> T {
+        match &mut self.0 {
+            Access::Exclusive(inbox) => step(inbox, cx),
+            Access::WithGatherer(watched) => {
+                let mut watched = watched.lock();
+                watched.reader.clone_from(cx.waker());
+                step(&mut watched.inbox, cx)
+            }
+        }
+    }
+}
+
+impl Gatherer {
+    pub(super) fn has_receiver(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    /// Joins the frames that wait now. Their arrival has woken the reader already.
+    pub(super) fn gather(&self) {
+        if let Some(watched) = self.0.upgrade() {
+            let WatchedInbox { inbox, reader } = &mut *watched.lock();
+            inbox.gather(&mut Context::from_waker(reader));
+        }
+    }
+}
+
+impl Inbox {
+    fn new(stream: h2::RecvStream) -> Self {
         Self {
             stream,
             gathered: BytesMut::new(),
@@ -33,47 +123,43 @@ impl Receiver {
         }
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    fn is_over(&self) -> bool {
         self.gathered.is_empty() && self.stream.is_end_stream()
     }
 
-    /// The next part. None at the end.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
-        if let Some(data) = self.data().await? {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame>>> {
+        if let Some(data) = ready!(self.poll_data(cx))? {
             let released = self.stream.flow_control().release_capacity(data.len());
-            return released.map(|()| Some(Frame::Data(data))).map_err(of_h2);
+            return Poll::Ready(released.map(|()| Some(Frame::Data(data))).map_err(of_h2));
         }
-        let trailers = self.stream.trailers().await.map_err(of_h2)?;
-        Ok(trailers.map(|trailers| Frame::Trailers(from_map(&trailers))))
+
+        let trailers = ready!(self.stream.poll_trailers(cx)).map_err(of_h2)?;
+        Poll::Ready(Ok(trailers.map(|trailers| Frame::Trailers(from_map(&trailers)))))
     }
 
-    async fn data(&mut self) -> io::Result<Option<Bytes>> {
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         if self.gathered.len() > PART_MAX {
-            return Ok(Some(self.gathered.split_to(PART_MAX).freeze()));
+            return Poll::Ready(Ok(Some(self.gathered.split_to(PART_MAX).freeze())));
         }
         if !self.gathered.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.gathered).freeze()));
+            return Poll::Ready(Ok(Some(std::mem::take(&mut self.gathered).freeze())));
         }
 
-        match self.end.take() {
+        Poll::Ready(match self.end.take() {
             Some(end) => end.map(|()| None),
-            None => self.stream.data().await.transpose().map_err(of_h2),
-        }
+            None => ready!(self.stream.poll_data(cx)).transpose().map_err(of_h2),
+        })
     }
 
-    /// Joins the frames that arrive while the other side is not ready. In `h2`, each waiting frame takes
-    /// about 250 bytes, even if it carries one.
-    pub(crate) async fn gather(&mut self) -> Infallible {
-        poll_fn(|cx| {
-            while self.end.is_none() {
-                match ready!(self.stream.poll_data(cx)) {
-                    Some(Ok(data)) => self.gathered.extend_from_slice(&data),
-                    Some(Err(error)) => self.end = Some(Err(of_h2(error))),
-                    None => self.end = Some(Ok(())),
-                }
+    fn gather(&mut self, cx: &mut Context<'_>) {
+        while self.end.is_none()
+            && let Poll::Ready(next) = self.stream.poll_data(cx)
+        {
+            match next {
+                Some(Ok(data)) => self.gathered.extend_from_slice(&data),
+                Some(Err(error)) => self.end = Some(Err(of_h2(error))),
+                None => self.end = Some(Ok(())),
             }
-            Poll::Pending
-        })
-        .await
+        }
     }
 }

@@ -41,6 +41,9 @@ pub(crate) fn public_server() -> h2::server::Builder {
     builder
         .initial_window_size(windows::WINDOW_OF_STREAM)
         .initial_connection_window_size(windows::WINDOW_OF_CONNECTION)
+        // `small_frames` bounds their memory. Any budget would run out, because `h2` never returns the share
+        // of frames that arrive after a request was refused.
+        .data_frame_budget(usize::MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_MAX as u32)
         .max_pending_accept_reset_streams(STREAMS_MAX as usize);

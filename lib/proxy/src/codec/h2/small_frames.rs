@@ -1,0 +1,203 @@
+//! Bounds the memory for the small DATA frames of a client of the edge.
+//!
+//! `h2` reads as long as the socket has data, and keeps about 250 bytes for each frame until its request takes
+//! it. So a window of tiny frames would take 250 times its size. Here, reading pauses after a batch of such
+//! frames, until the task of the connection has joined them. It waits for no request.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+use super::body::{Gatherer, Receiver};
+
+/// A frame with fewer bytes is small. A larger one has more data than overhead, even with the most padding.
+const SMALL_FRAME_BYTES: usize = 512;
+
+/// Reading pauses after so many small frames.
+const BATCH_FRAMES: usize = 256;
+
+/// The most bytes of one read: a full frame. That adds at most 1,640 frames to a batch, or 400 KiB.
+const READ_MAX: u64 = 16 * 1024 + HEADER_BYTES as u64;
+
+/// RFC 9113 §3.4, §4.1 and §6.1.
+const PREFACE_BYTES: usize = 24;
+const HEADER_BYTES: usize = 9;
+const DATA: u8 = 0;
+
+/// The running request bodies of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Bodies {
+    gatherers: Vec<Gatherer>,
+    /// The small frames since they were last joined.
+    batch: Arc<AtomicUsize>,
+}
+
+/// A connection that reads nothing while the batch of its [`Bodies`] is full.
+#[derive(Debug)]
+pub(crate) struct BatchReader<T> {
+    inner: T,
+    scanner: FrameScanner,
+    /// None: it never pauses.
+    batch: Option<Arc<AtomicUsize>>,
+}
+
+/// Finds the frames in the bytes of a client.
+#[derive(Debug)]
+struct FrameScanner {
+    /// The bytes before the next header.
+    to_skip: usize,
+    header: [u8; HEADER_BYTES],
+    header_len: usize,
+}
+
+impl Bodies {
+    /// Adds a body, which runs until the result is dropped.
+    pub(crate) fn add(&mut self, stream: h2::RecvStream) -> Receiver {
+        let (receiver, gatherer) = Receiver::with_gatherer(stream);
+        self.gatherers.retain(Gatherer::has_receiver);
+        self.gatherers.push(gatherer);
+
+        receiver
+    }
+
+    /// How many were running when the last one was added.
+    pub(crate) fn count(&self) -> usize {
+        self.gatherers.len()
+    }
+
+    /// Joins the frames of a full batch, and lets the connection read on. Call it whenever the connection has
+    /// no further request.
+    pub(crate) fn finish_batch(&self, cx: &Context<'_>) {
+        if self.batch.load(Ordering::Relaxed) >= BATCH_FRAMES {
+            self.gatherers.iter().for_each(Gatherer::gather);
+            self.batch.store(0, Ordering::Relaxed);
+            cx.waker().wake_by_ref();
+        }
+    }
+}
+
+impl<T> BatchReader<T> {
+    pub(crate) fn new(inner: T, bodies: Option<&Bodies>) -> Self {
+        Self {
+            inner,
+            scanner: FrameScanner::new(),
+            batch: bodies.map(|bodies| Arc::clone(&bodies.batch)),
+        }
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for BatchReader<T> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self {
+            inner,
+            scanner,
+            batch,
+        } = self.get_mut();
+        let Some(batch) = batch else {
+            return Pin::new(inner).poll_read(cx, buffer);
+        };
+        if batch.load(Ordering::Relaxed) >= BATCH_FRAMES {
+            // `Bodies::finish_batch` wakes the task.
+            return Poll::Pending;
+        }
+
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut inner.take(READ_MAX)).poll_read(cx, buffer))?;
+        batch.fetch_add(scanner.count_small(&buffer.filled()[before..]), Ordering::Relaxed);
+
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for BatchReader<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+impl FrameScanner {
+    fn new() -> Self {
+        Self {
+            to_skip: PREFACE_BYTES,
+            header: [0; HEADER_BYTES],
+            header_len: 0,
+        }
+    }
+
+    /// The number of small DATA frames whose header ends in the next `bytes` of the connection.
+    fn count_small(&mut self, mut bytes: &[u8]) -> usize {
+        let mut count = 0;
+
+        while let Some([byte, rest @ ..]) = bytes.get(self.to_skip..) {
+            self.header[self.header_len] = *byte;
+            self.header_len = (self.header_len + 1) % HEADER_BYTES;
+            self.to_skip = 0;
+            bytes = rest;
+
+            if self.header_len == 0 {
+                let [high, middle, low, kind, ..] = self.header;
+                self.to_skip = u32::from_be_bytes([0, high, middle, low]) as usize;
+                count += usize::from(kind == DATA && self.to_skip < SMALL_FRAME_BYTES);
+            }
+        }
+
+        self.to_skip -= bytes.len();
+        count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_data_frames_are_counted_however_the_bytes_arrive() {
+        let mut bytes = vec![b'P'; PREFACE_BYTES];
+        for (kind, len) in [
+            (4, 0),
+            (DATA, 1),
+            (DATA, 512),
+            (1, 20),
+            (DATA, 0),
+            (DATA, 511_u16),
+        ] {
+            let [high, low] = len.to_be_bytes();
+            bytes.extend([0, high, low, kind, 0, 0, 0, 0, 1]);
+            bytes.extend(vec![0; len.into()]);
+        }
+
+        for size in 1..=bytes.len() {
+            let mut scanner = FrameScanner::new();
+            let count: usize = bytes.chunks(size).map(|part| scanner.count_small(part)).sum();
+            assert_eq!(count, 3, "{size}");
+        }
+    }
+}
