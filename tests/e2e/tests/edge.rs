@@ -7,6 +7,7 @@ mod identities;
 mod logins;
 mod mistakes;
 mod responses;
+mod sessions;
 mod site;
 mod steps;
 mod uploads;

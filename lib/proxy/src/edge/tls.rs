@@ -12,7 +12,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
-    ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ALL_VERSIONS, CertificateError, Error, ServerConfig};
@@ -30,7 +30,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP2: &[u8] = b"h2";
 
 /// The TLS settings of the listeners of one Gateway. The second map is for listeners without HTTP. Each has
-/// sessions of its own, so that none is resumed under another check of clients.
+/// sessions of its own, so that none is resumed under other settings.
 #[derive(Debug, Default)]
 pub(super) struct Certificates([HashMap<ListenerTls, Result<Arc<ServerConfig>, Error>>; 2]);
 
@@ -122,6 +122,11 @@ fn build_config(listener: &Listener) -> Result<Arc<ServerConfig>, Error> {
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(Keys(keys.collect())));
 
+    if listener.tls.clients.is_some() {
+        // A resumed session skips the verifier, so it would outlive the client's certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     if listener.protocol == Protocol::Https {
         config.alpn_protocols = [HTTP2, b"http/1.1", b"http/1.0"].map(<[u8]>::to_vec).into();
     }
