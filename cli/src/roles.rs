@@ -178,6 +178,7 @@ pub(crate) async fn sidecar(config: &Path, workload: Option<&Caller>) -> Result<
             Some(workload) => format!("{} has no [[sidecar]] section for {workload}", file.display()),
         })?;
     let config = tombolo_sidecar::Config {
+        probes: Vec::new(),
         site,
         section,
         vip_range: manifest_directory(&agent, &file)?.vip_range,

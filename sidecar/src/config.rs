@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ipnet::IpNet;
 use serde::Deserialize;
 use tombolo_clusterset::{LinkProfile, Namespace, ServiceKey};
+use tombolo_proxy::inbound::Probe;
 use tombolo_trust::ServiceAccount;
 use tombolo_wire::local::{ClusterSite, Interest};
 
@@ -104,6 +105,8 @@ pub struct Config {
     pub vip_range: IpNet,
     /// Link timing for the gateways of other clusters; the same as that of this cluster's gateway.
     pub profile: LinkProfile,
+    /// The probes of the applications. The file has none, because only pods have a kubelet.
+    pub probes: Vec<Probe>,
 }
 
 /// Values that are valid on their own but do not work together.
@@ -314,6 +317,7 @@ mod tests {
     #[test]
     fn conflicting_addresses_are_refused() {
         let config = |section: Section| Config {
+            probes: Vec::new(),
             site: ClusterSite {
                 cluster: "home".parse().unwrap(),
                 locality: tombolo_clusterset::Locality::default(),

@@ -391,7 +391,7 @@ spec:
   - expression: |-
       (object.spec.containers + object.spec.?initContainers.orValue([])).map(c, c.name != 'tombolo-sidecar',
         [?c.?startupProbe, ?c.?livenessProbe, ?c.?readinessProbe, ?c.?lifecycle.?postStart, ?c.?lifecycle.?preStop].map(p, [
-          ?p.?httpGet.optMap(h, [dyn(h.port), dyn(h.?scheme.orValue('HTTP') == 'HTTPS' ? '' : ' ' + h.?path.orValue('/'))]),
+          ?p.?httpGet.optMap(h, [dyn(h.port), dyn((h.?scheme.orValue('HTTP') == 'HTTPS' ? '/https ' : ' ') + h.?path.orValue('/'))]),
           ?p.?grpc.optMap(g, [dyn(g.port), dyn(' /grpc.health.v1.Health/Check')]),
           ?p.?tcpSocket.optMap(t, [dyn(t.port), dyn('')])
         ].map(r,

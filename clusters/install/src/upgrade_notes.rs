@@ -189,6 +189,13 @@ const NOTES: &[Note] = &[
                  the application has called another one",
         remedy: "to keep the called address, add it to `addresses` of the entry",
     },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: true,
+        change: "at the path of a probe, restarted sidecars give only the status to callers that mTLS or access rules would refuse, and \
+                 refuse other queries",
+        remedy: "to keep serving such callers, set `mtls: Permissive` for the port, and allow the path in an access rule",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

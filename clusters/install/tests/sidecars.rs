@@ -340,7 +340,7 @@ fn check_values(plane: &ControlPlane) -> Value {
         found.and_then(|variable| variable["value"].as_str()).unwrap()
     };
     assert_eq!(variable("TOMBOLO_SIDECAR_SETTINGS"), r#"{"cluster":"east"}"#);
-    let probes = "9000 /grpc.health.v1.Health/Check\n8080 /healthz\n8443\n8081 /stop\n5432";
+    let probes = "9000 /grpc.health.v1.Health/Check\n8080 /healthz\n8443/https /ready\n8081 /stop\n5432";
     assert_eq!(variable("TOMBOLO_PROBES"), probes);
     let mounts = |container: &Value| {
         let mounts = container["volumeMounts"].as_array().unwrap().iter();

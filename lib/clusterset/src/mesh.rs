@@ -106,8 +106,8 @@ pub const CPU_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-cpu-limit";
 /// Memory limit of the pod's sidecar.
 pub const MEMORY_LIMIT_ANNOTATION: &str = "tombolo.io/sidecar-memory-limit";
 
-/// Environment variable with the requests that the kubelet sends to the pod: one `PORT` or `PORT PATH` per line. They come
-/// from probes and lifecycle hooks, and are plain text even where callers must use mTLS.
+/// Environment variable with the requests that the kubelet sends to the pod: one `PORT`, `PORT PATH` or `PORT/https PATH` per
+/// line. They come from probes and lifecycle hooks, and have no mTLS even where callers must use it.
 pub const PROBES_VARIABLE: &str = "TOMBOLO_PROBES";
 
 /// Start of the paths at [`SIDECAR_ADMIN_PORT`] that replace probes of type `tcpSocket`. The port follows. On kernels without the module

@@ -10,8 +10,10 @@
 mod admission;
 mod caller;
 mod grant;
+mod https_probe;
 mod multiplexed;
 mod policy;
+mod probe;
 mod requests;
 
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +28,7 @@ use tombolo_daemon::seam::net::Stream;
 use self::admission::Admitter;
 use self::caller::Caller;
 use self::policy::{InboundPolicy, PolicyCache};
+pub use self::probe::Probe;
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
 use crate::changes::Subscription;
@@ -63,8 +66,8 @@ pub struct Application {
     pub is_strict: bool,
     /// Whether the rules of the pod can give a connection to the application the address of its caller.
     pub keeps_caller_address: bool,
-    /// Paths of the kubelet's probes, which are accepted without mTLS in any case.
-    pub probes: Vec<Arc<str>>,
+    /// The kubelet's probes, which get their status whatever the policies say.
+    pub probes: Vec<Probe>,
 }
 
 /// The incoming side of a sidecar, for one port.
@@ -173,8 +176,8 @@ impl Inbound {
         }
     }
 
-    /// What a new connection speaks. If mTLS is required, only HTTP requests get an answer. All others are
-    /// refused by the handshake.
+    /// What a new connection speaks. If mTLS is required, only HTTP requests and probes get an answer. All
+    /// others are refused by the handshake.
     async fn detect(&self, stream: Stream, client: SocketAddr) -> Result<(Stream, Protocol), FlowError> {
         let process = &self.upstream().process;
         let expectation = self.expectation(&Caller::default());
@@ -188,6 +191,7 @@ impl Inbound {
 
         match detect::protocol(process, stream, expectation, Some(HELLO_TIMEOUT)).await? {
             http @ (_, Protocol::Http(_)) => Ok(http),
+            other @ (_, Protocol::Other) if self.has_https_probe() => Ok(other),
             (stream, _) => Ok((stream, Protocol::Mtls)),
         }
     }
@@ -263,7 +267,15 @@ impl Inbound {
             Err(rejection) => match Box::pin(self.detect_again(stream, caller, HELLO_TIMEOUT)).await? {
                 detected @ (_, Protocol::Http(_) | Protocol::Mtls) => return Ok(Continue(detected)),
                 (_, Protocol::Nothing) => return Err(FlowError::abandoned()),
-                _ => {
+                (stream, protocol) => {
+                    let may_be_probe =
+                        protocol == Protocol::Other && !caller.is_authenticated() && self.has_https_probe();
+                    if may_be_probe
+                        && let Some(end) = Box::pin(https_probe::serve(self, stream, client)).await
+                    {
+                        return Ok(Break(end));
+                    }
+
                     admitter.call.report(&rejection, true);
                     admitter.call.count_connection(&rejection.rule, true);
                     return Err(rejection.into());
@@ -358,6 +370,10 @@ impl Inbound {
         }
 
         End::ResetByLocal(format!("the service is no longer granted to {cluster}"))
+    }
+
+    fn has_https_probe(&self) -> bool {
+        self.application.probes.iter().any(Probe::is_https)
     }
 
     fn expectation(&self, caller: &Caller) -> Expectation {

@@ -19,7 +19,7 @@ const REQUESTS: [&str; 5] = [
     "/lifecycle/preStop",
 ];
 
-/// All requests of the kubelet to the pod, as `PORT` or `PORT PATH`, one per line. Paths of HTTPS requests are encrypted, and the
+/// All requests of the kubelet to the pod, as `PORT`, `PORT PATH` or `PORT/https PATH`, one per line. The
 /// path of gRPC probes is that of the gRPC health checking protocol.
 pub(crate) fn probes(pod: &Value) -> String {
     let mut lines = Vec::new();
@@ -90,7 +90,7 @@ fn destinations(request: &Value) -> impl Iterator<Item = (&Value, String)> {
         let is_encrypted = http.get("scheme").is_some_and(|scheme| scheme == "HTTPS");
         let path = http.get("path").and_then(Value::as_str).unwrap_or("/");
         let path = if is_encrypted {
-            String::new()
+            format!("/https {path}")
         } else {
             format!(" {path}")
         };
@@ -152,7 +152,10 @@ mod tests {
                 "",
             ),
             (json!({ "livenessProbe": http(json!(80), "HTTP") }), "80 /ok"),
-            (json!({ "livenessProbe": http(json!(443), "HTTPS") }), "443"),
+            (
+                json!({ "livenessProbe": http(json!(443), "HTTPS") }),
+                "443/https /ok",
+            ),
             (json!({ "startupProbe": { "httpGet": { "port": 80 } } }), "80 /"),
             (
                 json!({ "readinessProbe": { "tcpSocket": { "port": 5432 } } }),

@@ -109,7 +109,7 @@ pub(super) async fn serve(
             address: inbound.target,
             is_strict: inbound.mode == Mode::Strict,
             keeps_caller_address: false,
-            probes: Vec::new(),
+            probes: config.probes.clone(),
         };
         let inbound = Inbound::new(Arc::clone(&core.proxy), application);
         let snapshots = snapshots.clone();

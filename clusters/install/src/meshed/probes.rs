@@ -1,5 +1,4 @@
-//! Requests of the kubelet that strict mTLS refuses. The kubelet has no sidecar, so a sidecar lets it in only at the paths that the pod
-//! declares.
+//! Requests of the kubelet that sidecars before 0.5 refuse under strict mTLS: those with HTTPS, and those after a redirect.
 
 use k8s_openapi::api::core::v1::{Container, Event, HTTPGetAction, PodSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -7,6 +6,10 @@ use tombolo_clusterset::mesh::EXCLUDE_INBOUND_PORTS;
 
 use super::modes::{Mtls, PortMode};
 use super::pod::PodFacts;
+use crate::versions::Release;
+
+/// Sidecars of this release or a later one answer all probes.
+const ANSWERS_ALL_SINCE: Release = Release::new(0, 5, 0);
 
 /// Reason of the kubelet's events about failed probes.
 pub const EVENT_REASON: &str = "Unhealthy";
@@ -86,6 +89,14 @@ fn port(container: &Container, request: &HTTPGetAction) -> Option<u16> {
 /// Reviews the probes of `pod`, whose ports have `modes`. `events` are those of its namespace with [`EVENT_REASON`].
 pub(super) fn review(pod: &PodFacts, modes: &[PortMode], events: &[Event]) -> Review {
     let mut review = Review::default();
+    let release = pod
+        .sidecar
+        .as_ref()
+        .and_then(|sidecar| Release::parse(&sidecar.version));
+    if release.is_some_and(|release| release >= ANSWERS_ALL_SINCE) {
+        return review;
+    }
+
     for probe in &pod.probes {
         let HttpProbe {
             container,
@@ -96,7 +107,7 @@ pub(super) fn review(pod: &PodFacts, modes: &[PortMode], events: &[Event]) -> Re
         let mode = modes.iter().find(|mode| mode.port == Some(*port));
         let what = format!("the {field} of the container {container}");
         let exclude = format!(
-            "add port {port} to the annotation {}",
+            "upgrade the sidecar, or add port {port} to the annotation {}",
             EXCLUDE_INBOUND_PORTS.annotation
         );
         match (mode.map(|mode| mode.mtls), is_https) {
@@ -110,7 +121,7 @@ pub(super) fn review(pod: &PodFacts, modes: &[PortMode], events: &[Event]) -> Re
                 if !pod.is_ready && events.iter().any(|event| probe.got_403(pod, event)) =>
             {
                 review.failing.push(format!(
-                    "{what} gets 403. If its path redirects, strict mTLS refuses the second request; probe the path to which it leads"
+                    "{what} gets 403. If its path redirects, strict mTLS refuses the second request; upgrade the sidecar, or probe the path to which it leads"
                 ));
             }
             _ => {}

@@ -322,6 +322,11 @@ fn probes_that_strict_mtls_refuses_are_named() {
             .unwrap()
             .of(&pod);
         let review = probes::review(&pod, &modes, &[serde_json::from_value(event).unwrap()]);
+
+        let mut upgraded = pod.clone();
+        upgraded.sidecar = meshed("shop", "0.5.0", json!({}), json!({})).sidecar;
+        assert_eq!(probes::review(&upgraded, &modes, &[]), probes::Review::default());
+
         (review.failing.len(), review.at_risk.len())
     };
     let failed = |probe: &str, status: u16| {

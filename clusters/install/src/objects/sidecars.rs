@@ -353,12 +353,12 @@ fn is_not_excepted() -> String {
     )
 }
 
-/// All requests of the kubelet to the pod, as `PORT` or `PORT PATH`. Paths of HTTPS requests are encrypted, and the path
+/// All requests of the kubelet to the pod, as `PORT`, `PORT PATH` or `PORT/https PATH`. The path
 /// of gRPC probes is that of the gRPC health checking protocol.
 const PROBES: &str = "\
 (object.spec.containers + object.spec.?initContainers.orValue([])).map(c, c.name != 'tombolo-sidecar',
   [?c.?startupProbe, ?c.?livenessProbe, ?c.?readinessProbe, ?c.?lifecycle.?postStart, ?c.?lifecycle.?preStop].map(p, [
-    ?p.?httpGet.optMap(h, [dyn(h.port), dyn(h.?scheme.orValue('HTTP') == 'HTTPS' ? '' : ' ' + h.?path.orValue('/'))]),
+    ?p.?httpGet.optMap(h, [dyn(h.port), dyn((h.?scheme.orValue('HTTP') == 'HTTPS' ? '/https ' : ' ') + h.?path.orValue('/'))]),
     ?p.?grpc.optMap(g, [dyn(g.port), dyn(' /grpc.health.v1.Health/Check')]),
     ?p.?tcpSocket.optMap(t, [dyn(t.port), dyn('')])
   ].map(r,

@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tombolo_traffic::Request;
 use tombolo_traffic::access::Denial;
 
 use super::Application;
 use super::caller::Caller;
 use super::grant::Grant;
 use super::policy::InboundPolicy;
+use super::probe::{self, ProbeKind, Scheme};
 use crate::access::{Call, Rejection};
 use crate::admission::{Checks, DeniedRequest};
 use crate::codec::Version;
@@ -20,6 +20,15 @@ use crate::http::answer::{self, LocalResponse};
 use crate::outbound::Outbound;
 use crate::telemetry::Admission;
 use crate::transport::opening::Origin;
+
+/// What an admitted request gets.
+#[derive(Debug)]
+pub(super) enum Access {
+    /// The response, with what authorizers change of it.
+    Response(Vec<HeaderChange>),
+    /// Only the status of the response, because it passes only as a probe.
+    Status,
+}
 
 /// Decides about one call.
 #[derive(Debug)]
@@ -82,22 +91,28 @@ impl<'a> Admitter<'a> {
         })
     }
 
-    /// Admits a request, and returns what authorizers change of its response. `admission` stays None for
-    /// probes of the kubelet.
+    /// Admits a request. `admission` stays None for probes.
     pub(super) async fn admit_request(
         mut self,
         head: &mut RequestHead,
         version: Version,
         admission: &mut Option<Admission>,
-    ) -> Result<Vec<HeaderChange>, Box<LocalResponse>> {
-        let mut changes = Vec::new();
-        let is_probe = !self.caller.is_authenticated() && is_probe(head, &self.application.probes);
-        if !is_probe {
+    ) -> Result<Access, Box<LocalResponse>> {
+        let probe = match self.caller.is_authenticated() {
+            true => None,
+            false => probe::kind(head, version, Scheme::Http, &self.application.probes),
+        };
+        let is_kubelet = probe.is_some() && probe::names_kubelet(head);
+
+        let access = if let Some(kind) = probe {
+            Box::pin(self.admit_probe(kind, head, version, admission)).await
+        } else {
             let admission = admission.insert(Admission::of_request(&head.method));
             if let Some((status, reason)) = self.refusal(head, version) {
                 return Err(answer::error(head, status, reason).into());
             }
 
+            let mut changes = Vec::new();
             if self.call.is_foreign() || self.policy.is_none_or(InboundPolicy::restricts_callers) {
                 (admission.rule, changes) =
                     Box::pin(self.authorize(head, version)).await.map_err(|refusal| {
@@ -107,11 +122,9 @@ impl<'a> Admitter<'a> {
                         answer
                     })?;
             }
-        }
+            Access::Response(changes)
+        };
 
-        // Others call the path of a probe too, often `/`. Their requests count.
-        let is_kubelet =
-            is_probe && (head.header("user-agent")).is_some_and(|name| name.starts_with(b"kube-probe/"));
         if let Some(policy) = self.policy.filter(|_| !is_kubelet) {
             policy.limit_rate(
                 head,
@@ -124,7 +137,38 @@ impl<'a> Admitter<'a> {
         admission
             .iter_mut()
             .for_each(|admission| admission.is_admitted = true);
-        Ok(changes)
+        Ok(access)
+    }
+
+    /// Admits a request that matches a probe. Others call that path too, often `/`, so it is an ordinary call
+    /// if the policies allow it. The kubelet does not wait for authorizers.
+    async fn admit_probe(
+        &mut self,
+        kind: ProbeKind,
+        head: &mut RequestHead,
+        version: Version,
+        admission: &mut Option<Admission>,
+    ) -> Access {
+        if let Some(policy) = self.policy.filter(|_| self.refusal(head, version).is_none()) {
+            let is_kubelet = probe::names_kubelet(head);
+            if is_kubelet && policy.access.is_empty() && policy.tokens.is_empty() {
+                return Access::Response(Vec::new());
+            }
+
+            // Checks change a request even if they deny it.
+            let mut checked = head.clone();
+            if !is_kubelet && let Ok((rule, changes)) = self.authorize(&mut checked, version).await {
+                admission.insert(Admission::of_request(&head.method)).rule = rule;
+                *head = checked;
+                return Access::Response(changes);
+            }
+        }
+
+        probe::remove_overrides(head);
+        match kind {
+            ProbeKind::Http => Access::Status,
+            ProbeKind::Grpc => Access::Response(Vec::new()),
+        }
     }
 
     /// The policy, unless it refuses the path that the caller has taken.
@@ -212,12 +256,4 @@ impl<'a> Admitter<'a> {
             passed_tokens: None,
         }
     }
-}
-
-/// Whether the request is like one of the kubelet's probes: a GET without a body, or a gRPC health check.
-fn is_probe(head: &RequestHead, paths: &[Arc<str>]) -> bool {
-    const GRPC_HEALTH: &str = "/grpc.health.v1.Health/Check";
-    let is_get = head.is("GET") && head.length == Length::Empty && head.upgrade.is_none();
-    let is_check = head.is("POST") && head.path() == GRPC_HEALTH;
-    (is_get || is_check) && paths.iter().any(|path| **path == *head.path())
 }

@@ -1,5 +1,6 @@
 //! The requests of one caller: each is recorded, and forwarded to the application if it is admitted.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,9 +11,14 @@ use tombolo_observability::workload::PEER_HEADER;
 use tombolo_traffic::access::Peer;
 
 use super::Inbound;
+use super::admission::Access;
 use super::caller::Caller;
+use super::probe::{self, Scheme};
 use crate::codec::Version;
-use crate::http::{Exchange, Handler, NextStep, Session, Target};
+use crate::codec::body::Body;
+use crate::codec::message::RequestHead;
+use crate::http::{Exchange, Handler, KeptResponse, NextStep, Reply, Session, Target};
+use crate::telemetry::Record;
 use crate::transport::opening::Content;
 use crate::upstream::endpoints::Endpoint;
 
@@ -60,6 +66,54 @@ impl Requests {
             },
         }
     }
+
+    fn target(&self, head: &RequestHead) -> Target<'_> {
+        let mut target = Target::new(&self.session, head, None, Arc::clone(&self.inbound.port), None);
+        target.dedicated = Some(&self.endpoint);
+        target
+    }
+
+    /// Answers with the application's status. The kubelet has the time limit, and closes its connection then.
+    async fn answer_probe(
+        &self,
+        exchange: &mut Exchange<'_>,
+        record: &mut Record<'_>,
+    ) -> io::Result<NextStep> {
+        let status = tokio::select! {
+            status = self.probe_status(exchange.head.clone(), record) => status,
+            ended = exchange.body.peer_ended() => return ended.map(|()| NextStep::Close),
+            error = exchange.reply.cancelled() => return Err(error),
+        };
+
+        exchange.answer(probe::status_only(status), record).await
+    }
+
+    /// Sends a probe to the application. It follows redirects, because the kubelet does not see where they lead.
+    async fn probe_status(&self, mut head: RequestHead, record: &mut Record<'_>) -> u16 {
+        let target = self.target(&head);
+
+        for _ in 0..probe::REQUESTS_MAX {
+            let mut response = KeptResponse::default();
+            let mut exchange = Exchange {
+                head: head.clone(),
+                body: Body::Kept(VecDeque::new()),
+                reply: Reply::Kept(&mut response),
+            };
+            if let Err(error) = exchange.forward(&self.session, &target, record, &|_, _| {}).await {
+                tracing::debug!(%error, "the response to a probe was not read to its end");
+            }
+
+            let Some(response) = response.head.filter(|response| response.status >= 200) else {
+                return http::StatusCode::BAD_GATEWAY.as_u16();
+            };
+            match probe::redirect(Scheme::Http, &head, &response) {
+                Some(path) => head.path = path,
+                None => return response.status,
+            }
+        }
+
+        http::StatusCode::LOOP_DETECTED.as_u16()
+    }
 }
 
 impl Handler for Requests {
@@ -88,12 +142,12 @@ impl Handler for Requests {
             .admit_request(head, session.version, &mut record.admission)
             .await
         {
-            Ok(changes) => changes,
+            Ok(Access::Response(changes)) => changes,
+            Ok(Access::Status) => return Box::pin(self.answer_probe(exchange, &mut record)).await,
             Err(answer) => return exchange.answer(*answer, &mut record).await,
         };
 
-        let mut target = Target::new(session, head, None, Arc::clone(&inbound.port), None);
-        target.dedicated = Some(&self.endpoint);
+        let mut target = self.target(head);
         target.changes = changes;
         exchange.forward(session, &target, &mut record, &|_, _| {}).await
     }

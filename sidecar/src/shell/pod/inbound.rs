@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tombolo_clusterset::mesh::PROBES_VARIABLE;
 use tombolo_daemon::Seams;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_proxy::inbound::{Application, Inbound};
+use tombolo_proxy::inbound::{Application, Inbound, Probe};
 use tombolo_proxy::outbound::Outbound;
 use tombolo_proxy::upstream::can_keep_caller_address;
 use tombolo_sidecar_core::pod::PodConfig;
@@ -21,7 +22,7 @@ const APPLICATIONS_MAX: usize = 1_024;
 /// The applications of the pod, by the address that callers use.
 #[derive(Debug)]
 pub(super) struct Applications {
-    probes: Vec<(u16, Arc<str>)>,
+    probes: Vec<Probe>,
     keeps_caller_address: bool,
     proxy: Arc<Outbound>,
     snapshots: SnapshotFeed,
@@ -35,9 +36,11 @@ impl Applications {
         snapshots: SnapshotFeed,
         seams: &Seams,
     ) -> Self {
+        let probes = std::env::var(PROBES_VARIABLE).unwrap_or_default();
+
         Self {
             keeps_caller_address: keeps_caller_address(config, seams).await,
-            probes: config.probes.clone(),
+            probes: probes.lines().filter_map(Probe::parse).collect(),
             proxy,
             snapshots,
             known: Mutex::default(),
@@ -61,13 +64,13 @@ impl Applications {
             known.clear();
         }
         let new = || {
-            let probes = self.probes.iter().filter(|(port, _)| *port == called.port());
+            let probes = self.probes.iter().filter(|probe| probe.port() == called.port());
             let application = Application {
                 listen: called,
                 address: called,
                 is_strict: false,
                 keeps_caller_address: self.keeps_caller_address,
-                probes: probes.map(|(_, path)| Arc::clone(path)).collect(),
+                probes: probes.cloned().collect(),
             };
             Inbound::new(Arc::clone(&self.proxy), application)
         };

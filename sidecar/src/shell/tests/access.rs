@@ -40,7 +40,7 @@ async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), head: &str)
     answer
 }
 
-async fn with_rules(site: &mut Site, action: &str, rules: Value) {
+pub(super) async fn with_rules(site: &mut Site, action: &str, rules: Value) {
     site.policy(
         Kind::AccessPolicy,
         "callers",
@@ -51,7 +51,7 @@ async fn with_rules(site: &mut Site, action: &str, rules: Value) {
 }
 
 /// Waits until the sidecar accepts callers.
-async fn listening(site: &Site) {
+pub(super) async fn listening(site: &Site) {
     drop(in_time(retry(|| TcpStream::connect(site.inbound()))).await);
 }
 

@@ -15,6 +15,7 @@ mod lifecycle;
 mod log;
 mod outbound;
 mod private_tls;
+mod probes;
 mod readiness;
 mod refusals;
 mod requests;

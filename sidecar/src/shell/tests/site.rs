@@ -16,6 +16,7 @@ use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, LinkState, Locality, Snapshot};
 use tombolo_daemon::seam::net::Network;
 use tombolo_daemon::{Seams, Shutdown};
+use tombolo_proxy::inbound::Probe;
 use tombolo_sidecar_core::shell::core::Feeds;
 use tombolo_test_support::fixtures::{self, cluster};
 use tombolo_traffic::Kind;
@@ -108,8 +109,17 @@ impl Site {
 
     /// With an inbound listener in front of `target`.
     pub(super) fn start_with(world: &World, inbound: Option<(SocketAddr, Mode)>) -> Self {
+        Self::start_with_probes(world, inbound, &[])
+    }
+
+    /// The same for an application with `probes`, as the injection lists them.
+    pub(super) fn start_with_probes(
+        world: &World,
+        inbound: Option<(SocketAddr, Mode)>,
+        probes: &[&str],
+    ) -> Self {
         let number = SITES.fetch_add(1, Ordering::Relaxed);
-        let site = Self::start_at("home", number, world, inbound, Seams::host());
+        let site = Self::start_at("home", number, world, inbound, probes, Seams::host());
         if inbound.is_some() {
             // The sidecar accepts callers once it knows the access rules.
             site.snapshots.send_replace(Some(Arc::new(site.snapshot.clone())));
@@ -124,6 +134,7 @@ impl Site {
             SITES.fetch_add(1, Ordering::Relaxed),
             world,
             Some((application, mode)),
+            &[],
             Seams::host(),
         )
     }
@@ -134,12 +145,19 @@ impl Site {
             network,
             ..Seams::host()
         };
-        Self::start_at("home", SITES.fetch_add(1, Ordering::Relaxed), world, None, seams)
+        Self::start_at(
+            "home",
+            SITES.fetch_add(1, Ordering::Relaxed),
+            world,
+            None,
+            &[],
+            seams,
+        )
     }
 
     /// Runs a second sidecar on the same addresses.
     pub(super) async fn again(&self, world: &World) -> Result<(), Error> {
-        in_time(Self::start_at("home", self.number, world, None, Seams::host()).running)
+        in_time(Self::start_at("home", self.number, world, None, &[], Seams::host()).running)
             .await
             .unwrap()
     }
@@ -149,6 +167,7 @@ impl Site {
         number: u8,
         world: &World,
         inbound: Option<(SocketAddr, Mode)>,
+        probes: &[&str],
         seams: Seams,
     ) -> Self {
         log::capture();
@@ -181,6 +200,7 @@ impl Site {
             },
             vip_range: format!("127.100.{number}.0/24").parse().unwrap(),
             profile: LinkProfile::LAN,
+            probes: probes.iter().copied().filter_map(Probe::parse).collect(),
         };
         let (snapshots, newest) = watch::channel(None);
         let (links, links_feed) = watch::channel(Arc::default());
