@@ -86,7 +86,7 @@ fix: $(ORACLE_PYTHON) ## Correct what a formatter or a linter can correct
 
 .PHONY: test
 test: ## Everything that CI runs; needs root
-	$(call timed,tools check build local+control-planes api-servers+programs clusters,exit 1)
+	$(call timed,tools go-modules check build local+control-planes api-servers+programs clusters,exit 1)
 
 .PHONY: nightly
 nightly: tools ## The slow tests; continues after the parts that have passed

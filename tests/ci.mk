@@ -36,6 +36,14 @@ tools:
 	    $(SUDO) apt-get update -qq && $(SUDO) apt-get install -y -qq "$${missing[@]}"; \
 	fi
 
+# The Go modules of `make test`. Builds at idle priority get too little time for a TLS handshake, so they must download nothing.
+GO_MODULES := lib/traffic/api/tests/definitions lib/traffic/tests/tokens tests/conformance/gateway-api tests/conformance/suite \
+    tests/e2e/programs tests/e2e/spiffe tests/kubernetes/go/newest tests/kubernetes/go/pools
+
+.PHONY: go-modules
+go-modules:
+	for module in $(GO_MODULES); do go -C $$module mod download; done
+
 # Everything that the tests run.
 # Everything in one command: with other packages selected, cargo would build many crates again with other features. For the same
 # reason the tests below select the whole workspace and then name what runs.
@@ -91,7 +99,7 @@ verdicts: build ## Drains and drills, beside real counts; VERDICTS_SEEDS="0 1"
 
 # The programs that the tests against API servers need.
 .PHONY: control-planes
-control-planes: build
+control-planes: build go-modules
 	$(IDLE) $(TARGET)/debug/bed build etcd kube-apiserver kubectl kube-controller-manager helm
 
 # Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached.
