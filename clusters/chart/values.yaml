@@ -27,6 +27,14 @@ ipFamilies: [IPv4]
 # Keys given here come on top.
 nodeSelector: { kubernetes.io/os: linux }
 tolerations: []
+# Of the pods with agent, gateway and DNS server. A podAntiAffinity replaces the default, which prefers different nodes.
+affinity: {}
+# Keeps applications from preempting these pods, the edge controller and the pods of Gateways. The class `tombolo` is a part of the
+# installation; another one must exist. Empty: no class.
+priorityClassName: tombolo
+# For all pods of the installation. Those of a Gateway get theirs from its spec.infrastructure.
+podLabels: {}
+podAnnotations: {}
 
 # Local endpoints before those of other clusters where kube-proxy decides. false: spread evenly over all.
 localFirst: true
@@ -97,17 +105,18 @@ mesh:
   # For the node agent: where the container runtime mounts the network namespaces of pods. This fits containerd and CRI-O.
   networkNamespaces: /var/run/netns
 
-# Requests, no limits: a limit on CPU would throttle exactly when traffic shifts here. docs/reference/figures.md has
-# the memory that the processes use.
+# Requests and limits. Empty: no limit. A limit on CPU throttles exactly when traffic shifts here, and the gateway's limit on memory
+# must exceed gateway.bufferMiB. docs/reference/figures.md has the memory that the processes use. If the agent has a limit, the
+# short-lived pods of `join`, `verify` and `leave` get its resources.
 resources:
-  agent: { cpu: 50m, memory: 64Mi }
-  gateway: { cpu: 100m, memory: 128Mi }
-  dns: { cpu: 50m, memory: 64Mi }
+  agent: { cpu: 50m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
+  gateway: { cpu: 100m, memory: 128Mi, cpuLimit: "", memoryLimit: "" }
+  dns: { cpu: 50m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
   # Only with the service mesh: the server for sidecars, the edge controller, the node agent, and each sidecar. Pods can override the latter with annotations.
-  mesh: { cpu: 50m, memory: 64Mi }
-  edgeController: { cpu: 20m, memory: 64Mi }
-  nodeAgent: { cpu: 10m, memory: 16Mi }
-  # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults. Empty: no limit.
+  mesh: { cpu: 50m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
+  edgeController: { cpu: 20m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
+  nodeAgent: { cpu: 10m, memory: 16Mi, cpuLimit: "", memoryLimit: "" }
+  # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults.
   sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }
 
 # What the Secret `tombolo-join` holds. Without a token there is no Secret: make it by hand, and keep it out of git.

@@ -123,6 +123,9 @@ pub(crate) struct Leave {
     /// Also delete Tombolo's CRDs that have no objects; refused while ServiceExports exist
     #[arg(long, requires = "context")]
     pub(crate) purge: bool,
+    /// Leave although pods have a sidecar; their calls can fail until all of them have restarted
+    #[arg(long, requires = "context")]
+    pub(crate) force: bool,
     /// Skip the confirmation prompt
     #[arg(long, requires = "context")]
     pub(crate) yes: bool,

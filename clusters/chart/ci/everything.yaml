@@ -12,6 +12,13 @@ ipFamilies: [IPv6, IPv4]
 nodeSelector: { kubernetes.io/arch: arm64 }
 tolerations:
   - { key: dedicated, operator: Equal, value: edge, effect: NoSchedule }
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms: [{ matchExpressions: [{ key: pool, operator: In, values: [system] }] }]
+priorityClassName: platform
+podLabels: { team: "007" }
+podAnnotations: { example.com/text: "a: b # c" }
 localFirst: false
 nodeNotices: [example.org/ending]
 deniedNamespaces: [kube-system, payments]
@@ -41,4 +48,4 @@ dns:
 networkPolicy: false
 resources:
   agent: { cpu: "1", memory: 1Gi }
-  gateway: { cpu: 1500m, memory: 512Mi }
+  gateway: { cpu: 1500m, memory: 512Mi, cpuLimit: "4", memoryLimit: 80Gi }

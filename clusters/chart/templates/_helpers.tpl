@@ -16,6 +16,30 @@ ipFamilyPolicy: {{ if gt (len .Values.ipFamilies) 1 }}PreferDualStack{{ else }}S
 ipFamilies: {{ toJson .Values.ipFamilies }}
 {{- end }}
 
+{{/* The resources of a container. Called with an entry of the value `resources`. */}}
+{{- define "tombolo.resources" -}}
+requests:
+  cpu: {{ .cpu | quote }}
+  memory: {{ .memory | quote }}
+{{- if or (get . "cpuLimit") (get . "memoryLimit") }}
+limits:
+  {{- with get . "cpuLimit" }}
+  cpu: {{ . | quote }}
+  {{- end }}
+  {{- with get . "memoryLimit" }}
+  memory: {{ . | quote }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The labels of a pod, except its component. */}}
+{{- define "tombolo.podLabels" -}}
+{{ include "tombolo.labels" . }}
+{{- range $key, $value := .Values.podLabels }}
+{{ $key | quote }}: {{ $value | quote }}
+{{- end }}
+{{- end }}
+
 {{/* A TOML array of strings. */}}
 {{- define "tombolo.tomlArray" -}}
 [{{ range $at, $text := . }}{{ if $at }}, {{ end }}{{ $text | quote }}{{ end }}]
@@ -113,10 +137,10 @@ image = {{ .Values.image | quote }}
 image_pull_policy = {{ .Values.imagePullPolicy | quote }}
 cpu = {{ .Values.resources.sidecar.cpu | quote }}
 memory = {{ .Values.resources.sidecar.memory | quote }}
-{{- with .Values.resources.sidecar.cpuLimit }}
+{{- with get .Values.resources.sidecar "cpuLimit" }}
 cpu_limit = {{ . | quote }}
 {{- end }}
-{{- with .Values.resources.sidecar.memoryLimit }}
+{{- with get .Values.resources.sidecar "memoryLimit" }}
 memory_limit = {{ . | quote }}
 {{- end }}
 {{- if .Values.mesh.nodeAgent }}
@@ -126,7 +150,7 @@ node_agent = true
 {{- end }}
 {{ end }}
 
-{{/* One container. Called with a dict: root, name, admin (port), ports, requests. */}}
+{{/* One container. Called with a dict: root, name, admin (port), ports, resources. */}}
 {{- define "tombolo.container" -}}
 - name: {{ .name }}
   image: {{ required "image: name what `make dist` built and you pushed" .root.Values.image | quote }}
@@ -178,9 +202,7 @@ node_agent = true
   lifecycle: { preStop: { exec: { command: [/usr/local/bin/tombolo, await-exit, "7422", --seconds, {{ add (add (default 7 .root.Values.gateway.stopDelaySeconds) (default 25 .root.Values.gateway.drainSeconds)) 3 | quote }}] } } }
   {{- end }}
   resources:
-    requests:
-      cpu: {{ .requests.cpu | quote }}
-      memory: {{ .requests.memory | quote }}
+    {{- include "tombolo.resources" .resources | nindent 4 }}
   securityContext:
     {{- include "tombolo.containerSecurity" . | nindent 4 }}
   # Keeps the last log lines of a failed process in the pod's status.

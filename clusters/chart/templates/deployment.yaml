@@ -1,3 +1,15 @@
+{{- if eq (default "" .Values.priorityClassName) "tombolo" }}
+# The highest priority below the system's classes, which GKE limits by a quota.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: tombolo
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+value: 1000000000
+description: Keeps applications from preempting the pods that carry their traffic.
+---
+{{- end }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -38,11 +50,16 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "tombolo.labels" $ | nindent 8 }}
+        {{- include "tombolo.podLabels" $ | nindent 8 }}
         app.kubernetes.io/component: cluster
       annotations:
         # A pod reads its configuration once: another configuration is another pod.
         tombolo.io/config-sha256: {{ include "tombolo.clusterToml" . | sha256sum }}
+        # Otherwise the cluster autoscaler never removes the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: data,tmp,gateway-data,dns-data,gateway-socket,dns-socket,links,mesh
+        {{- range $key, $value := .Values.podAnnotations }}
+        {{ $key | quote }}: {{ $value | quote }}
+        {{- end }}
     spec:
       serviceAccountName: tombolo-agent
       # Only the agent uses the API server. It mounts the volume `token`.
@@ -59,6 +76,12 @@ spec:
       # Covers the gateway's pre-stop delay, the drain of flows and then the DNS server's delay (12 s), with some reserve.
       terminationGracePeriodSeconds: {{ add (add (default 7 .Values.gateway.stopDelaySeconds) (default 25 .Values.gateway.drainSeconds)) 28 }}
       affinity:
+        {{- range $kind, $terms := .Values.affinity }}
+        {{- if $terms }}
+        {{ $kind }}: {{ toJson $terms }}
+        {{- end }}
+        {{- end }}
+        {{- if not (get (default (dict) .Values.affinity) "podAntiAffinity") }}
         podAntiAffinity:
           # Only preferred, so that a cluster with one node can run both replicas.
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -70,6 +93,7 @@ spec:
                     {{- include "tombolo.selector" . | nindent 20 }}
                 # Pods of the previous revision leave, and must not push all new ones to the same node.
                 matchLabelKeys: [pod-template-hash]
+        {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -78,6 +102,9 @@ spec:
             matchLabels:
               {{- include "tombolo.selector" . | nindent 14 }}
           matchLabelKeys: [pod-template-hash]
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
@@ -91,15 +118,15 @@ spec:
         {{- $h2 := dict "name" "h2" "containerPort" 7443 "protocol" "TCP" }}
         {{- $udp := dict "name" "dns" "containerPort" 5353 "protocol" "UDP" }}
         {{- $tcp := dict "name" "dns-tcp" "containerPort" 5353 "protocol" "TCP" }}
-        {{- include "tombolo.container" (dict "root" . "name" "agent" "admin" 7412 "ports" (list) "requests" .Values.resources.agent) | nindent 8 }}
-        {{- include "tombolo.container" (dict "root" . "name" "gateway" "admin" 7422 "ports" (list $quic $h2) "requests" .Values.resources.gateway) | nindent 8 }}
-        {{- include "tombolo.container" (dict "root" . "name" "dns" "admin" 7432 "ports" (list $udp $tcp) "requests" .Values.resources.dns) | nindent 8 }}
+        {{- include "tombolo.container" (dict "root" . "name" "agent" "admin" 7412 "ports" (list) "resources" .Values.resources.agent) | nindent 8 }}
+        {{- include "tombolo.container" (dict "root" . "name" "gateway" "admin" 7422 "ports" (list $quic $h2) "resources" .Values.resources.gateway) | nindent 8 }}
+        {{- include "tombolo.container" (dict "root" . "name" "dns" "admin" 7432 "ports" (list $udp $tcp) "resources" .Values.resources.dns) | nindent 8 }}
         {{- if .Values.mesh.enabled }}
         {{- $ports := list (dict "name" "mesh" "containerPort" 7450 "protocol" "TCP") }}
         {{- if include "tombolo.webhook" . }}
         {{- $ports = append $ports (dict "name" "webhook" "containerPort" 10250 "protocol" "TCP") }}
         {{- end }}
-        {{- include "tombolo.container" (dict "root" . "name" "mesh" "admin" 7452 "ports" $ports "requests" .Values.resources.mesh) | nindent 8 }}
+        {{- include "tombolo.container" (dict "root" . "name" "mesh" "admin" 7452 "ports" $ports "resources" .Values.resources.mesh) | nindent 8 }}
         {{- end }}
       volumes:
         - name: config

@@ -90,8 +90,11 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "tombolo.labels" $ | nindent 8 }}
+        {{- include "tombolo.podLabels" $ | nindent 8 }}
         app.kubernetes.io/component: edge-controller
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       serviceAccountName: tombolo-edge
       automountServiceAccountToken: true
@@ -111,6 +114,9 @@ spec:
           labelSelector:
             matchLabels: { app.kubernetes.io/component: edge-controller }
           matchLabelKeys: [pod-template-hash]
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
@@ -137,6 +143,9 @@ spec:
                 image_pull_policy = {{ .Values.imagePullPolicy | quote }}
                 image_pull_secrets = {{ include "tombolo.tomlArray" .Values.imagePullSecrets }}
                 istio_kinds = {{ .Values.mesh.istioKinds }}
+                {{- with .Values.priorityClassName }}
+                priority_class = {{ . | quote }}
+                {{- end }}
           ports:
             - { name: feed, containerPort: 7470, protocol: TCP }
             - { name: edge-admin, containerPort: 7472, protocol: TCP }
@@ -154,9 +163,7 @@ spec:
             timeoutSeconds: 3
             periodSeconds: 5
           resources:
-            requests:
-              cpu: {{ .Values.resources.edgeController.cpu | quote }}
-              memory: {{ .Values.resources.edgeController.memory | quote }}
+            {{- include "tombolo.resources" .Values.resources.edgeController | nindent 12 }}
           securityContext:
             {{- include "tombolo.containerSecurity" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError

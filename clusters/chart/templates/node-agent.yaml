@@ -47,8 +47,11 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "tombolo.labels" $ | nindent 8 }}
+        {{- include "tombolo.podLabels" $ | nindent 8 }}
         app.kubernetes.io/component: node-agent
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -76,9 +79,7 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           args: [node-agent, --namespaces, {{ .Values.mesh.networkNamespaces | quote }}]
           resources:
-            requests:
-              cpu: {{ .Values.resources.nodeAgent.cpu | quote }}
-              memory: {{ .Values.resources.nodeAgent.memory | quote }}
+            {{- include "tombolo.resources" .Values.resources.nodeAgent | nindent 12 }}
           securityContext:
             runAsUser: 0
             runAsGroup: 0

@@ -21,13 +21,13 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use serde::Serialize;
 use tombolo_clusterset::Label;
 
 use crate::objects::{OPTIONS_KEY, Object, meta, restricted_namespace};
 use crate::probe_pod::PodSettings;
-use crate::values::Requests;
 pub use disks::Storage;
 pub use installed::Installed;
 use network::{disruption_budget, peer_service, policy, service};
@@ -60,6 +60,8 @@ pub(crate) const SEED_CONTAINER: &str = "seed";
 pub const AWAITS_BACKUP_FILE: &str = "awaits-backup";
 /// Name of the volume claim for the disk.
 const DISK: &str = "data";
+/// The highest priority below the system's classes, which GKE limits by a quota.
+const PRIORITY: i32 = 1_000_000_000;
 
 /// Options of a broker group.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,8 +74,8 @@ pub struct BrokerOptions {
     pub count: u8,
     /// Image and scheduling settings of the pods.
     pub pod_settings: PodSettings,
-    /// Resource requests of each broker.
-    pub resources: Requests,
+    /// `priorityClassName` of the pods.
+    pub priority_class: Option<String>,
     /// Size of each disk, as a Kubernetes quantity.
     pub storage: String,
     /// StorageClass of the disks; `None`: the default class.
@@ -136,6 +138,9 @@ pub fn shared(options: &BrokerOptions, ids: &[u64]) -> Vec<Object> {
             options.stored_options.clone(),
         ),
     ];
+    if options.priority_class.as_deref() == Some(NAME) {
+        all.push(priority_class());
+    }
     for id in ids {
         all.push(service(options, *id));
         all.push(peer_service(options, *id));
@@ -243,6 +248,16 @@ pub fn seed_name(id: u64) -> String {
     format!("{NAME}-{id}-seed")
 }
 
+/// The brokers have a class of their own, because that of a member goes when it leaves.
+fn priority_class() -> Object {
+    Object::new(&PriorityClass {
+        metadata: meta(None, NAME, Some("broker")),
+        value: PRIORITY,
+        description: Some("Keeps applications from preempting the brokers of Tombolo.".to_owned()),
+        ..PriorityClass::default()
+    })
+}
+
 fn broker_meta(options: &BrokerOptions, name: &str) -> ObjectMeta {
     meta(Some(options.namespace.as_str()), name, Some("broker"))
 }
@@ -330,7 +345,7 @@ mod tests {
                 );
             }
         }
-        assert_eq!(names.len(), 2 + 6 + 2);
+        assert_eq!(names.len(), 3 + 6 + 2);
     }
 
     #[test]
@@ -374,6 +389,36 @@ mod tests {
         }
         assert_eq!(broker_id_of_disk(&disk_name(2)), Some(2));
         assert_eq!((broker_id(&name(2)), broker_id(&peer_name(2))), (Some(2), None));
+    }
+
+    #[test]
+    fn brokers_have_a_priority_class_of_their_own_unless_another_is_named() {
+        for (values, class, is_created) in [
+            ("{}", Some(NAME), true),
+            ("priorityClassName: platform", Some("platform"), false),
+            ("priorityClassName: ''", None, false),
+        ] {
+            let options = options_with(&options_with(values).stored_options);
+            let set = stateful_set(&options, 1).value;
+
+            assert_eq!(
+                set["spec"]["template"]["spec"]["priorityClassName"].as_str(),
+                class
+            );
+            assert_eq!(shared(&options, &[1]).contains(&priority_class()), is_created);
+        }
+    }
+
+    #[test]
+    fn pods_get_the_labels_and_limits_of_the_user() {
+        let options =
+            options_with("{podLabels: {team: a}, resources: {cpu: 1m, memory: 1Gi, memoryLimit: 2Gi}}");
+        let pod = &stateful_set(&options, 1).value["spec"]["template"];
+
+        assert_eq!(pod["metadata"]["labels"]["team"], "a");
+        for list in ["containers", "initContainers"] {
+            assert_eq!(pod["spec"][list][0]["resources"]["limits"]["memory"], "2Gi");
+        }
     }
 
     #[test]

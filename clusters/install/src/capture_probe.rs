@@ -109,6 +109,8 @@ pub(crate) fn pod(
         image: options.image.clone(),
         pull_policy: options.image_pull_policy.clone(),
         tolerations: serde_json::from_value(json!([{ "operator": "Exists" }]))?,
+        metadata: options.pod_metadata.clone(),
+        resources: options.resources.agent.clone(),
         // Secrets of Tombolo's namespace do not exist in this one.
         ..PodSettings::default()
     };

@@ -4,20 +4,25 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, ConfigMapVolumeSource, EmptyDirVolumeSource, LocalObjectReference, Namespace, Pod,
-    SecretVolumeSource, Volume, VolumeMount,
+    ConfigMap, ConfigMapVolumeSource, EmptyDirVolumeSource, Namespace, Pod, SecretVolumeSource, Volume,
+    VolumeMount,
 };
 use serde::Deserialize;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::mesh::{MESH_LABEL, SIDECAR_LABEL};
 use tombolo_kubernetes::api::ServiceExport;
 use tombolo_traffic::Kind;
 
 use crate::objects::{IDENTITY_SECRET, NAME, OPTIONS_CONFIG_MAP, Object, all_object_names, policy_names};
+use crate::options::PodMetadata;
 use crate::probe_pod::PodSettings;
 use crate::values::{Layers, stored_mesh};
 
 /// Mount path of the identity Secret in the pod that ends the membership.
 const IDENTITY_DIR: &str = "/etc/tombolo-identity";
+
+/// A message names at most so many pods.
+const NAMED_PODS_MAX: usize = 3;
 
 /// The existing installation.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -86,7 +91,7 @@ impl Installed {
         Self {
             cluster,
             pod_settings: deployment
-                .map(pod_settings)
+                .and_then(PodSettings::of_deployment)
                 .or_else(|| stored_pod_settings(stored_options?))
                 .unwrap_or_default(),
             runs: deployment.is_some(),
@@ -108,30 +113,6 @@ impl Installed {
     }
 }
 
-fn pod_settings(deployment: &Deployment) -> PodSettings {
-    let pod = deployment
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.template.spec.as_ref());
-    let container = pod.and_then(|pod| pod.containers.first());
-    let secrets = pod.and_then(|pod| pod.image_pull_secrets.as_ref());
-    PodSettings {
-        image: container
-            .and_then(|container| container.image.clone())
-            .unwrap_or_default(),
-        pull_policy: container
-            .and_then(|container| container.image_pull_policy.clone())
-            .unwrap_or_default(),
-        pull_secrets: secrets
-            .into_iter()
-            .flatten()
-            .map(|LocalObjectReference { name }| name.clone())
-            .collect(),
-        node_selector: pod.and_then(|pod| pod.node_selector.clone()).unwrap_or_default(),
-        tolerations: pod.and_then(|pod| pod.tolerations.clone()).unwrap_or_default(),
-    }
-}
-
 /// Pod settings from the stored options, for an installation without a Deployment.
 fn stored_pod_settings(options: &str) -> Option<PodSettings> {
     let layers = Layers::new(None).ok()?.over(OPTIONS_CONFIG_MAP, options).ok()?;
@@ -142,6 +123,8 @@ fn stored_pod_settings(options: &str) -> Option<PodSettings> {
         pull_policy: values.image_pull_policy,
         pull_secrets: values.image_pull_secrets,
         node_selector: values.node_selector,
+        metadata: PodMetadata::new(values.pod_labels, values.pod_annotations).ok()?,
+        resources: values.resources.agent,
         tolerations: tolerations
             .filter_map(|toleration| serde_json::from_value(toleration).ok())
             .collect(),
@@ -176,7 +159,7 @@ pub fn check(
                 "this copy of {id} belongs to the Helm release {release}. Run `tombolo install dns --remove --context …` and `helm uninstall {release}` in the copy, then this command again. Do not evict {id}: that would remove the member"
             ),
             Standing::Member | Standing::Evicted => format!(
-                "this installation belongs to the Helm release {release}. Run `tombolo install dns --remove --context …`, `tombolo evict {id}` and `helm uninstall {release}`, then `tombolo leave --context … --evicted` to delete the objects that Helm does not manage"
+                "this installation belongs to the Helm release {release}. Remove any sidecars first. Run `tombolo install dns --remove --context …`, `tombolo evict {id}` and `helm uninstall {release}`, then `tombolo leave --context … --evicted` to delete the objects that Helm does not manage"
             ),
         });
     }
@@ -202,6 +185,43 @@ pub fn check(
         );
     }
     Ok(())
+}
+
+/// The namespace and name of `pod`, unless it has ended or is ending.
+pub(crate) fn name_if_running(pod: Pod) -> Option<String> {
+    let phase = pod.status.and_then(|status| status.phase);
+    if pod.metadata.deletion_timestamp.is_some() || matches!(phase.as_deref(), Some("Succeeded" | "Failed")) {
+        return None;
+    }
+
+    Some(format!("{}/{}", pod.metadata.namespace?, pod.metadata.name?))
+}
+
+/// What happens to the `pods` with a sidecar when the mesh is removed. None without such pods.
+pub(crate) fn stranded_sidecars(pods: &[String], context: &str) -> Option<String> {
+    let named = match pods.split_at_checked(NAMED_PODS_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => pods.join(", "),
+    };
+
+    (!pods.is_empty()).then(|| format!(
+        "pods still have a sidecar: {named}; `kubectl --context {context} get pods -A -l {SIDECAR_LABEL}` lists them. \
+         Without the mesh, they keep their last endpoints and policies until they restart, so calls fail inside the cluster too"
+    ))
+}
+
+/// The order that removes sidecars without failed calls, also under strict mTLS.
+pub(crate) fn sidecar_removal() -> String {
+    format!(
+        "first delete the policies that need a caller's identity, set `mtls: Permissive`, and wait for the condition Enforced. \
+         Then remove the label {MESH_LABEL}, and restart these pods"
+    )
+}
+
+/// Whether sidecars must be removed before the cluster leaves. Only a running member can tell them to accept plain text, and an
+/// evicted one must leave before it can join again.
+pub(crate) fn must_remove_sidecars(installed: &Installed, standing: Standing) -> bool {
+    installed.runs && standing == Standing::Member
 }
 
 /// The objects to delete, in order: an object is deleted before the objects that it uses. Its only CRDs are `definitions`.

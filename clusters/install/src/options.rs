@@ -2,11 +2,12 @@
 
 mod families;
 mod gateway;
+mod pods;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use k8s_openapi::api::core::v1::Toleration;
+use k8s_openapi::api::core::v1::{Affinity, Toleration};
 use tombolo_clusterset::{ClusterId, Label, NameError};
 use tombolo_daemon::address::HostPort;
 use tombolo_trust::{JoinToken, TokenError};
@@ -17,6 +18,8 @@ use crate::versions;
 pub use families::Families;
 use gateway::within;
 pub use gateway::{Gateway, GatewayService, Profile, Protocols};
+pub use pods::PodMetadata;
+pub(crate) use pods::{EVICTABLE_VOLUMES, priority_class};
 
 /// Default namespace of the installation.
 pub const DEFAULT_NAMESPACE: &str = "tombolo-system";
@@ -103,6 +106,12 @@ pub struct InstallOptions {
     pub node_selector: BTreeMap<String, String>,
     /// `tolerations` of the pods.
     pub tolerations: Vec<Toleration>,
+    /// `affinity` of the pods.
+    pub affinity: Affinity,
+    /// `priorityClassName` of the pods, also of those of Gateways.
+    pub priority_class: Option<String>,
+    /// Further labels and annotations of the pods.
+    pub pod_metadata: PodMetadata,
     /// Whether kube-proxy prefers local endpoints.
     pub local_first: bool,
     /// Taints and conditions that announce the end of a node. Empty: the default of the agent.
@@ -127,7 +136,7 @@ pub struct InstallOptions {
     pub node_agent: Option<String>,
     /// Certificate of the webhook that adds sidecars to pods in Kubernetes before 1.36. None: an admission policy adds them.
     pub webhook: Option<WebhookCertificate>,
-    /// Resource requests of the containers.
+    /// Resource requests and limits of the containers.
     pub resources: Resources,
     /// Token and brokers to join with. `None` if the Secret is created in another way.
     pub join: Option<JoinSecret>,
@@ -186,6 +195,10 @@ impl InstallOptions {
             ip_families,
             node_selector,
             tolerations,
+            affinity,
+            priority_class_name,
+            pod_labels,
+            pod_annotations,
             local_first,
             node_notices,
             denied_namespaces,
@@ -257,6 +270,9 @@ impl InstallOptions {
                 .into_iter()
                 .map(toleration)
                 .collect::<Result<_, _>>()?,
+            affinity: pods::affinity(&affinity)?,
+            priority_class: priority_class(priority_class_name)?,
+            pod_metadata: PodMetadata::new(pod_labels, pod_annotations)?,
             local_first,
             node_notices,
             denied_namespaces,

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::objects::{FIELD_MANAGER, OPTIONS_CONFIG_MAP};
 use crate::preflight::Finding;
+use crate::probe_pod::PodSettings;
 use crate::values::{self, FREE_MAPPINGS, Layers, ValuesError};
 
 /// The options that `join` applies to every installation.
@@ -68,6 +69,8 @@ pub struct ForeignInstallation {
     pub owner: Owner,
     /// The values that its objects show. Others are left out.
     values: Value,
+    /// Further values for the pods of `join`. They cannot be compared, because others add labels and rewrite quantities.
+    pod_values: Value,
 }
 
 impl ForeignInstallation {
@@ -106,7 +109,18 @@ impl ForeignInstallation {
                 "nodeAgent": objects.has_node_agent,
             },
         });
-        Self { owner, values }
+
+        let settings = PodSettings::of_deployment(objects.deployment).unwrap_or_default();
+        let pod_values = json!({
+            "podLabels": settings.metadata.labels,
+            "podAnnotations": settings.metadata.annotations,
+            "resources": { "agent": Some(settings.resources).filter(|resources| !resources.cpu.is_empty()) },
+        });
+        Self {
+            owner,
+            values,
+            pod_values,
+        }
     }
 
     /// The options of the installation, as far as its objects show them.
@@ -114,7 +128,9 @@ impl ForeignInstallation {
     /// # Errors
     /// Never: the defaults are valid.
     pub fn layers(&self) -> Result<Layers, ValuesError> {
-        Ok(Layers::new(None)?.over_value(self.values.clone()))
+        Ok(Layers::new(None)?
+            .over_value(self.values.clone())
+            .over_value(self.pod_values.clone()))
     }
 
     /// Compares the installation in `namespace` with the `requested` options, which are YAML.

@@ -515,6 +515,16 @@ pub const NODE_AGENT_INSTALLER: &[Permission] = &[
     },
 ];
 
+/// Permission for Tombolo's own PriorityClass. Without it, `join` warns, and the pods get no priority.
+pub const PRIORITY_CLASS: Permission = Permission {
+    scope: Scope::Cluster,
+    group: "scheduling.k8s.io",
+    resources: &["priorityclasses"],
+    names: &["tombolo"],
+    verbs: ALL_VERBS,
+    why: "optional: keeps applications from preempting the pods of Tombolo",
+};
+
 /// Permissions for the capture probe of an installation with the service mesh. Without them, `join` only warns.
 pub const CAPTURE_PROBE: &[Permission] = &[Permission {
     scope: Scope::Cluster,
@@ -664,6 +674,7 @@ mod tests {
             .chain(INSTALLER)
             .chain(MESH_INSTALLER)
             .chain(CAPTURE_PROBE)
+            .chain([&PRIORITY_CLASS])
             .chain(NODE_AGENT_INSTALLER)
             .chain(EDGE)
             .chain(EDGE_INSTALLER)

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Container, LocalObjectReference, Pod, PodSpec, Toleration};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::address::HostPort;
 
 use crate::objects::{container_security, pod_meta, pod_security};
-use crate::options::InstallOptions;
+use crate::options::{InstallOptions, PodMetadata};
+use crate::values::ContainerResources;
 
 /// File for the termination message of a container. Kubernetes reads the first [`MESSAGE_MAX`] bytes.
 pub const MESSAGE_FILE: &str = "/dev/termination-log";
@@ -114,6 +116,10 @@ pub struct PodSettings {
     pub node_selector: BTreeMap<String, String>,
     /// `tolerations`.
     pub tolerations: Vec<Toleration>,
+    /// The user's labels and annotations.
+    pub metadata: PodMetadata,
+    /// Requests and limits of a container.
+    pub resources: ContainerResources,
 }
 
 impl PodSettings {
@@ -126,7 +132,27 @@ impl PodSettings {
             pull_secrets: options.image_pull_secrets.clone(),
             node_selector: options.node_selector.clone(),
             tolerations: options.tolerations.clone(),
+            metadata: options.pod_metadata.clone(),
+            resources: options.resources.agent.clone(),
         }
+    }
+
+    /// The same from its Deployment. None if that has no container.
+    pub(crate) fn of_deployment(deployment: &Deployment) -> Option<Self> {
+        let template = deployment.spec.as_ref()?.template.clone();
+        let pod = template.spec?;
+        let agent = pod.containers.first()?;
+        let secrets = pod.image_pull_secrets.into_iter().flatten();
+
+        Some(Self {
+            image: agent.image.clone().unwrap_or_default(),
+            pull_policy: agent.image_pull_policy.clone().unwrap_or_default(),
+            pull_secrets: secrets.map(|secret| secret.name).collect(),
+            node_selector: pod.node_selector.unwrap_or_default(),
+            tolerations: pod.tolerations.unwrap_or_default(),
+            metadata: PodMetadata::of(template.metadata.unwrap_or_default()),
+            resources: ContainerResources::of(agent).unwrap_or_default(),
+        })
     }
 }
 
@@ -154,8 +180,15 @@ pub(crate) fn one_shot_pod(
     let secrets: Vec<LocalObjectReference> = secrets
         .map(|name| LocalObjectReference { name: name.clone() })
         .collect();
+
+    // Without requests, the pod also starts on a full node. Limits are a sign that the cluster demands both.
+    let resources =
+        Some(pod_settings.resources.requirements()).filter(|resources| resources.limits.is_some());
+
     Pod {
-        metadata: pod_meta(namespace, name, component),
+        metadata: pod_settings
+            .metadata
+            .added_to(pod_meta(namespace, name, component)),
         spec: Some(PodSpec {
             restart_policy: Some("Never".to_owned()),
             active_deadline_seconds: Some(ACTIVE_DEADLINE_SECONDS),
@@ -170,6 +203,7 @@ pub(crate) fn one_shot_pod(
                 image: Some(pod_settings.image.clone()),
                 image_pull_policy: Some(pod_settings.pull_policy.clone()),
                 args: Some(arguments),
+                resources,
                 security_context: Some(container_security()),
                 termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
                 ..Container::default()

@@ -28,6 +28,7 @@ pub mod owners;
 mod ownership;
 pub mod platform;
 pub mod pods;
+mod priority;
 pub mod progress;
 pub mod survey;
 pub mod upgrade;

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -13,7 +15,13 @@ use crate::platform::Platform;
 pub const DEFAULTS: &str = include_str!("../../chart/values.yaml");
 
 /// Options whose keys the user chooses. Every other mapping is a section of options.
-pub(crate) const FREE_MAPPINGS: [&str; 2] = ["annotations", "nodeSelector"];
+pub(crate) const FREE_MAPPINGS: [&str; 5] = [
+    "affinity",
+    "annotations",
+    "nodeSelector",
+    "podAnnotations",
+    "podLabels",
+];
 
 const NO_BREAK_SPACE: char = '\u{a0}';
 
@@ -63,6 +71,11 @@ pub(crate) struct Values {
     pub(crate) ip_families: Vec<String>,
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Value>,
+    pub(crate) affinity: Value,
+    #[serde(default)]
+    pub(crate) priority_class_name: String,
+    pub(crate) pod_labels: BTreeMap<String, String>,
+    pub(crate) pod_annotations: BTreeMap<String, String>,
     pub(crate) local_first: bool,
     pub(crate) node_notices: Vec<String>,
     pub(crate) denied_namespaces: Vec<String>,
@@ -125,48 +138,74 @@ pub(crate) struct MeshValues {
     pub(crate) network_namespaces: String,
 }
 
-/// Resource requests of the containers.
+/// Resource requests and limits of the containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Resources {
     /// The agent.
-    pub agent: Requests,
+    pub agent: ContainerResources,
     /// The gateway.
-    pub gateway: Requests,
+    pub gateway: ContainerResources,
     /// The DNS server.
-    pub dns: Requests,
+    pub dns: ContainerResources,
     /// The server for sidecars.
-    pub mesh: Requests,
+    pub mesh: ContainerResources,
     /// The edge controller.
-    pub edge_controller: Requests,
+    pub edge_controller: ContainerResources,
     /// The node agent.
-    pub node_agent: Requests,
+    pub node_agent: ContainerResources,
     /// Default for each sidecar.
-    pub sidecar: SidecarResources,
+    pub sidecar: ContainerResources,
 }
 
-/// Resource requests and limits of a sidecar.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Resource requests and limits of a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SidecarResources {
+pub struct ContainerResources {
     /// A quantity: `10m`.
     pub cpu: String,
     /// A quantity: `32Mi`.
     pub memory: String,
     /// A quantity, or empty for no limit.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cpu_limit: String,
     /// A quantity, or empty for no limit.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub memory_limit: String,
 }
 
-/// Resource requests of a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Requests {
-    /// A quantity: `50m`.
-    pub cpu: String,
-    /// A quantity: `64Mi`.
-    pub memory: String,
+impl ContainerResources {
+    /// Those of `container`. None if it lacks a request.
+    pub(crate) fn of(container: &Container) -> Option<Self> {
+        let resources = container.resources.as_ref()?;
+        let request = |name: &str| Some(resources.requests.as_ref()?.get(name)?.0.clone());
+        let limit = |name: &str| Some(resources.limits.as_ref()?.get(name)?.0.clone());
+
+        Some(Self {
+            cpu: request("cpu")?,
+            memory: request("memory")?,
+            cpu_limit: limit("cpu").unwrap_or_default(),
+            memory_limit: limit("memory").unwrap_or_default(),
+        })
+    }
+
+    /// The field `resources` of a container.
+    pub(crate) fn requirements(&self) -> ResourceRequirements {
+        let quantities = |cpu: &str, memory: &str| {
+            let all = [("cpu", cpu), ("memory", memory)].into_iter();
+            let set: BTreeMap<_, _> = all
+                .filter(|(_, amount)| !amount.is_empty())
+                .map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())))
+                .collect();
+            (!set.is_empty()).then_some(set)
+        };
+
+        ResourceRequirements {
+            requests: quantities(&self.cpu, &self.memory),
+            limits: quantities(&self.cpu_limit, &self.memory_limit),
+            ..ResourceRequirements::default()
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -231,6 +270,7 @@ impl Layers {
             fields.remove("join");
             // Without the key, the next run would take the default.
             fields.entry("replicas").or_insert(Value::Null);
+            fields.entry("priorityClassName").or_insert_with(|| "".into());
         }
         serde_saphyr::to_string(&value)
     }
@@ -425,6 +465,12 @@ mod tests {
                 .as_object_mut()
                 .unwrap()
                 .remove(of_a_parent_chart);
+        }
+
+        let of_container = schema["definitions"]["resources"].take();
+        let containers = schema["properties"]["resources"]["properties"].as_object_mut();
+        for container in containers.unwrap().values_mut() {
+            container.clone_from(&of_container);
         }
 
         assert_eq!(

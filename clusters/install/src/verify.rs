@@ -31,21 +31,14 @@ pub struct Member {
 impl Member {
     /// The cluster whose installation has this Deployment. None if the Deployment has no container.
     pub(crate) fn new(number: usize, id: &str, deployment: Deployment) -> Option<Self> {
+        let pod_settings = PodSettings::of_deployment(&deployment)?;
         let pod = deployment.spec?.template.spec?;
-        let agent = pod.containers.first()?;
-        let secrets = pod.image_pull_secrets.into_iter().flatten();
 
         Some(Self {
             number,
             id: id.to_owned(),
             has_mesh: pod.containers.iter().any(|container| container.name == "mesh"),
-            pod_settings: PodSettings {
-                image: agent.image.clone()?,
-                pull_policy: agent.image_pull_policy.clone()?,
-                pull_secrets: secrets.map(|secret| secret.name).collect(),
-                node_selector: pod.node_selector.unwrap_or_default(),
-                tolerations: pod.tolerations.unwrap_or_default(),
-            },
+            pod_settings,
         })
     }
 }

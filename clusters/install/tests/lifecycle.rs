@@ -85,6 +85,7 @@ pub(crate) fn leave_request(purge: bool) -> LeaveRequest {
         peers: Vec::new(),
         evicted: false,
         purge,
+        force: false,
         dry_run: false,
     }
 }

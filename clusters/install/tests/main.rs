@@ -13,6 +13,7 @@ mod meshed;
 mod others;
 mod owners;
 mod platforms;
+mod pod_settings;
 mod sidecars;
 mod test_cluster;
 mod verify;

@@ -7,7 +7,7 @@ use tombolo_install::preflight::Verdict;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::error::Error;
 use tombolo_install::shell::join::{JoinReport, join};
-use tombolo_install::shell::leave::leave;
+use tombolo_install::shell::leave::{LeaveRequest, leave};
 use tombolo_install::shell::progress::Change;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::yaml;
@@ -95,11 +95,68 @@ async fn mesh_is_installed_removed_and_left() {
         "{report:?}"
     );
     assert_eq!(test_cluster.kubectl(POLICIES).await, "");
-    let lines = progress.lines();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_sidecars_leaves_only_by_force() {
+    const WARNING: &str = "pods still have a sidecar: default/web;";
+    let test_cluster = TestCluster::start(Version::Newest, true).await;
+    let manifests = yaml::documents(&installer_objects(&install_options(MESH))).expect("YAML");
+    test_cluster.apply(&manifests).await;
+    let cluster = test_cluster.installer().await;
+    let mut progress = RecordedProgress::default();
+
+    test_cluster.kubectl("create serviceaccount default").await;
+    for pod in ["web", "job"] {
+        test_cluster
+            .kubectl(&format!("run {pod} --image=a --labels=tombolo.io/sidecar=0.4.0"))
+            .await;
+    }
+    test_cluster
+        .kubectl(r#"patch pod job --subresource=status -p {"status":{"phase":"Succeeded"}}"#)
+        .await;
+    install(&cluster, MESH, &progress).await.expect("joined");
+
+    for dry_run in [true, false] {
+        let request = LeaveRequest {
+            dry_run,
+            ..leave_request(false)
+        };
+        let refused = leave(&cluster, &request, &mut progress)
+            .await
+            .expect_err("refused");
+        for part in [WARNING, "mtls: Permissive", "--force"] {
+            assert!(refused.to_string().contains(part), "{refused}");
+        }
+    }
+    assert_eq!(test_cluster.kubectl(POLICIES).await.lines().count(), 6);
+
+    let without_mesh = install(&cluster, "{}", &progress)
+        .await
+        .expect("changed")
+        .findings;
     assert!(
-        lines.iter().any(|line| line.contains("-l tombolo.io/sidecar")),
-        "{lines:?}"
+        without_mesh
+            .iter()
+            .any(|finding| finding.detail.contains(WARNING))
     );
+    install(&cluster, MESH, &progress).await.expect("changed");
+
+    let evicted = LeaveRequest {
+        evicted: true,
+        dry_run: true,
+        ..leave_request(false)
+    };
+    let forced = LeaveRequest {
+        force: true,
+        ..leave_request(false)
+    };
+    for request in [evicted, forced] {
+        let mut progress = RecordedProgress::default();
+        leave(&cluster, &request, &mut progress).await.expect("left");
+        assert!(progress.lines().concat().contains(WARNING), "{request:?}");
+    }
+    assert_eq!(test_cluster.kubectl(POLICIES).await, "");
 }
 
 fn is_webhook(line: &str) -> bool {

@@ -161,7 +161,7 @@ async fn leave_removes_the_injection_of_an_installation_from_git() {
 
     user.run("leave --evicted --yes")
         .await
-        .expect(true, &["pods keep their sidecar"]);
+        .expect(true, &["MutatingAdmissionPolicy tombolo-sidecar"]);
 
     assert_eq!(cluster.kubectl(policies).await, "");
 }

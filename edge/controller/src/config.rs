@@ -23,6 +23,8 @@ pub struct Config {
     pub image_pull_policy: String,
     /// Their `imagePullSecrets`.
     pub image_pull_secrets: Vec<String>,
+    /// Their `priorityClassName`.
+    pub priority_class: Option<String>,
     /// Whether Istio's Gateways and the class `istio` are served.
     pub istio_kinds: bool,
 }

@@ -218,6 +218,7 @@ fn pod(served: &ServedGateway, parameters: &Parameters, template: &Template, sel
         "imagePullSecrets": secrets.collect::<Vec<_>>(),
         "securityContext": { "sysctls": [{ "name": "net.ipv4.ip_unprivileged_port_start", "value": "0" }] },
         "terminationGracePeriodSeconds": stop_delay + DRAIN_SECONDS,
+        "priorityClassName": config.priority_class,
         "nodeSelector": parameters.node_selector,
         "tolerations": parameters.tolerations,
         "topologySpreadConstraints": spread,

@@ -6,8 +6,8 @@ use serde_json::json;
 use tombolo_install::objects::{installer_objects, objects};
 use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
-    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission,
-    Scope,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
+    PRIORITY_CLASS, Permission, Scope,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -118,6 +118,7 @@ fn explain(target: &Target) -> Result<()> {
         .chain(
             INSTALLER
                 .iter()
+                .chain([&PRIORITY_CLASS])
                 .chain(MESH_INSTALLER)
                 .chain(CAPTURE_PROBE)
                 .chain(NODE_AGENT_INSTALLER)

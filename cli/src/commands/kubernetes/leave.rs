@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use tombolo_install::shell::cluster::Cluster;
-use tombolo_install::shell::leave::{LeaveReport, LeaveRequest, leave};
+use tombolo_install::shell::leave::{LeaveReport, LeaveRequest, check, leave};
+use tombolo_install::shell::progress::Progress;
 
 use super::progress::ProgressLines;
 use crate::args::{Leave, Target};
@@ -30,10 +31,6 @@ pub(crate) async fn run(target: &Target, context: &str, args: &Leave) -> Result<
 
     let kubeconfig = args.location.kubeconfig.as_deref();
     let cluster = Cluster::connect(context, kubeconfig).await?;
-    if !args.yes && !args.dry_run {
-        let what = format!("withdraws the exports of the cluster {context} and removes Tombolo from it");
-        confirm(context, &what)?;
-    }
     let mut peers = Vec::new();
     for peer in &args.peers {
         peers.push(Cluster::connect(peer, kubeconfig).await?);
@@ -43,11 +40,21 @@ pub(crate) async fn run(target: &Target, context: &str, args: &Leave) -> Result<
         peers,
         evicted: args.evicted,
         purge: args.purge,
+        force: args.force,
         dry_run: args.dry_run,
     };
     let mut progress = ProgressLines {
         dry_run: args.dry_run,
     };
+
+    if !args.yes && !args.dry_run {
+        if let Some(warning) = check(&cluster, &request).await?.warning {
+            progress.action_required(&warning);
+        }
+        let what = format!("withdraws the exports of the cluster {context} and removes Tombolo from it");
+        confirm(context, &what)?;
+    }
+
     let LeaveReport {
         cluster: id,
         exports_kept,

@@ -18,7 +18,7 @@ use super::{
 use crate::objects::{FIELD_MANAGER, OPTIONS_KEY};
 use crate::options::OptionError;
 use crate::platform::Platform;
-use crate::values::Requests;
+use crate::values::ContainerResources;
 use crate::versions;
 
 /// The existing objects of a broker group.
@@ -213,13 +213,7 @@ fn by_id<K: Metadata<Ty = ObjectMeta>>(all: Vec<K>) -> BTreeMap<u64, K> {
 fn values_of_set(set: &StatefulSetSpec) -> BrokerValues {
     let pod = set.template.spec.as_ref();
     let container = pod.and_then(|pod| pod.containers.first());
-    let requests = container.and_then(|container| {
-        let requests = container.resources.as_ref()?.requests.as_ref()?;
-        Some(Requests {
-            cpu: requests.get("cpu")?.0.clone(),
-            memory: requests.get("memory")?.0.clone(),
-        })
-    });
+    let requests = container.and_then(ContainerResources::of);
     let secrets = pod.and_then(|pod| pod.image_pull_secrets.as_ref());
     let disk = set
         .volume_claim_templates

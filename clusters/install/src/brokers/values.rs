@@ -7,17 +7,17 @@ use k8s_openapi::api::core::v1::Toleration;
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::Label;
 
-use super::BrokerOptions;
-use crate::options::{OptionError, invalid_choice};
+use super::{BrokerOptions, NAME};
+use crate::options::{OptionError, PodMetadata, invalid_choice, priority_class};
 use crate::probe_pod::PodSettings;
-use crate::values::{Requests, ValuesError};
+use crate::values::{ContainerResources, ValuesError};
 use crate::versions;
 
 pub(super) const DEFAULT_COUNT: u8 = 3;
 /// Much more than the log and two snapshots of a full clusterset need.
 const DEFAULT_STORAGE: &str = "10Gi";
 
-/// The options from the command line, or the stored options of existing brokers. The last four have no flag
+/// The options from the command line, or the stored options of existing brokers. Those from `pull_policy` on have no flag
 /// and can only be set in the ConfigMap.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
@@ -45,12 +45,21 @@ pub struct BrokerValues {
     pub source_ranges: Vec<IpNet>,
     /// `imagePullPolicy`.
     pub pull_policy: Option<String>,
-    /// Resource requests of each broker.
-    pub resources: Option<Requests>,
+    /// Resource requests and limits of each broker.
+    pub resources: Option<ContainerResources>,
     /// `nodeSelector` of the pods.
     pub node_selector: BTreeMap<String, String>,
     /// `tolerations` of the pods.
     pub tolerations: Vec<Toleration>,
+    /// `priorityClassName` of the pods. Empty: none. Default: a class of their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub priority_class_name: Option<String>,
+    /// Further labels of the pods.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pod_labels: BTreeMap<String, String>,
+    /// Further annotations of the pods.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pod_annotations: BTreeMap<String, String>,
 }
 
 impl BrokerValues {
@@ -80,6 +89,13 @@ impl BrokerValues {
                 .chain(given.node_selector)
                 .collect(),
             tolerations: list(self.tolerations, given.tolerations),
+            priority_class_name: given.priority_class_name.or(self.priority_class_name),
+            pod_labels: self.pod_labels.into_iter().chain(given.pod_labels).collect(),
+            pod_annotations: self
+                .pod_annotations
+                .into_iter()
+                .chain(given.pod_annotations)
+                .collect(),
         }
     }
 
@@ -151,6 +167,9 @@ impl BrokerOptions {
             resources,
             mut node_selector,
             tolerations,
+            priority_class_name,
+            pod_labels,
+            pod_annotations,
         } = values;
         node_selector
             .entry("kubernetes.io/os".to_owned())
@@ -179,8 +198,10 @@ impl BrokerOptions {
                 pull_secrets,
                 node_selector,
                 tolerations,
+                metadata: PodMetadata::new(pod_labels, pod_annotations)?,
+                resources: resources.unwrap_or_else(default_requests),
             },
-            resources: resources.unwrap_or_else(default_requests),
+            priority_class: priority_class(priority_class_name.unwrap_or_else(|| NAME.to_owned()))?,
             storage,
             storage_class,
             profile,
@@ -193,10 +214,11 @@ impl BrokerOptions {
 }
 
 /// Without requests, the broker would be evicted first when its node runs out of memory.
-pub(super) fn default_requests() -> Requests {
-    Requests {
+pub(super) fn default_requests() -> ContainerResources {
+    ContainerResources {
         cpu: "100m".to_owned(),
         memory: "128Mi".to_owned(),
+        ..ContainerResources::default()
     }
 }
 

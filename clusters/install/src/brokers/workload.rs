@@ -6,8 +6,8 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMapVolumeSource, Container, ContainerPort, EmptyDirVolumeSource, HTTPGetAction,
     LocalObjectReference, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodAffinityTerm, PodAntiAffinity,
-    PodSpec, PodTemplateSpec, Probe, ResourceRequirements, SecretVolumeSource, Volume, VolumeMount,
-    VolumeResourceRequirements, WeightedPodAffinityTerm,
+    PodSpec, PodTemplateSpec, Probe, SecretVolumeSource, Volume, VolumeMount, VolumeResourceRequirements,
+    WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,6 +18,7 @@ use super::{
     SEED_DIR, broker_meta, group_labels, labels, name, peer_name, seed_name, selector,
 };
 use crate::objects::{Object, container_security, pod_security};
+use crate::options::EVICTABLE_VOLUMES;
 
 /// Number of startup probes, two seconds apart: five minutes.
 const STARTUP_PROBES: i32 = 150;
@@ -26,11 +27,12 @@ const STARTUP_PROBES: i32 = 150;
 pub(super) fn stateful_set(options: &BrokerOptions, id: u64) -> Object {
     let mut pod_labels = broker_meta(options, "").labels.unwrap_or_default();
     pod_labels.extend(labels(id));
-    // A broker reads its configuration only at its start. This annotation restarts the pod after a change.
-    let profile = options
-        .profile
-        .clone()
-        .map(|profile| [("tombolo.io/profile".to_owned(), profile)].into());
+
+    let mut annotations = BTreeMap::from([(EVICTABLE_VOLUMES.to_owned(), "tmp".to_owned())]);
+    if let Some(profile) = &options.profile {
+        // A broker reads its configuration only at its start. This annotation restarts the pod after a change.
+        annotations.insert("tombolo.io/profile".to_owned(), profile.clone());
+    }
 
     Object::new(&StatefulSet {
         metadata: broker_meta(options, &name(id)),
@@ -39,11 +41,11 @@ pub(super) fn stateful_set(options: &BrokerOptions, id: u64) -> Object {
             replicas: Some(1),
             selector: selector(labels(id)),
             template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
+                metadata: Some(options.pod_settings.metadata.added_to(ObjectMeta {
                     labels: Some(pod_labels),
-                    annotations: profile,
+                    annotations: Some(annotations),
                     ..ObjectMeta::default()
-                }),
+                })),
                 spec: Some(pod(options, id)),
             },
             volume_claim_templates: Some(vec![disk(options)]),
@@ -87,6 +89,7 @@ fn pod(options: &BrokerOptions, id: u64) -> PodSpec {
         image: Some(pod_settings.image.clone()),
         image_pull_policy: Some(pod_settings.pull_policy.clone()),
         args: Some(arguments.iter().map(|text| (*text).to_owned()).collect()),
+        resources: Some(pod_settings.resources.requirements()),
         security_context: Some(container_security()),
         termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         volume_mounts: Some(mounts),
@@ -112,6 +115,7 @@ fn pod(options: &BrokerOptions, id: u64) -> PodSpec {
         enable_service_links: Some(false),
         image_pull_secrets: Some(secrets).filter(|secrets| !secrets.is_empty()),
         security_context: Some(pod_security()),
+        priority_class_name: options.priority_class.clone(),
         affinity: Some(spread_over_nodes()),
         node_selector: Some(pod_settings.node_selector.clone()).filter(|selector| !selector.is_empty()),
         tolerations: Some(pod_settings.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
@@ -138,13 +142,6 @@ fn pod(options: &BrokerOptions, id: u64) -> PodSpec {
             }),
             liveness_probe: Some(http_probe("/livez")),
             readiness_probe: Some(http_probe("/readyz")),
-            resources: Some(ResourceRequirements {
-                requests: Some(BTreeMap::from([
-                    ("cpu".to_owned(), Quantity(options.resources.cpu.clone())),
-                    ("memory".to_owned(), Quantity(options.resources.memory.clone())),
-                ])),
-                ..ResourceRequirements::default()
-            }),
             ..container(
                 "broker",
                 &["broker", "--config", CONFIG_FILE],

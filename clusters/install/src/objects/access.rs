@@ -4,11 +4,11 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding, RoleRef, Subject};
 use tombolo_kubernetes::api::well_known::EDGE_CONTROLLER;
 
-use super::{Object, meta};
+use super::{NAME, Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
-    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, Permission,
-    Scope,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
+    PRIORITY_CLASS, Permission, Scope,
 };
 
 /// ServiceAccount of the pods.
@@ -41,6 +41,7 @@ pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
     let permissions: Vec<Permission> = INSTALLER
         .iter()
         .chain(AGENT)
+        .chain((options.priority_class.as_deref() == Some(NAME)).then_some(&PRIORITY_CLASS))
         .chain(mesh)
         .chain(node_agent)
         .chain(EDGE.iter().chain(EDGE_INSTALLER).filter(|_| options.edge))

@@ -4,8 +4,8 @@ use tombolo_clusterset::mesh::{GATEWAY_PORT, MESH_PORT, WEBHOOK_PORT};
 
 use super::*;
 use crate::certificate::WebhookCertificate;
-use crate::options::DEFAULT_NAMESPACE;
-use crate::permissions::{AGENT, INSTALLER, MESH_INSTALLER, Scope};
+use crate::options::{DEFAULT_NAMESPACE, EVICTABLE_VOLUMES, OptionError};
+use crate::permissions::{AGENT, INSTALLER, MESH_INSTALLER, PRIORITY_CLASS, Scope};
 use crate::values::Layers;
 
 fn rendered(text: &str) -> Vec<Object> {
@@ -23,13 +23,17 @@ fn rendered_with_webhook() -> Vec<Object> {
 }
 
 fn options(text: &str) -> InstallOptions {
+    try_options(text).unwrap()
+}
+
+fn try_options(text: &str) -> Result<InstallOptions, OptionError> {
     let layers = Layers::new(None)
         .unwrap()
         .over("least", "{cluster: east, image: 'registry.example/tombolo:1'}")
         .unwrap()
         .over("test", text)
         .unwrap();
-    InstallOptions::new(Label::parse(DEFAULT_NAMESPACE).unwrap(), layers).unwrap()
+    InstallOptions::new(Label::parse(DEFAULT_NAMESPACE).unwrap(), layers)
 }
 
 fn find<'a>(objects: &'a [Object], kind: &str, name: &str) -> &'a Value {
@@ -69,6 +73,7 @@ fn objects_follow_their_dependencies() {
         "Service",
         "Service",
         "NetworkPolicy",
+        "PriorityClass",
         "PodDisruptionBudget",
         "Deployment",
     ];
@@ -251,6 +256,70 @@ fn options_are_applied_to_the_objects() {
             "{text}: {kind} {name} {pointer}"
         );
     }
+}
+
+#[test]
+fn pods_have_a_priority_class_of_their_own_unless_another_is_named() {
+    for (text, class, is_created) in [
+        ("", "tombolo", true),
+        ("priorityClassName: platform", "platform", false),
+        ("priorityClassName: ''", "absent", false),
+        ("priorityClassName:", "absent", false),
+    ] {
+        let all = rendered(&format!("mesh: {{enabled: true, edge: true}}\n{text}"));
+        assert_eq!(
+            all.iter().any(|object| object.kind == "PriorityClass"),
+            is_created
+        );
+
+        let pod = |name| &find(&all, "Deployment", name)["spec"]["template"]["spec"];
+        assert_eq!(text_at(pod(NAME), "/priorityClassName"), class);
+        assert_eq!(text_at(pod(EDGE_CONTROLLER), "/priorityClassName"), class);
+
+        let config = text_at(pod(EDGE_CONTROLLER), "/containers/0/env/1/value");
+        assert_eq!(
+            text_at(&toml::from_str(&config).unwrap(), "/priority_class"),
+            class
+        );
+    }
+}
+
+#[test]
+fn an_affinity_replaces_only_the_default_of_its_kind() {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+    for (kind, keeps_default) in [("podAffinity", true), ("podAntiAffinity", false)] {
+        let all =
+            rendered(&json!({ "affinity": { kind: { REQUIRED: [{ "topologyKey": "rack" }] } } }).to_string());
+        let affinity = &find(&all, "Deployment", NAME)["spec"]["template"]["spec"]["affinity"];
+
+        assert_eq!(affinity[kind][REQUIRED][0]["topologyKey"], "rack");
+        assert_eq!(affinity.to_string().contains("hostname"), keeps_default);
+    }
+}
+
+#[test]
+fn invalid_pod_settings_are_named() {
+    for (option, value) in [
+        ("affinity", "{nodeAffinity: {required: {}}}"),
+        ("priorityClassName", "Very High"),
+        ("podLabels", "{app.kubernetes.io/name: mine}"),
+        ("podAnnotations", "{tombolo.io/config-sha256: a}"),
+    ] {
+        let error = try_options(&format!("{option}: {value}")).unwrap_err();
+        assert!(error.to_string().contains(option), "{error}");
+    }
+}
+
+#[test]
+fn no_volume_keeps_the_cluster_autoscaler_from_removing_a_node() {
+    let all = rendered("mesh: {enabled: true}");
+    let pod = &find(&all, "Deployment", NAME)["spec"]["template"];
+
+    let volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
+    let local = volumes.filter(|volume| volume["emptyDir"].is_object());
+    let names: Vec<String> = local.map(|volume| text_at(volume, "/name")).collect();
+    assert_eq!(pod["metadata"]["annotations"][EVICTABLE_VOLUMES], names.join(","));
 }
 
 #[test]
@@ -558,7 +627,11 @@ fn installer_has_all_permissions_of_the_agent() {
 #[test]
 fn installer_may_create_and_delete_every_object() {
     let may = |verb: &str, object: &Object| {
-        let permissions = INSTALLER.iter().chain(MESH_INSTALLER).chain(AGENT);
+        let permissions = INSTALLER
+            .iter()
+            .chain(MESH_INSTALLER)
+            .chain(AGENT)
+            .chain([&PRIORITY_CLASS]);
         permissions.into_iter().any(|permission| {
             let reaches = match permission.scope {
                 Scope::Cluster => true,

@@ -78,14 +78,14 @@ pub(crate) async fn create_definition(
 
 /// Whether `found` is a Namespace that Tombolo did not create. It is not changed: the labels would enforce
 /// Tombolo's pod security profile on other pods, and `leave` would delete the Namespace with everything in
-/// it.
-fn is_foreign(object: &Object, found: &DynamicObject) -> bool {
+/// it. The same holds for a PriorityClass, whose value cannot change.
+pub(super) fn is_foreign(object: &Object, found: &DynamicObject) -> bool {
     let part_of = found
         .metadata
         .labels
         .as_ref()
         .and_then(|labels| labels.get("app.kubernetes.io/part-of"));
-    object.kind == "Namespace" && part_of.map(String::as_str) != Some(NAME)
+    matches!(object.kind.as_str(), "Namespace" | "PriorityClass") && part_of.map(String::as_str) != Some(NAME)
 }
 
 /// Deletes `object` and waits until it is gone. `None` if it did not exist.

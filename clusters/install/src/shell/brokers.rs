@@ -16,11 +16,11 @@ use kube::runtime::wait::await_condition;
 use tokio::time::timeout;
 
 use self::exec::Exec;
-use super::apply;
 use super::cluster::Cluster;
 use super::error::{Error, watch_failed};
 use super::events::last_warning;
 use super::progress::Progress;
+use super::{apply, priority};
 use crate::brokers::{
     self, API_PORT, AWAITS_BACKUP_FILE, Addresses, BrokerOptions, CONFIG_FILE, IdentitySource, Installed,
     PEER_PORT, SEED_CONTAINER,
@@ -87,7 +87,14 @@ pub async fn prepare(
     ids: &[u64],
     progress: &mut dyn Progress,
 ) -> Result<Vec<(u64, Addresses)>, Error> {
-    apply_all(cluster, &brokers::shared(options, ids), progress).await?;
+    let mut permitted = options.clone();
+    if let Some(warning) =
+        priority::remove_if_forbidden(cluster, &mut permitted.priority_class, brokers::NAME).await?
+    {
+        progress.checked(&[warning]);
+    }
+
+    apply_all(cluster, &brokers::shared(&permitted, ids), progress).await?;
     let existing = installed(cluster, options.namespace.as_str()).await?;
     let zones = address::zones(cluster).await;
     let mut all = Vec::new();
@@ -131,7 +138,11 @@ pub async fn apply_broker(
     origin: IdentitySource,
     progress: &mut dyn Progress,
 ) -> Result<(), Error> {
-    let objects = brokers::broker(options, id, addresses, origin);
+    // `prepare` has shown the warning.
+    let mut permitted = options.clone();
+    priority::remove_if_forbidden(cluster, &mut permitted.priority_class, brokers::NAME).await?;
+
+    let objects = brokers::broker(&permitted, id, addresses, origin);
     apply_all(cluster, &objects, progress).await?;
     let revision = pod::revision(cluster, options, id).await?;
     let found = pod::find(cluster, options, id).await?;

@@ -13,18 +13,18 @@ use super::brokers::ingress;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::events::last_warning;
-use super::leave::remove_leaving_annotation;
+use super::leave::{remove_leaving_annotation, stranded_sidecars};
 use super::ownership::read;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::{self, Survey};
-use super::{apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent};
+use super::{apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent, priority};
 use crate::certificate::WebhookCertificate;
 use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS, may_be_cloud_dns};
 use crate::istio::Presence;
-use crate::leave_plan::identity_secret;
+use crate::leave_plan::{identity_secret, sidecar_removal};
 use crate::objects::{
-    GATEWAY_SERVICE, JOIN_SECRET, Object, WEBHOOK_SECRET, all_object_names, namespace, objects,
+    GATEWAY_SERVICE, JOIN_SECRET, NAME, Object, WEBHOOK_SECRET, all_object_names, namespace, objects,
     options_config_map, policy_names,
 };
 use crate::options::{GatewayService, InstallOptions, OptionError};
@@ -138,6 +138,17 @@ pub async fn join(
     if options.mesh && preflight::verdict(&findings) != Verdict::Fail {
         findings.extend(check_capture(cluster, survey, request, progress).await);
     }
+
+    let removes_mesh = !options.mesh && survey.stored_options.as_deref().is_some_and(stored_mesh);
+    if removes_mesh && let Some(problem) = stranded_sidecars(cluster).await? {
+        findings.push(Finding::warn("sidecars", problem, sidecar_removal()));
+    }
+
+    let mut options = options.clone();
+    if survey.foreign.is_none() {
+        findings.extend(priority::remove_if_forbidden(cluster, &mut options.priority_class, NAME).await?);
+    }
+
     progress.checked(&findings);
     if preflight::verdict(&findings) == Verdict::Fail {
         return Err(Error::Checks(findings));
@@ -304,9 +315,8 @@ async fn may_replace(cluster: &Cluster, options: &InstallOptions) -> Result<bool
 async fn with_webhook(
     cluster: &Cluster,
     survey: &Survey,
-    options: &InstallOptions,
+    mut options: InstallOptions,
 ) -> Result<InstallOptions, Error> {
-    let mut options = options.clone();
     if !options.mesh || !preflight::needs_webhook(&survey.version.1) {
         return Ok(options);
     }

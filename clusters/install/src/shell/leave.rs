@@ -1,7 +1,7 @@
 //! `tombolo leave --context`: removes a cluster from the clusterset and uninstalls Tombolo without
 //! interrupting traffic.
 //!
-//! 0. A pod checks that a broker answers. With the service mesh: new pods start without a sidecar.
+//! 0. No pod may have a sidecar. A pod checks that a broker answers. New pods start without a sidecar.
 //! 1. *Withdraw*: the agent withdraws all exports, and other clusters move their traffic.
 //! 2. *Confirm*: the clusters given with `--peer-context` have removed this cluster from their imports.
 //! 3. *Drain*: the cluster's DNS stops forwarding clusterset.local, and the gateways end after their last flows.
@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams, Patch, PatchParams};
@@ -27,9 +27,11 @@ use super::error::{Error, is_absent, watch_failed};
 use super::pods::{run_pod, unique_suffix};
 use super::progress::{Change, Progress};
 use super::upgrade::stored_options;
-use super::{apply, copies, definitions, derived, dns, edge, installed_namespace, node_agent};
+use super::{
+    apply, copies, definitions, derived, dns, edge, installed_namespace, list, node_agent, priority,
+};
 use crate::brokers;
-use crate::leave_plan::{self, Installed};
+use crate::leave_plan::{self, Installed, Standing};
 use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds};
 
 /// Annotation on Tombolo's Namespace that makes the agent withdraw all exports.
@@ -60,6 +62,8 @@ pub struct LeaveRequest {
     pub evicted: bool,
     /// Also delete unused CRDs.
     pub purge: bool,
+    /// Go on although pods have a sidecar.
+    pub force: bool,
     /// Only report what would be done.
     pub dry_run: bool,
 }
@@ -77,6 +81,59 @@ pub struct LeaveReport {
     pub dns_by_hand: bool,
 }
 
+/// A cluster that may leave.
+#[derive(Debug)]
+pub struct Departure {
+    installed: Installed,
+    exports: Vec<ServiceExport>,
+    standing: Standing,
+    /// What users should know before they confirm.
+    pub warning: Option<String>,
+}
+
+/// Checks whether the cluster may leave. Changes nothing.
+///
+/// # Errors
+/// [`Error::Refused`] with the reason, and what to do.
+pub async fn check(cluster: &Cluster, request: &LeaveRequest) -> Result<Departure, Error> {
+    let own_namespace = request.namespace.as_str();
+    installed_namespace::check(cluster, own_namespace).await?;
+    let installed = installed(cluster, own_namespace).await?;
+    let exports = exports(cluster).await?;
+
+    // A copy has the identity of a member, and must not end that one's membership.
+    let standing = match (copies::is_copy(cluster, own_namespace).await?, request.evicted) {
+        (true, _) => Standing::Copy,
+        (false, true) => Standing::Evicted,
+        (false, false) => Standing::Member,
+    };
+    leave_plan::check(&installed, &exports, request.purge, standing)
+        .map_err(|reason| Error::Refused { reason })?;
+
+    let warning = match installed.mesh {
+        true => stranded_sidecars(cluster).await?,
+        false => None,
+    };
+    if let Some(problem) = &warning
+        && !request.force
+        && leave_plan::must_remove_sidecars(&installed, standing)
+    {
+        let remedy = leave_plan::sidecar_removal();
+        return Err(Error::Refused {
+            reason: format!(
+                "nothing was removed, because {problem}. To avoid that, {remedy}. To leave anyway, pass --force"
+            ),
+        });
+    }
+
+    Ok(Departure {
+        installed,
+        exports,
+        standing,
+        warning,
+    })
+}
+
 /// Removes the cluster from the clusterset and uninstalls Tombolo.
 ///
 /// # Errors
@@ -87,20 +144,14 @@ pub async fn leave(
     progress: &mut dyn Progress,
 ) -> Result<LeaveReport, Error> {
     let own_namespace = request.namespace.as_str();
-    installed_namespace::check(cluster, own_namespace).await?;
-    let installed = installed(cluster, own_namespace).await?;
-    let exports = exports(cluster).await?;
+    let Departure {
+        installed,
+        exports,
+        standing,
+        warning,
+    } = check(cluster, request).await?;
+    let is_member = standing == Standing::Member;
 
-    // A copy has the identity of a member, and must not end that one's membership.
-    let is_copy = copies::is_copy(cluster, own_namespace).await?;
-    let standing = match (is_copy, request.evicted) {
-        (true, _) => leave_plan::Standing::Copy,
-        (false, true) => leave_plan::Standing::Evicted,
-        (false, false) => leave_plan::Standing::Member,
-    };
-    let is_member = standing == leave_plan::Standing::Member;
-    leave_plan::check(&installed, &exports, request.purge, standing)
-        .map_err(|reason| Error::Refused { reason })?;
     let mut report = LeaveReport {
         cluster: installed.cluster.clone(),
         exports_kept: exports.iter().map(export_name).collect(),
@@ -116,7 +167,14 @@ pub async fn leave(
     let mut plan = edge::installed_objects(cluster, own_namespace).await?;
     plan.extend(node_agent::installed_objects(cluster, own_namespace).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
+    if !priority::can_be_deleted(cluster).await? {
+        plan.retain(|object| object.kind != "PriorityClass");
+    }
+
     if request.dry_run {
+        if let Some(warning) = &warning {
+            progress.action_required(warning);
+        }
         report.dns_by_hand = dns::unhook(cluster, true, progress).await?;
         for object in policies.iter().chain(&plan) {
             // The agent's own objects would be deleted before their definitions.
@@ -132,11 +190,11 @@ pub async fn leave(
     }
 
     remove(cluster, &policies, DELETE_TIMEOUT, progress, &mut report).await?;
-    if installed.mesh {
-        progress.action_required(&format!(
-            "pods keep their sidecar until they are restarted, and cannot renew its certificate any more. Restart those that `kubectl --context {} get pods -A -l {SIDECAR_LABEL}` lists",
-            cluster.context()
-        ));
+    // Pods may have got a sidecar since the check.
+    if installed.mesh
+        && let Some(warning) = stranded_sidecars(cluster).await?
+    {
+        progress.action_required(&warning);
     }
     if installed.runs && is_member {
         withdraw(cluster, own_namespace, progress).await?;
@@ -149,7 +207,7 @@ pub async fn leave(
     let drain_timeout = installed.grace_period + DRAIN_RESERVE;
     remove(cluster, &deployment, drain_timeout, progress, &mut report).await?;
     if installed.has_identity {
-        if is_copy {
+        if standing == Standing::Copy {
             progress.done("skipped the brokers: the cluster is a copy of a member");
         } else if request.evicted {
             progress.done("skipped the brokers: the cluster was already evicted");
@@ -191,6 +249,16 @@ pub(crate) async fn remove_leaving_annotation(cluster: &Cluster, own_namespace: 
         .await
         .map_err(|error| failed(&error))?;
     Ok(true)
+}
+
+/// What happens to the running sidecars when the mesh is removed. None if there are none.
+pub(super) async fn stranded_sidecars(cluster: &Cluster) -> Result<Option<String>, Error> {
+    let api = Api::<Pod>::all(cluster.client());
+    let with_sidecar = ListParams::default().labels(SIDECAR_LABEL);
+    let pods = list::all(&api, with_sidecar, leave_plan::name_if_running).await;
+    let pods = pods.map_err(|error| Error::api("list the pods with a sidecar", &error))?;
+
+    Ok(leave_plan::stranded_sidecars(&pods, cluster.context()))
 }
 
 /// Reads the existing installation.

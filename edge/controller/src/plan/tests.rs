@@ -123,6 +123,19 @@ impl Cluster {
 }
 
 #[test]
+fn the_pods_of_a_gateway_have_the_priority_of_the_installation() {
+    for class in [Some("tombolo"), None] {
+        let mut cluster = Cluster::new();
+        cluster.template.config.priority_class = class.map(str::to_owned);
+        cluster.gateway("");
+        cluster.settle();
+
+        let pod = &cluster.get(DEPLOYMENT, "shop/door-tombolo").unwrap()["spec"]["template"]["spec"];
+        assert_eq!(pod.get("priorityClassName"), class.map(Value::from).as_ref());
+    }
+}
+
+#[test]
 fn an_egress_gateway_gets_the_service_that_sidecars_look_for_and_no_balancer() {
     let mut cluster = Cluster::new();
     let spec =

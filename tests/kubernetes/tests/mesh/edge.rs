@@ -135,7 +135,7 @@ fn a_client_outside_keeps_its_service() {
     println!("the cluster leaves");
     let mut leave = installation.tombolo();
     leave
-        .args(["leave", "--context=c1", "--yes"])
+        .args(["leave", "--context=c1", "--yes", "--force"])
         .env("KUBECONFIG", testbed.kubeconfig());
     tombolo_bed::run(&mut leave).expect("the cluster leaves");
     let kinds = "services,deployments,serviceaccounts,poddisruptionbudgets,gatewayclasses";

@@ -5,6 +5,7 @@
 mod commands;
 mod keys;
 mod lagging;
+mod leaving;
 mod outages;
 mod rollouts;
 mod upgrade;

@@ -34,6 +34,7 @@ pub(super) fn template() -> Template {
         .func("append", append)
         .func("default", default)
         .func("dict", dict)
+        .func("get", get)
         .func("has", has)
         .func("join", join)
         .func("kindIs", kind_is)
@@ -76,6 +77,17 @@ fn dict(arguments: &[Value]) -> Result<Value> {
     let entry = |pair| exactly(pair).map(|[key, value]| (key.to_string(), value.clone()));
     let entries: Result<BTreeMap<String, Value>> = arguments.chunks(2).map(entry).collect();
     entries.map(Value::from)
+}
+
+/// A missing key gives an empty text.
+fn get(arguments: &[Value]) -> Result<Value> {
+    match exactly(arguments)? {
+        [Value::Map(entries), key] => {
+            let found = entries.get(key.to_string().as_str()).cloned();
+            Ok(found.unwrap_or_else(|| String::new().into()))
+        }
+        [other, _] => Err(is_not("a mapping", other)),
+    }
 }
 
 fn has(arguments: &[Value]) -> Result<Value> {
