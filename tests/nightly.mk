@@ -21,6 +21,9 @@ EARLIER_SIDECARS := $(CACHE)/earlier-564efce/tombolo
 EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
 # The last release whose flows have no credit.
 EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
+# The release before this version.
+PREVIOUS := $(CACHE)/earlier-0db1b19a/tombolo
+RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(PREVIOUS)
 FUZZ_SECONDS ?= 3
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
@@ -231,9 +234,11 @@ recovery: programs release ## A lost hub is restored by the runbook, and a resto
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::recovery::
 
 .PHONY: production
-production: programs release $(EARLIER_MESH) ## Rollouts and an upgrade of Tombolo under traffic, lost brokers and agents, and the commands that find causes; needs root
+production: programs release $(EARLIER_MESH) $(PREVIOUS) ## Rollouts, upgrades and `leave` under traffic, lost brokers and agents, and the commands that find causes; needs root
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production::
+	TOMBOLO_EARLIER_BIN=$(PREVIOUS) \
+	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::upgrade::
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the dashboard in two real clusters; needs root
@@ -265,21 +270,23 @@ istio-tools: $(ORACLE_PYTHON)
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
 .PHONY: earlier
-earlier: build release $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
-	for earlier in $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS); do \
+earlier: build release $(RELEASES) ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
+	for earlier in $(RELEASES); do \
 	    for cluster in aks-westeurope gke-us-central1; do \
 	        TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=$$cluster \
 	            $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
 	    done; \
 	done
-	TOMBOLO_EARLIER_BIN=$(EARLIER_TUNNELS) \
-	    $(RELEASED) cargo test --workspace --locked --test e2e -- --ignored earlier::earlier_sidecars_and_new_ones
+	for earlier in $(EARLIER_TUNNELS) $(PREVIOUS); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier \
+	        $(RELEASED) cargo test --workspace --locked --test e2e -- --ignored earlier::earlier_sidecars_and_new_ones; \
+	done
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
 	    $(RELEASED) cargo test --workspace --locked --test e2e -- --ignored --test-threads=1 earlier::
 
 .PHONY: earlier-brokers
-earlier-brokers: build release $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) ## Groups of each release are upgraded broker by broker, under writes; needs root
-	for earlier in $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS); do \
+earlier-brokers: build release $(RELEASES) ## Groups of each release are upgraded broker by broker, under writes; needs root
+	for earlier in $(RELEASES); do \
 	    TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=aks-westeurope $(RELEASED) $(DISCOVERY_TEST) upgrade; \
 	done
 

@@ -3,7 +3,8 @@
 //! `stored/RELEASE.tar.gz` has the data directory of a clusterset that the release's `tombolo up` created from
 //! `clusters/local`, and a backup of its brokers. Its certificates have expired, so the tests run with the clock of the
 //! recording. The first release has a grant for `shop/invoices`. The second has had a drill with HTTP faults, and has
-//! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA.
+//! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA. The
+//! fourth has had a drill of the kind `service-down`, and a drain that closed connections.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -19,6 +20,7 @@ use crate::{AKS, EKS, GKE};
 const RELEASE: (&str, u64) = ("38f2513", 1_797_982_745);
 const RELEASE_WITH_MESH: (&str, u64) = ("51573a5", 1_798_307_027);
 const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
+const RELEASE_WITH_CLOSING_DRAINS: (&str, u64) = ("0db1b19a", 1_798_789_118);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -83,8 +85,27 @@ fn operators_settings_and_chains_of_an_earlier_release_stay() {
 }
 
 #[test]
+fn a_drain_of_an_earlier_release_stays_and_can_be_ended() {
+    let (release, time) = RELEASE_WITH_CLOSING_DRAINS;
+    let mut clusterset = Clusterset::stored_by(release, time);
+    clusterset.up();
+
+    let accepted = || clusterset.json(&["get", "clusters"])["items"][0]["accepted_percent"].clone();
+    assert_eq!(accepted(), 0);
+    assert_eq!(clusterset.json(&["status"])["findings"], json!([]));
+
+    let ended = clusterset.tombolo(&["undrain", AKS, "--steps", "100", "--step-duration", "5s"]);
+    assert_eq!(accepted(), 100, "{ended:?}");
+}
+
+#[test]
 fn a_backup_of_an_earlier_release_can_be_restored() {
-    for (release, time) in [RELEASE, RELEASE_WITH_MESH, RELEASE_WITH_EDGE] {
+    for (release, time) in [
+        RELEASE,
+        RELEASE_WITH_MESH,
+        RELEASE_WITH_EDGE,
+        RELEASE_WITH_CLOSING_DRAINS,
+    ] {
         restore(&Clusterset::stored_by(release, time));
     }
 }

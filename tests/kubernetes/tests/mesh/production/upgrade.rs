@@ -1,7 +1,8 @@
-//! An upgrade from the first release with the mesh, under traffic.
+//! An upgrade from an earlier release, under traffic.
 
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use crate::callers::Callers;
 use crate::get;
 
 #[test]
-#[ignore = "`make production` runs it with the first release that had the mesh"]
+#[ignore = "`make production` runs it with the first release that had the mesh, and with the previous one"]
 fn an_upgrade_keeps_identity_grants_and_addresses() {
     let earlier = env::var_os("TOMBOLO_EARLIER_BIN").map(PathBuf::from);
     let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");
@@ -76,13 +77,16 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         |check| check["healthy"] == true,
     );
 
-    // A pod of the earlier release is not ready while its gateway drains, so kube-proxy cuts its tunnels. Each caller has one
+    // A pod before 0.3 is not ready while its gateway drains, so kube-proxy cuts its tunnels. Each caller has one
     // connection through it, whose next request can stay unanswered.
     let lost = callers.each_ref().map(Callers::failures_after_start);
     let [local, through_gateway @ ..] = &lost;
     assert!(local.is_empty(), "{lost:?}");
     for failed in through_gateway {
-        assert!(failed.is_empty() || *failed == ["000"], "{lost:?}");
+        assert!(
+            failed.is_empty() || (is_before_0_3(&earlier) && *failed == ["000"]),
+            "{lost:?}"
+        );
     }
 
     println!("earlier sidecars follow a rollout of the new release");
@@ -94,6 +98,13 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         println!("{} requests, failed: {failed:?}", callers.count());
         assert_eq!(failed, before, "the rollout fails no request");
     }
+}
+
+fn is_before_0_3(program: &Path) -> bool {
+    let output = Command::new(program).arg("--version").output().expect("it runs");
+    [b"tombolo 0.1.", b"tombolo 0.2."]
+        .iter()
+        .any(|version| output.stdout.starts_with(*version))
 }
 
 /// What an upgrade must not change.
