@@ -48,9 +48,9 @@ brokers: []
 gateway:
   # LoadBalancer; NodePort, where the nodes' addresses can be reached (Kind); None: this cluster only dials out.
   service: LoadBalancer
-  # UDP carries QUIC, TCP carries TLS with HTTP/2. With one of them only, the gateways use that one.
+  # TCP flows take TLS with HTTP/2 over TCP, and UDP flows take QUIC. With one protocol only, all flows take that.
   protocols: [UDP, TCP]
-  # How often gateways ping. lan adapts to any network. wan sends fewer pings, and new flows fail over within 2 s, not 0.4 s.
+  # How fast gateways ping while calls wait. lan adapts to any network. wan sends fewer pings, and new flows fail over within 2 s, not 0.4 s.
   profile: lan
   # How long a stopping gateway still accepts connections: 7 to 600. For load balancers that drop old pods late.
   stopDelaySeconds: 7
@@ -58,7 +58,7 @@ gateway:
   drainSeconds: 25
   # The silence of a cluster after which its connections are reset, if another place serves: 1 to 120.
   resetAfterSeconds: 5
-  # The most tunnels from one gateway to one cluster: 1 to 256. Each takes a source port.
+  # The most tunnels from one gateway to one cluster: 1 to 256. Each takes a source port, and so do the probes of each replica.
   tunnelsMax: 16
   # The most memory for data that applications have not read yet: 16 to 65536. resources.gateway.memory should cover what you expect.
   bufferMiB: 512

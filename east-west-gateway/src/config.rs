@@ -7,10 +7,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use tombolo_clusterset::link::LinkProfile;
 use tombolo_daemon::address::HostPort;
+use tombolo_pool::choice::TUNNELS_DEFAULT;
 use tombolo_tunnel::limits::WINDOW_BUDGET;
 use tombolo_tunnel::liveness::{RESET_AFTER, SILENCE_MAX};
-
-use crate::pool::TUNNELS_DEFAULT;
 
 const MIB: usize = 1024 * 1024;
 
@@ -32,7 +31,7 @@ pub struct Section {
     /// too. Default: false.
     #[serde(default)]
     pub outbound_only: bool,
-    /// Transport for dialled tunnels. Default: QUIC, and HTTP/2 where UDP is blocked.
+    /// Transport for dialled tunnels. Default: `auto`.
     #[serde(default)]
     pub transport: Transport,
     /// How often pings are sent. Default: `lan`, which suits any network.
@@ -133,7 +132,7 @@ impl Section {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
-    /// QUIC, and HTTP/2 where QUIC does not answer.
+    /// HTTP/2 for TCP flows, and QUIC for UDP flows. Each is the fallback of the other.
     #[default]
     Auto,
     /// QUIC only.

@@ -1,9 +1,9 @@
 //! The east-west gateway: carries flows between the clusters of a clusterset, and admits only calls to
 //! exported services.
 //!
-//! Flows pass through [`tombolo_proxy::gateway`]. This crate adds what only a gateway has:
-//! - Pure modules: [`admission`] (what other clusters may reach), [`links`] (the tunnels to other clusters,
-//!   and which side dials), [`listeners`] (where to listen).
+//! Flows pass through [`tombolo_proxy::gateway`], and [`tombolo_pool`] keeps the tunnels.
+//! This crate adds what only a gateway has:
+//! - Pure modules: [`admission`] (what other clusters may reach), [`listeners`] (where to listen).
 //! - `shell`: sockets, tunnels and tasks. [`run`] starts the gateway.
 #![cfg_attr(
     test,
@@ -18,9 +18,7 @@ pub mod admission;
 mod config;
 #[cfg(test)]
 mod fixtures;
-pub mod links;
 pub mod listeners;
-pub mod pool;
 mod shell;
 
 pub use config::{LinkProfileName, Section, Transport};

@@ -11,6 +11,5 @@ mod peers;
 mod run;
 mod state;
 mod takeover;
-mod tunnels;
 
 pub use run::{Config, Error, run};

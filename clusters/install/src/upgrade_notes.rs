@@ -196,6 +196,12 @@ const NOTES: &[Note] = &[
                  refuse other queries",
         remedy: "to keep serving such callers, set `mtls: Permissive` for the port, and allow the path in an access rule",
     },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: false,
+        change: "TCP connections take tunnels over TCP instead of QUIC; that saves CPU, but one distant download can be slower",
+        remedy: "to keep QUIC, set `gateway.protocols` to `[UDP]` in all clusters",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -1,19 +1,16 @@
 //! State that the tasks of the gateway share.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::watch;
-use tombolo_clusterset::ClusterId;
 use tombolo_daemon::{Seams, Shutdown};
+use tombolo_pool::Pool;
 use tombolo_proxy::gateway::Gateway;
 use tombolo_proxy::upstream::Links;
-use tombolo_wire::convert::LinkReport;
-use tombolo_wire::local::{ClusterSite, SnapshotFeed};
+use tombolo_wire::local::{ClusterSite, LinkTable, SnapshotFeed};
 
 use super::metrics::Metrics;
-use super::tunnels::Pool;
 use crate::config::Transport;
 
 /// Concurrent client flows. Each takes two descriptors and a few KiB, so a gateway at this limit takes about
@@ -23,18 +20,6 @@ pub(super) const FLOWS_MAX: usize = 65_536;
 /// Concurrent flows from one address: a quarter, so that one client cannot use up the limit.
 pub(super) const FLOWS_PER_SOURCE: usize = 16_384;
 
-/// The links at one moment, and the tunnels behind them. They are published together, so that they always
-/// agree.
-#[derive(Debug, Default)]
-pub(super) struct LinkView {
-    /// For DNS, the agent and the sidecars.
-    pub(super) reports: BTreeMap<ClusterId, LinkReport>,
-    /// For the selection of endpoints.
-    pub(super) links: Arc<Links>,
-    /// The tunnels that take new flows.
-    pub(super) pools: BTreeMap<ClusterId, Pool>,
-}
-
 /// Shared by all tasks of the gateway.
 #[derive(Debug)]
 pub(super) struct Context {
@@ -43,7 +28,9 @@ pub(super) struct Context {
     pub(super) seams: Seams,
     pub(super) shutdown: Shutdown,
     pub(super) snapshots: SnapshotFeed,
-    pub(super) links: watch::Receiver<Arc<LinkView>>,
+    pub(super) links: watch::Receiver<Arc<Links>>,
+    pub(super) reports: watch::Receiver<Arc<LinkTable>>,
+    pub(super) pool: Pool,
     pub(super) metrics: Metrics,
     pub(super) proxy: Arc<Gateway>,
 }
@@ -51,9 +38,5 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn now(&self) -> Instant {
         self.seams.clock.now().into_std()
-    }
-
-    pub(super) fn link_view(&self) -> Arc<LinkView> {
-        self.links.borrow().clone()
     }
 }

@@ -31,7 +31,7 @@ impl ListenerTask {
     pub(super) async fn run(mut self) -> TaskResult {
         let context = Arc::clone(&self.context);
         let mut snapshots = context.snapshots.receiver();
-        let mut views = context.links.clone();
+        let mut current = context.links.clone();
         let mut links = DelayedLinks::default();
         // Whether each listener can serve a flow, as it was published last.
         let mut serves = BTreeMap::new();
@@ -42,7 +42,7 @@ impl ListenerTask {
             if let Some(snapshot) = snapshot {
                 self.has_snapshot.mark_ready();
                 let now = context.now();
-                let links_changed = links.update(&views.borrow_and_update().links, now);
+                let links_changed = links.update(&current.borrow_and_update(), now);
                 let changed = self.listeners.update(&snapshot, now);
                 let all_bound = self.bind().await;
                 rebind_at = (!all_bound).then(|| context.seams.clock.now() + REBIND_AFTER);
@@ -55,7 +55,7 @@ impl ListenerTask {
             tokio::select! {
                 () = context.shutdown.drain() => break,
                 changed = snapshots.changed() => changed?,
-                changed = views.changed() => changed?,
+                changed = current.changed() => changed?,
                 () = at(rebind_at) => {}
                 () = at(links.deadline().map(Into::into)) => {}
                 () = self.open.ended() => {}

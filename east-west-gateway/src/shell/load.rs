@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::ClusterId;
+use tombolo_pool::links::TunnelId;
 use tombolo_tunnel::{Traffic, Tunnel};
 use tombolo_wire::convert::LinkLoad;
 
 use super::metrics::Metrics;
-use crate::links::TunnelId;
 
 /// Rates and loss are averages over this time.
 const PERIOD: Duration = Duration::from_secs(10);

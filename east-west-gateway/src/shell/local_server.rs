@@ -13,20 +13,18 @@ use tombolo_daemon::Shutdown;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::uds::Socket;
 use tombolo_wire::convert::listeners_update;
-use tombolo_wire::local::incoming_uds;
+use tombolo_wire::local::{LinkTable, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::gateway_server::{Gateway, GatewayServer};
 use tonic::{Request, Response, Status};
-
-use super::context::LinkView;
 
 /// Concurrent calls over one connection. Each process of the cluster uses one connection.
 const STREAMS_PER_CONNECTION: u32 = 16;
 
 /// The `Gateway` service of `local.proto`.
 pub(super) struct LocalServer {
-    /// Weak, because a reader's connection can outlast the gateway, and must not keep its tunnels open.
-    links: Weak<watch::Sender<Arc<LinkView>>>,
+    /// Weak, because a reader's connection can outlast the gateway, and must end with it.
+    links: Weak<watch::Sender<Arc<LinkTable>>>,
     bound: Weak<watch::Sender<Arc<BoundPlaces>>>,
     relay: String,
     shutdown: Shutdown,
@@ -65,13 +63,13 @@ impl Gateway for LocalServer {
         // A slow reader skips updates and always gets the newest one, so nothing is queued.
         let updates = WatchStream::new(links.subscribe()).take_until(end);
         let relay = self.relay.clone();
-        let update = move |view: Arc<LinkView>| {
+        let update = move |reports: Arc<LinkTable>| {
             let link = |report| v1::Link {
                 relay: relay.clone(),
                 ..v1::Link::from(report)
             };
             Ok(v1::LinksUpdate {
-                links: view.reports.values().map(link).collect(),
+                links: reports.values().map(link).collect(),
             })
         };
 
@@ -121,7 +119,7 @@ fn on_this_machine(address: SocketAddr) -> SocketAddr {
 pub(super) async fn serve(
     socket: Socket,
     tunnels: Option<SocketAddr>,
-    links: Arc<watch::Sender<Arc<LinkView>>>,
+    links: Arc<watch::Sender<Arc<LinkTable>>>,
     bound: Arc<watch::Sender<Arc<BoundPlaces>>>,
     shutdown: Shutdown,
     handover: Arc<SetOnce<()>>,

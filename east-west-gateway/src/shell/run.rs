@@ -5,13 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tombolo_clusterset::link::LinkProfile;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, infallible};
 use tombolo_daemon::uds::UdsError;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::{Observer, report};
+use tombolo_pool::links::LinkSettings;
+use tombolo_pool::{Dialler, Pool};
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
 use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::gateway::Gateway;
@@ -25,16 +27,15 @@ use tombolo_wire::local::{
 };
 use tracing::info;
 
-use super::context::{self, Context, LinkView};
+use super::context::{self, Context};
 use super::inbound::Inbound;
 use super::listeners::ListenerTask;
+use super::load::LoadMeter;
 use super::metrics::Metrics;
 use super::peers::{INBOUND_QUEUE, Peers};
 use super::takeover::Takeover;
-use super::tunnels::LinkTunnels;
 use super::{drill, local_server, state};
 use crate::config::{Section, Transport};
-use crate::links::{LinkSettings, Links};
 use crate::listeners::{ListenOn, Listeners as Wanted};
 
 /// Subject of the gateway's certificate within its cluster.
@@ -151,10 +152,9 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     };
     has_identity.mark_ready();
 
-    let (view, views) = watch::channel(Arc::new(LinkView::default()));
+    let reports = Arc::new(watch::Sender::default());
     let (links_changed, links) = watch::channel(Arc::default());
-    let view = Arc::new(view);
-    let shortage = Arc::new(Notify::new());
+    let pool = Pool::new(seams.clone());
     let settings = Settings {
         cluster: site.cluster.clone(),
         locality: site.locality.clone(),
@@ -164,11 +164,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         snapshots: snapshots.clone(),
         links,
         pods: Some(pods.receiver()),
-        tunnels: Arc::new(LinkTunnels {
-            views: views.clone(),
-            shortage: Arc::clone(&shortage),
-            seams: seams.clone(),
-        }),
+        tunnels: Arc::new(pool.clone()),
         metrics: Arc::new(metrics.clone()),
         observer,
         own: None,
@@ -182,7 +178,9 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         seams: seams.clone(),
         shutdown: shutdown.clone(),
         snapshots,
-        links: views,
+        links: links_changed.subscribe(),
+        reports: reports.subscribe(),
+        pool: pool.clone(),
         metrics,
         proxy: Arc::clone(&proxy),
     });
@@ -210,13 +208,11 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
 
     let peers = Peers {
         context: Arc::clone(&context),
-        endpoint: endpoint.clone(),
-        transport: transport_choice(section.transport),
-        shortage,
-        links: Links::new(context.site.cluster.clone(), link_settings(&section)),
+        dialler: Dialler::new(pool, endpoint.clone(), link_settings(&section)),
+        meter: LoadMeter::default(),
         inbound: inbound_tunnels,
-        view: Arc::clone(&view),
-        links_changed,
+        reports: Arc::clone(&reports),
+        links: links_changed,
     };
     supervisor.essential("links", peers.run());
 
@@ -224,7 +220,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let local = local_server::serve(
         links_socket,
         listen,
-        view,
+        reports,
         Arc::clone(&published),
         shutdown,
         handover,
@@ -313,7 +309,7 @@ fn endpoint_config(site: &ClusterSite, section: &Section) -> EndpointConfig {
     let listen = (!section.outbound_only).then_some(section.listen);
 
     EndpointConfig {
-        ping_every: LinkProfile::from(section.profile).ping_interval,
+        profile: LinkProfile::from(section.profile),
         reset_after: Duration::from_secs(section.reset_after_seconds),
         limits: Limits {
             budget: section.buffer_bytes(),
@@ -326,9 +322,10 @@ fn endpoint_config(site: &ClusterSite, section: &Section) -> EndpointConfig {
 fn link_settings(section: &Section) -> LinkSettings {
     LinkSettings {
         outbound_only: section.outbound_only,
-        profile: LinkProfile::from(section.profile),
+        transport: transport_choice(section.transport),
         reset_after: Duration::from_secs(section.reset_after_seconds),
         tunnels_max: usize::try_from(section.tunnels_max).unwrap_or(usize::MAX),
+        ..LinkSettings::default()
     }
 }
 

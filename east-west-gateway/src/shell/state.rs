@@ -9,9 +9,9 @@ use tombolo_proxy::listen::{Statuses, report};
 use super::context::Context;
 
 fn state(context: &Context, listeners: &Statuses) -> Value {
-    let view = context.link_view();
-    let links: Vec<Value> = view
-        .reports
+    let view = context.pool.view();
+    let reports = context.reports.borrow().clone();
+    let links: Vec<Value> = reports
         .values()
         .map(|report| {
             json!({
@@ -22,7 +22,7 @@ fn state(context: &Context, listeners: &Statuses) -> Value {
                 "peer": report.peer,
                 "reversed": report.reversed,
                 "reason": report.reason,
-                "flows": view.pools.get(&report.cluster).map_or(0, |pool| pool.tunnels.iter().map(|tunnel| tunnel.open_flows()).sum::<usize>()),
+                "flows": view.clusters.get(&report.cluster).map_or(0, |link| link.tunnels.iter().map(|tunnel| tunnel.open_flows()).sum::<usize>()),
                 "tunnels": report.load.tunnels,
             })
         })

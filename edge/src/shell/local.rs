@@ -13,9 +13,9 @@ use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_edge_rules::Settings;
 use tombolo_observability::workload::Workload;
 use tombolo_proxy::edge::Edge;
-use tombolo_sidecar_core::pools::Topology;
 use tombolo_sidecar_core::shell::core::{CACHE, Core, Feeds, Setup};
 use tombolo_sidecar_core::shell::{drills, tap};
+use tombolo_sidecar_core::topology::Topology;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity};
 use tombolo_wire::local::{LinksFeed, SnapshotFeed};
 

@@ -30,6 +30,12 @@ pub fn hedge_after(rtt: Option<Duration>) -> Duration {
     rtt.map_or(HEDGE_DELAY, |rtt| HEDGE_DELAY.max(rtt * HEDGE_ROUND_TRIPS))
 }
 
+/// How long a new flow waits for a further tunnel. That takes three round trips over TCP, and some computing time.
+#[must_use]
+pub fn tunnel_wait(rtt: Option<Duration>) -> Duration {
+    4 * rtt.unwrap_or_default() + Duration::from_millis(30)
+}
+
 /// The next step of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
@@ -102,6 +108,13 @@ impl Dispatch {
     /// The pending attempt `number` leads to another cluster. Its gateway limits the time itself, once it is reached.
     pub fn on_remote(&mut self, number: usize) {
         self.remote.insert(number);
+    }
+
+    /// Attempt `number` has waited for a further tunnel. That says nothing about its backend, so the next one starts later.
+    pub fn on_delayed(&mut self, number: usize, rtt: Option<Duration>) {
+        if let Some(due) = self.pending.get_mut(&number) {
+            *due += tunnel_wait(rtt);
+        }
     }
 
     /// The link of attempt `number` is no longer up. The next attempt starts immediately.
@@ -194,6 +207,20 @@ mod tests {
         assert_eq!(begun, expected, "the seventh waits for one of them to fail");
         dispatch.on_failed(2, true);
         assert_eq!(dispatch.poll(now + HEDGE_DELAY), Step::Try(PENDING_MAX));
+    }
+
+    #[test]
+    fn the_wait_for_a_tunnel_starts_no_second_attempt() {
+        let start = Instant::now();
+        let mut dispatch = Dispatch::new(2, start);
+        assert_eq!(dispatch.poll(start), Step::Try(0));
+        dispatch.on_begun(0, Some(100 * MS), start);
+
+        dispatch.on_delayed(0, Some(100 * MS));
+        assert_eq!(dispatch.poll(start + 300 * MS), Step::Wait(start + 730 * MS));
+
+        dispatch.on_suspect(0, start + 400 * MS);
+        assert_eq!(dispatch.poll(start + 400 * MS), Step::Try(1));
     }
 
     #[test]

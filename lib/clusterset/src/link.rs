@@ -55,7 +55,7 @@ const HALF_LIFE: Duration = Duration::from_secs(8);
 /// Ping timing for a type of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkProfile {
-    /// Interval between pings.
+    /// Interval between pings while an answer is awaited.
     pub ping_interval: Duration,
     /// Shortest time without an answer after which the path is Suspect.
     pub suspect_after: Duration,
@@ -81,15 +81,13 @@ impl LinkProfile {
 
 /// Tracks one path.
 ///
-/// Call an `on_*` method for each event, and `poll` after each event and when [`Self::deadline`] is reached. Before
-/// `poll`, call [`Self::skip_pause`].
+/// Call an `on_*` method for each event, and `poll` after each event and when [`Self::deadline`] is reached.
 #[derive(Debug, Clone)]
 pub struct LinkTracker {
     profile: LinkProfile,
     state: LinkState,
     /// Send times of the unanswered pings, oldest first.
     outstanding: VecDeque<Instant>,
-    last_sent: Option<Instant>,
     /// When anything last arrived.
     last_heard: Option<Instant>,
     /// Whether the tunnel was closed since the last `poll`.
@@ -108,7 +106,6 @@ impl LinkTracker {
             profile,
             state: LinkState::Unknown,
             outstanding: VecDeque::new(),
-            last_sent: None,
             last_heard: None,
             closed: false,
             answers_in_a_row: 0,
@@ -155,10 +152,10 @@ impl LinkTracker {
         self.suspect_after() - self.profile.suspect_after + self.profile.down_after
     }
 
-    /// Whether anything has arrived lately.
+    /// When the oldest unanswered ping was sent.
     #[must_use]
-    pub fn is_heard(&self, now: Instant) -> bool {
-        self.last_heard.is_some_and(|at| now < at + self.suspect_after())
+    pub fn unanswered_since(&self) -> Option<Instant> {
+        self.outstanding.front().copied()
     }
 
     /// Something has arrived. The path may be slow, but it is not Down.
@@ -166,22 +163,8 @@ impl LinkTracker {
         self.last_heard = Some(now);
     }
 
-    /// Discounts the time by which the next ping is late: this process did not run then, and could receive no answer.
-    pub fn skip_pause(&mut self, now: Instant) {
-        let late = now.saturating_duration_since(self.ping_due(now));
-        if late > self.profile.ping_interval {
-            let times = self
-                .outstanding
-                .iter_mut()
-                .chain(&mut self.last_sent)
-                .chain(&mut self.last_heard);
-            times.for_each(|time| *time = now.min(*time + late));
-        }
-    }
-
     /// A ping was sent at `now`.
     pub fn on_ping_sent(&mut self, now: Instant) {
-        self.last_sent = Some(now);
         if self.outstanding.len() < OUTSTANDING_MAX {
             self.outstanding.push_back(now);
         }
@@ -221,14 +204,6 @@ impl LinkTracker {
         let changed = self.state != next;
         self.state = next;
         changed.then_some(next)
-    }
-
-    /// When to send the next ping; immediately if none was sent yet. Pings continue while the path is lost, to detect its
-    /// recovery.
-    #[must_use]
-    pub fn ping_due(&self, now: Instant) -> Instant {
-        self.last_sent
-            .map_or(now, |sent| sent + self.profile.ping_interval)
     }
 
     /// When [`Self::poll`] can next return a change if there are no events. None: only after the next event.

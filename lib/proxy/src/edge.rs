@@ -37,6 +37,7 @@ use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Backend, BackendKind};
 use tombolo_traffic::telemetry::Telemetry;
 use tombolo_traffic_api::Object;
+use tombolo_tunnel::when_woken;
 
 use self::admission::Admitter;
 use self::backends::BackendClients;
@@ -241,7 +242,7 @@ impl Edge {
             ended = steps => if let Err(error) = ended {
                 tracing::debug!(client = %address, reason = error.detail, "a connection to the edge ended early");
             },
-            () = upstream.process.shutdown.deadline_passed() => {}
+            () = when_woken(upstream.process.shutdown.deadline_passed()) => {}
         }
     }
 

@@ -16,7 +16,7 @@ use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
-use tombolo_tunnel::{ForwardEnd, forward_counting};
+use tombolo_tunnel::{ForwardEnd, forward_counting, when_woken};
 
 use self::client::Channel;
 pub(crate) use self::client::Client;
@@ -96,7 +96,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
                 drop(route);
                 return Ok(tokio::select! {
                     end = copy(client, backend, record) => end,
-                    end = revoked => end,
+                    end = when_woken(revoked) => end,
                 });
             }
         };

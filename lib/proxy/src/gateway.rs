@@ -21,7 +21,7 @@ use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_observability::report::Report;
-use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Refusal};
+use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Refusal, when_woken};
 
 use self::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 pub use self::refusing_ports::RefusingPort;
@@ -212,8 +212,8 @@ impl Gateway {
 
         let end = tokio::select! {
             end = flow::forward(upstream, client, limit, route, &mut record, revoked) => end,
-            () = process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
-            Some(never) = OptionFuture::from(retirement) => match never {},
+            () = when_woken(process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
+            Some(never) = OptionFuture::from(retirement.map(when_woken)) => match never {},
         };
 
         if let (Direction::Inbound, Err(error)) = (direction, &end)
@@ -354,6 +354,10 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         pod: caller.pod.clone(),
         version: matches!(client, Client::Tunnel(flow) if flow.header().is_http1).then_some(Version::Http1),
         client_hello: client.client_hello(),
+        opener: match client {
+            Client::Tunnel(flow) => Some(flow.path()),
+            Client::Connection(_) | Client::Datagrams(_) => None,
+        },
         ..Route::new(callee, caller.address, attempts)
     })
 }

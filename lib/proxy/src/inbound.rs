@@ -24,6 +24,7 @@ use std::time::Duration;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
+use tombolo_tunnel::when_woken;
 
 use self::admission::Admitter;
 use self::caller::Caller;
@@ -107,7 +108,7 @@ impl Inbound {
         let mut record = FlowRecord::begin(&self.upstream().telemetry, Direction::Inbound, callee, client);
         let end = tokio::select! {
             end = self.serve_connection(stream, &mut record) => end,
-            () = self.upstream().process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
+            () = when_woken(self.upstream().process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
         };
         record.end(end);
     }
@@ -165,7 +166,7 @@ impl Inbound {
                 return Ok(tokio::select! {
                     biased;
                     end = Box::pin(http::serve(requests, stream)) => end,
-                    end = ungranted => end,
+                    end = when_woken(ungranted) => end,
                 });
             }
 
@@ -323,8 +324,8 @@ impl Inbound {
 
         Ok(Break(tokio::select! {
             end = flow::relay(stream, connected.backend, record) => end,
-            reason = caller.until_revoked(&process.identity) => End::Revoked(reason),
-            end = self.until_denied(caller, client, changes) => end,
+            reason = when_woken(caller.until_revoked(&process.identity)) => End::Revoked(reason),
+            end = when_woken(self.until_denied(caller, client, changes)) => end,
         }))
     }
 

@@ -33,6 +33,14 @@ impl<K: Ord + Clone> KeyedSemaphore<K> {
         Self { permits, table }
     }
 
+    /// Whether the next task would have to wait.
+    pub(crate) fn is_exhausted(&self, key: &K) -> bool {
+        self.table
+            .lock()
+            .get(key)
+            .is_some_and(|(_, users)| *users >= self.permits)
+    }
+
     /// Waits for a permit. Cancel-safe.
     pub(crate) async fn acquire(&self, key: K) -> Permit<K> {
         let (semaphore, has_waited) = {

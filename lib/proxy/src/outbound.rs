@@ -27,6 +27,7 @@ use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
+use tombolo_tunnel::when_woken;
 use tombolo_wire::local::RunningDrill;
 
 use self::egress::Outside;
@@ -115,7 +116,7 @@ impl Outbound {
         let mut record = FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, address);
         let end = tokio::select! {
             end = self.serve_flow(client, &destination, &mut record) => end,
-            () = self.upstream.process.shutdown.deadline_passed() => Ok(End::ResetAtDrain),
+            () = when_woken(self.upstream.process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
         };
         record.end(end);
     }

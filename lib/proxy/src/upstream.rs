@@ -45,7 +45,7 @@ use tombolo_wire::local::{AgentConnection, RunningDrill, SnapshotFeed};
 use self::client_pods::ClientPods;
 use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
-pub use self::connect::{NoTunnel, OwnConnections, Tunnels, can_keep_caller_address};
+pub use self::connect::{OwnConnections, Tunnels, can_keep_caller_address};
 use self::external::External;
 pub(crate) use self::external::server_peer;
 use self::health::Health;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use data_encoding::BASE64;
 use tombolo_clusterset::mesh::{PROBES_VARIABLE, SETTINGS_VARIABLE, SIDECAR_ADMIN_PORT, TCP_PROBE_PATH};
@@ -36,8 +35,6 @@ pub struct PodConfig {
     pub ips: Vec<IpAddr>,
     /// Node of the pod.
     pub node: String,
-    /// HTTP and gRPC probes of the pod's containers: port and path.
-    pub probes: Vec<(u16, Arc<str>)>,
     /// Ports that the kubelet may probe with `tcpSocket`.
     pub tcp_probes: BTreeSet<u16>,
     /// File with the token that proves the pod's identity. The file `labels` is beside it.
@@ -96,7 +93,6 @@ impl PodConfig {
             pod: text("TOMBOLO_POD_NAME")?,
             ips: ips.collect::<Result<_, _>>()?,
             node: text("TOMBOLO_NODE_NAME")?,
-            probes: probes(&requests),
             tcp_probes: tcp_probes(&requests),
             token: TOKEN.into(),
             state: STATE.into(),
@@ -132,19 +128,6 @@ pub(crate) fn labels(text: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Reads `PORT PATH` pairs, one per line. Lines without a path belong to probes that need none.
-fn probes(text: &str) -> Vec<(u16, Arc<str>)> {
-    let probe = |line: &str| {
-        let (port, path) = line.trim().split_once(' ')?;
-        // The path may have a query, which does not belong to it.
-        let path = path.trim().split('?').next()?;
-        // The kubelet adds a missing slash.
-        let path = format!("/{}", path.trim_start_matches('/'));
-        Some((port.parse().ok()?, Arc::from(path)))
-    };
-    text.lines().filter_map(probe).collect()
-}
-
 /// Reads the ports of lines without a path. A pod that was created with a sidecar has the requests that replace these probes.
 fn tcp_probes(text: &str) -> BTreeSet<u16> {
     let replaced = format!("{SIDECAR_ADMIN_PORT} {TCP_PROBE_PATH}");
@@ -177,7 +160,6 @@ mod tests {
         let config = PodConfig::read(&variable).unwrap();
         assert_eq!(config.subject(), "ns/shop/sa/client");
         assert_eq!(config.ips.len(), 2);
-        assert_eq!(config.probes[0], (8080, "/ready".into()));
         let probed: Vec<String> = config.probed().iter().map(ToString::to_string).collect();
         assert_eq!(probed, ["10.1.0.7:25", "10.1.0.7:9090"]);
         assert_eq!(config.roots, [CertificateDer::from(vec![0, 1, 2])]);

@@ -3,11 +3,10 @@
 mod agent;
 pub mod core;
 pub mod drills;
-pub mod gateways;
+mod gateways;
 mod links;
 pub mod member;
 mod reports;
 mod saturation;
 pub mod tap;
 mod tcp_probes;
-pub mod tunnels;

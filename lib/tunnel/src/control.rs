@@ -116,11 +116,17 @@ pub enum Action {
     PeerIdle,
     /// Apply these to the flows.
     Flows(v1::FlowUpdates),
-    /// The peer cannot dial, and needs so many tunnels.
-    Demand {
-        /// The number of tunnels.
-        tunnels: usize,
-    },
+    /// The peer cannot dial, and needs tunnels.
+    Demand(Demand),
+}
+
+/// The tunnels that a side needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// So many for its flows.
+    pub tunnels: usize,
+    /// Whether it also needs a QUIC tunnel for UDP flows.
+    pub datagrams: bool,
 }
 
 /// A protocol error on the control stream. The tunnel must be closed.
@@ -224,9 +230,10 @@ impl Control {
             v1::control::Message::Pong(pong) => Ok(self.on_pong(now, pong.sequence)),
             v1::control::Message::GoAway(go_away) => Ok(Some(self.on_go_away(go_away))),
             v1::control::Message::Flows(updates) => Ok(Some(Action::Flows(updates))),
-            v1::control::Message::Demand(demand) => Ok(Some(Action::Demand {
+            v1::control::Message::Demand(demand) => Ok(Some(Action::Demand(Demand {
                 tunnels: demand.tunnels as usize,
-            })),
+                datagrams: demand.datagrams,
+            }))),
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, LinkProfile};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::Seams;
@@ -23,17 +23,15 @@ use tombolo_trust::{Permit, Role, SpiffeId, Subject};
 
 use crate::compat::stalls::Stalls;
 use crate::control::{Hello, Kind};
-use crate::heartbeats::Heartbeats;
 use crate::identity::LocalIdentity;
 use crate::limits::{
-    CLOSE_TIMEOUT, FlowControl, Limits, PING_INTERVAL, SIDECAR_WINDOW, TUNNELS_PER_CLUSTER, UDP_BUFFER_MIN,
-    UNVALIDATED_PER_SOURCE,
+    CLOSE_TIMEOUT, FlowControl, Limits, SIDECAR_WINDOW, TUNNELS_PER_CLUSTER, UNVALIDATED_PER_SOURCE,
 };
 use crate::liveness::RESET_AFTER;
 use crate::metrics::{Metrics, ResetReason, Transport};
 use crate::shell::cut::CutSet;
-use crate::shell::quic::{self, QuicEndpoint};
-use crate::tunnel::{Accept, Tunnel};
+use crate::shell::quic::QuicEndpoint;
+use crate::tunnel::{Accept, Supervisors, Tunnel};
 use crate::tunnel_state::TunnelContext;
 use crate::window::Budget;
 
@@ -47,7 +45,7 @@ pub use dial::DialError;
 /// How to dial.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum TransportChoice {
-    /// QUIC, and HTTP/2 where QUIC does not answer.
+    /// HTTP/2, and QUIC where TCP does not answer.
     #[default]
     Auto,
     /// QUIC only.
@@ -71,8 +69,8 @@ pub struct EndpointConfig {
     pub waits_for_udp: bool,
     /// Whether peers may open flows in tunnels that this endpoint dialled.
     pub reversible: bool,
-    /// Interval of pings. Default: [`PING_INTERVAL`].
-    pub ping_every: Duration,
+    /// The timing of pings. Default: [`LinkProfile::LAN`].
+    pub profile: LinkProfile,
     /// Default: [`RESET_AFTER`].
     pub reset_after: Duration,
     /// The best flow control to offer. Default: credit. Tests use fixed windows to simulate an earlier
@@ -94,7 +92,7 @@ impl EndpointConfig {
             listen,
             waits_for_udp: false,
             reversible: true,
-            ping_every: PING_INTERVAL,
+            profile: LinkProfile::LAN,
             reset_after: RESET_AFTER,
             flow_control: FlowControl::Credit,
             limits: Limits::default(),
@@ -148,7 +146,7 @@ pub struct Endpoint {
 struct Inner {
     own: Hello,
     limits: Limits,
-    ping_every: Duration,
+    profile: LinkProfile,
     metrics: Metrics,
     identity: LocalIdentity,
     seams: Seams,
@@ -157,10 +155,8 @@ struct Inner {
     reset_after: Duration,
     /// Empty while the endpoint does not listen for QUIC.
     quic: OnceLock<QuicEndpoint>,
-    /// The transport that `auto` tries first.
-    preferred: Transport,
     budget: Arc<Budget>,
-    heartbeats: Arc<Heartbeats>,
+    supervisors: Arc<Supervisors>,
     local_addr: Option<SocketAddr>,
     cut: Arc<CutSet>,
     /// All tunnels by id.
@@ -180,7 +176,7 @@ struct Inner {
     validated: ConnectionLimit<IpAddr>,
     /// The part of `handshakes` from addresses that may be forged.
     unvalidated: ConnectionLimit<IpAddr>,
-    /// Addresses that answered over HTTP/2 but not over QUIC.
+    /// Addresses that answered over QUIC but not over TCP.
     fallbacks: fallback::Fallbacks,
     stalls: Arc<Stalls<SpiffeId>>,
     tasks: TaskTracker,
@@ -219,12 +215,7 @@ impl Endpoint {
             None => None,
         };
 
-        let udp_buffer = config
-            .listen
-            .map(|address| quic::receive_buffer(address.ip(), seams.network.as_ref()));
-        let preferred = preferred_transport(udp_buffer.transpose().map_err(BindError::Udp)?);
-
-        let inner = Inner::new(config, identity, seams, handler, cut, sockets.as_ref(), preferred);
+        let inner = Inner::new(config, identity, seams, handler, cut, sockets.as_ref());
         inner.start(sockets);
 
         Ok(Self {
@@ -347,6 +338,8 @@ impl fmt::Debug for Endpoint {
 
 /// Resolves when `tunnel` is closed, or has been silent for a second.
 async fn until_closed_or_lost(tunnel: &Tunnel) {
+    tunnel.state().signals.on_question();
+
     let lost = async {
         loop {
             tunnel.until_silent().await;
@@ -361,19 +354,6 @@ async fn until_closed_or_lost(tunnel: &Tunnel) {
         _ = tunnel.closed() => {}
         () = lost => {}
     }
-}
-
-/// QUIC, unless the receive buffers of this host are too small for it.
-fn preferred_transport(udp_buffer: Option<usize>) -> Transport {
-    let Some(bytes) = udp_buffer.filter(|bytes| *bytes < UDP_BUFFER_MIN) else {
-        return Transport::Quic;
-    };
-
-    tracing::warn!(
-        bytes,
-        "the UDP receive buffer is too small for fast QUIC, so `transport = \"auto\"` prefers TCP; set net.core.rmem_max and net.core.wmem_max to 4194304 on the node"
-    );
-    Transport::H2
 }
 
 /// The identities that may dial a gateway: other gateways, sidecars and workloads.
@@ -397,7 +377,6 @@ impl Inner {
         handler: Arc<dyn Accept>,
         cut: Arc<CutSet>,
         sockets: Option<&listen::Sockets>,
-        preferred: Transport,
     ) -> Arc<Self> {
         let EndpointConfig {
             cluster,
@@ -405,7 +384,7 @@ impl Inner {
             listen: _,
             waits_for_udp: _,
             reversible,
-            ping_every,
+            profile,
             reset_after,
             flow_control,
             limits,
@@ -422,7 +401,7 @@ impl Inner {
                 reset_after: Some(reset_after),
             },
             limits,
-            ping_every,
+            profile,
             metrics,
             identity,
             seams,
@@ -432,9 +411,8 @@ impl Inner {
             quic: sockets
                 .and_then(|sockets| sockets.quic.clone())
                 .map_or_else(OnceLock::new, OnceLock::from),
-            preferred,
             budget: Budget::new(limits.budget),
-            heartbeats: Arc::default(),
+            supervisors: Arc::default(),
             local_addr: sockets.map(|sockets| sockets.address),
             cut,
             tunnels: Mutex::default(),
@@ -515,9 +493,8 @@ impl Inner {
             cluster: self.own.cluster.clone(),
             reset_after: self.reset_after,
             budget: Arc::clone(&self.budget),
-            heartbeats: Arc::clone(&self.heartbeats),
             limits: self.limits,
-            ping_every: self.ping_every,
+            profile: self.profile,
             metrics: self.metrics.clone(),
             seams: self.seams.clone(),
             tasks: self.tasks.clone(),

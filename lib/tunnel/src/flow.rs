@@ -3,7 +3,7 @@
 mod abort;
 mod stream;
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -89,14 +89,23 @@ impl AsyncRead for Flow {
 }
 
 impl AsyncWrite for Flow {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if bytes.is_empty() {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        if len == 0 {
             return Poll::Ready(Ok(0));
         }
         let Self { send, guard, .. } = &mut *self;
-        let allowed = ready!(guard.poll_allowed(cx, bytes.len()))?;
+        let allowed = ready!(guard.poll_allowed(cx, len))?;
 
-        let Poll::Ready(written) = send.poll_write(cx, &bytes[..allowed])? else {
+        let Poll::Ready(written) = send.poll_write(cx, parts, allowed)? else {
             guard.state.put_back(allowed);
             return guard.state.poll_reset(Side::Writer, cx).map(Err);
         };
@@ -159,6 +168,11 @@ impl FlowPath {
         self.send(PathChange::Leaving);
     }
 
+    /// Tells the opener that the flow waits for a further tunnel, so that it does not try elsewhere yet.
+    pub fn announce_delay(&self) {
+        self.send(PathChange::Delay);
+    }
+
     fn send(&self, change: PathChange) {
         if !self.tunnel.has_credit() {
             return;
@@ -167,6 +181,7 @@ impl FlowPath {
         self.tunnel.table.send(self.state.id, |update| match change {
             PathChange::Silence(is_silent) => update.path_silent = Some(is_silent),
             PathChange::Leaving => update.path_leaving = true,
+            PathChange::Delay => update.delayed = true,
         });
     }
 
@@ -238,6 +253,7 @@ impl FlowGuard {
     pub(crate) fn on_read(&self, bytes: usize) {
         let tunnel = self.tunnel();
         tunnel.traffic.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        tunnel.signals.clear_question();
 
         let credit = self.state.on_read(bytes, tunnel.rtt_min(), Instant::now());
         if credit > 0 {
@@ -252,6 +268,11 @@ impl FlowGuard {
     }
 
     pub(crate) fn on_sent(&self, bytes: usize) {
+        // Only the opener of a flow can go elsewhere.
+        if self.count.direction == Direction::Outbound {
+            self.tunnel().signals.on_question();
+        }
+
         self.state.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         self.tunnel()
             .traffic

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tombolo_wire::v1;
 
-use crate::liveness::Patience;
+use crate::liveness::{Patience, SilenceCheck};
 use crate::metrics::ResetReason;
 use crate::window::{ReceiveWindow, SendCredit};
 
@@ -211,16 +211,8 @@ pub(crate) enum PathChange {
     Silence(bool),
     /// A gateway on the way drains, or would refuse the flow now.
     Leaving,
-}
-
-/// The silence of a tunnel at one tick, as its flows judge it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SilenceCheck {
-    pub(crate) step: Duration,
-    pub(crate) reset_after: Duration,
-    pub(crate) tunnel_silence: Duration,
-    pub(crate) replica_silence: Duration,
-    pub(crate) hears_cluster: bool,
+    /// The flow waits for a further tunnel.
+    Delay,
 }
 
 impl FlowState {
@@ -406,6 +398,10 @@ impl FlowState {
         patience.runs_out(check.replica_silence, check.reset_after, check.step, alternative)
     }
 
+    pub(crate) fn is_losing_patience(&self) -> bool {
+        self.mutable.lock().patience.is_running_out()
+    }
+
     fn apply(&self, update: &v1::FlowUpdate) {
         if update.credit > 0 {
             self.add_credit(update.credit);
@@ -418,6 +414,9 @@ impl FlowState {
 
         if let Some(is_silent) = update.path_silent {
             self.is_path_silent.store(is_silent, Ordering::Relaxed);
+        }
+        if update.delayed {
+            self.report(PathChange::Delay);
         }
         if update.path_leaving {
             self.is_path_leaving.store(true, Ordering::Relaxed);

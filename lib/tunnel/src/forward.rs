@@ -27,6 +27,7 @@ use crate::limits::UNANNOUNCED_AGE_MAX;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
 use crate::shell::halves::{RecvHalf, SendHalf};
+use crate::when_woken::when_woken;
 
 /// How often a flow whose reader is behind checks that the peer keeps to its credit. The check copies the
 /// unread bytes.
@@ -65,8 +66,8 @@ pub async fn forward_counting(
     let ended = SetOnce::new();
     let (mut sender, mut receiver) = split(&mut flow, &ended, ForwardEnd::ByFlow);
     let both = tokio::try_join!(
-        copy_to_tunnel(&local, &mut sender, |bytes| on_read(bytes, 0)),
-        copy_from_tunnel(&mut receiver, &local, |bytes| on_read(0, bytes)),
+        when_woken(copy_to_tunnel(&local, &mut sender, |bytes| on_read(bytes, 0))),
+        when_woken(copy_from_tunnel(&mut receiver, &local, |bytes| on_read(0, bytes))),
     );
 
     match both {
@@ -100,8 +101,8 @@ pub async fn relay(
         biased;
         both = async {
             tokio::try_join!(
-                copy_between_tunnels(&mut from_client, &mut to_flow, |bytes| on_read(bytes, 0)),
-                copy_between_tunnels(&mut from_flow, &mut to_client, |bytes| on_read(0, bytes)),
+                when_woken(copy_between_tunnels(&mut from_client, &mut to_flow, |bytes| on_read(bytes, 0))),
+                when_woken(copy_between_tunnels(&mut from_flow, &mut to_client, |bytes| on_read(0, bytes))),
             )
         } => both,
         Some(never) = OptionFuture::from(aging) => match never {},

@@ -11,12 +11,14 @@
 //! tunnel_state                     what a tunnel and its flows share
 //! shell                            the two transports: QUIC and HTTP/2
 //! flow_table, datagrams            the open flows of a tunnel, and their received datagrams
-//! identity, heartbeats             the certificate of this process, and the signs of life of its peers
+//! identity                         the certificate of this process
+//! signals, monitor, health         when to ping a peer, and what its answers say
 //! limits, metrics                  what a peer may use, and what it has used
 //! compat                           serves earlier releases
 //! window, pace, pieces             flow control, and the sizes of writes and reads
-//! liveness, silence                when silence ends a tunnel or a flow
+//! liveness, udp_idle               when silence ends a tunnel or a flow
 //! control, header, reply, capsule  the messages
+//! when_woken                       skips needless polls
 //! ```
 //!
 //! # On the wire
@@ -40,7 +42,7 @@
 //!    peers open.
 //! 3. [`Endpoint::dial`] returns a [`Tunnel`], and [`Tunnel::open`] a [`Flow`]. [`forward()`] connects it
 //!    with a local connection.
-//! 4. [`Tunnel::events`] reports ping times and the end of a tunnel. [`Tunnel::is_usable`] and
+//! 4. [`Tunnel::events`] reports changes of [`Tunnel::health`] and the end of a tunnel. [`Tunnel::is_usable`] and
 //!    [`Tunnel::is_outdated`] tell when to dial another one.
 //! 5. [`Endpoint::drain`] shuts down gracefully.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -54,19 +56,22 @@ pub mod flow;
 mod flow_table;
 pub mod forward;
 pub mod header;
-mod heartbeats;
+pub mod health;
 pub mod identity;
 pub mod limits;
 pub mod liveness;
 pub mod metrics;
+pub mod monitor;
 mod pace;
 pub mod pieces;
 pub mod reply;
 mod shell;
-mod silence;
+mod signals;
 pub mod tunnel;
 mod tunnel_state;
 pub mod udp;
+mod udp_idle;
+mod when_woken;
 pub mod window;
 
 pub use control::Kind;
@@ -80,9 +85,10 @@ pub use metrics::{Direction, Metrics, ResetReason, Transport};
 pub use reply::Refusal;
 pub use shell::gathered::Gathered;
 pub use shell::read_ahead::ReadAhead;
-pub use silence::{Silence, Speaker};
 pub use tunnel::{Accept, IncomingFlow, NoFlows, OpenError, Traffic, Tunnel, TunnelEvent};
 pub use udp::{UdpFlow, UdpReceiver, UdpSender};
+pub use udp_idle::{Silence, Speaker};
+pub use when_woken::{WhenWoken, when_woken};
 
 #[cfg(test)]
 mod tests;

@@ -19,19 +19,24 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// withdrawn grant nor the drain of the next gateway, which resets its flows after 25 s.
 pub const UNANNOUNCED_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// `auto`: how long to wait for the preferred transport before the other is tried too: two round trips of
-/// 100 ms and a lost packet.
+/// `auto`: how long to wait for TCP before QUIC is tried too: a handshake with round trips of 100 ms.
 pub const HEAD_START: Duration = Duration::from_millis(300);
 
-/// `auto`: the first and the longest pause before QUIC is tried again at an address that answered only over
-/// TCP.
-pub const QUIC_PROBE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// `auto`: how long a QUIC tunnel waits for the handshake of a TCP connection that has been accepted.
+pub const TCP_HANDSHAKE_WAIT: Duration = Duration::from_secs(1);
 
-/// A gateway with a smaller UDP receive buffer prefers TCP. Linux's default of 208 KiB halves the throughput
-/// of QUIC.
-pub const UDP_BUFFER_MIN: usize = 1024 * 1024;
+/// `auto`: the first and the longest pause before a transport that did not answer is tried again.
+pub const TRANSPORT_RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
-/// QUIC closes a tunnel without any packet for this long. It is more than twice
+/// Interval of the keepalives of an idle tunnel. A NAT may forget a binding after 30 s, and some keepalives
+/// may be lost.
+pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
+
+/// The longest pause between two retransmissions in a TCP tunnel, from Linux 6.15 on. All its flows wait so
+/// long after a gap. The kernel allows no less.
+pub const RETRANSMIT_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The transport closes a tunnel without any packet for this long. It is more than twice
 /// [`crate::liveness::SILENCE_MAX`], because the backoff of retransmissions can double a gap.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -49,14 +54,15 @@ pub const HANDSHAKES_PER_SOURCE: usize = HANDSHAKES_MAX / 4;
 pub const UNVALIDATED_PER_SOURCE: usize = 16;
 
 /// Tunnels of one identity. Gateways need a few. The pods of one service account share an identity; the
-/// largest Deployments have some thousand pods, and each gateway of their cluster gets a part.
-pub const TUNNELS_PER_IDENTITY: usize = 4096;
+/// largest Deployments have some thousand pods, and each gateway of their cluster gets a part. Each pod
+/// has two.
+pub const TUNNELS_PER_IDENTITY: usize = 8_192;
 
 /// Tunnels of one endpoint: 250 gateways and the sidecars that dial it. 16,384 idle tunnels take about 1 GiB.
-pub const TUNNELS_MAX: usize = 16_384;
+pub const TUNNELS_MAX: usize = 32_768;
 
 /// Tunnels of one cluster, which can issue any number of identities: half of the total.
-pub const TUNNELS_PER_CLUSTER: usize = 8_192;
+pub const TUNNELS_PER_CLUSTER: usize = 16_384;
 
 /// Concurrent flows of one tunnel. QUIC uses about 50 bytes for each allowed stream.
 pub const FLOWS_PER_TUNNEL: usize = 8192;
@@ -69,8 +75,8 @@ pub const FIRST_FLOWS: usize = 1024;
 /// [`FIRST_FLOWS`], except in a burst.
 pub const MANY_FLOWS: usize = 128;
 
-/// Concurrent flows of one sidecar's tunnel: the connections of one pod to one cluster. There are many such
-/// tunnels, so the limit is lower.
+/// Concurrent flows of one sidecar's tunnel. There are many such tunnels, so the limit is lower. A sidecar
+/// with more flows dials more tunnels.
 pub const FLOWS_PER_SIDECAR: usize = 1024;
 
 /// With [`FlowControl::Fixed`]: unread received bytes of a sidecar's tunnel. It has room for all its flows.
@@ -96,8 +102,9 @@ pub const BUSY_BYTES: u64 = 128 * 1024;
 /// How long a UDP payload that is too large for a datagram waits for its stream.
 pub const CAPSULE_WAIT: Duration = Duration::from_secs(2);
 
-/// Unacknowledged sent bytes of one tunnel: 1 Gbit/s at 100 ms.
-pub const SEND_WINDOW: u64 = 16 * 1024 * 1024;
+/// Unacknowledged sent bytes of one QUIC tunnel: 330 Mbit/s at 100 ms. quinn closes a connection if a stream
+/// has more than 1,024 gaps. Random loss leaves at most one gap in four packets, of at least 1,200 bytes.
+pub const SEND_WINDOW: u64 = 4 * 1024 * 1024;
 
 /// Unsent bytes of one flow over HTTP/2.
 pub const SEND_BUFFER: usize = 256 * 1024;
@@ -135,9 +142,6 @@ pub const TUNNEL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How often open tunnels are checked against the trust state. An eviction must close them within 5 s, and
 /// most of that time passes until the broker's message arrives.
 pub const TRUST_CHECK_EVERY: Duration = Duration::from_millis(500);
-
-/// Default interval of pings.
-pub const PING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Queue of control messages: hello, go-away, and pongs.
 pub const CONTROL_QUEUE: usize = 64;

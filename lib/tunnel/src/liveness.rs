@@ -11,7 +11,8 @@
 //! | a QUIC tunnel, while its replica answers in another | the tunnel | `reset_after` |
 //! | anything else | the tunnel | 2 minutes |
 //!
-//! Answers and payload end a silence. Time in which this process did not run does not count.
+//! A silence begins with a ping ([`crate::monitor`]). Answers and payload end it.
+//! Time in which this process did not run does not count.
 
 use std::time::Duration;
 
@@ -32,10 +33,10 @@ const REFUSED_AFTER: Duration = Duration::from_secs(1);
 pub(crate) const DATAGRAMS_MOVE_AFTER: Duration = Duration::from_secs(1);
 
 /// So many pings without a sign of life make a silence.
-const SILENT_PINGS: u32 = 3;
+pub(crate) const SILENT_PINGS: u32 = 3;
 
 /// One tick counts for at most so many intervals. The rest was a pause of this process.
-const TICK_INTERVALS_MAX: u32 = 2;
+pub(crate) const TICK_INTERVALS_MAX: u32 = 2;
 
 /// A tunnel that loses its last packets sends them again after about three round trips, and doubles that time
 /// with each loss. So many round trips allow two losses.
@@ -168,16 +169,16 @@ impl Liveness {
         self.tunnel_silence
     }
 
-    /// How long nothing has arrived from the peer's process.
+    /// The silence after a tick of `step`.
     #[must_use]
-    pub fn replica_silence(&self) -> Duration {
-        self.replica_silence
-    }
-
-    /// Whether new work should avoid the tunnel.
-    #[must_use]
-    pub fn is_silent(&self, rtt: Duration) -> bool {
-        self.tunnel_silence >= self.threshold().max(2 * rtt)
+    pub fn check(&self, step: Duration) -> SilenceCheck {
+        SilenceCheck {
+            step,
+            reset_after: self.timing.reset_after,
+            tunnel_silence: self.tunnel_silence,
+            replica_silence: self.replica_silence,
+            hears_cluster: self.hears_cluster(),
+        }
     }
 
     /// Whether a new flow could reach the peer's cluster.
@@ -216,6 +217,16 @@ impl Liveness {
     }
 }
 
+/// The silence of a tunnel at one tick, as its flows judge it.
+#[derive(Debug, Clone, Copy)]
+pub struct SilenceCheck {
+    pub(crate) step: Duration,
+    pub(crate) reset_after: Duration,
+    pub(crate) tunnel_silence: Duration,
+    pub(crate) replica_silence: Duration,
+    pub(crate) hears_cluster: bool,
+}
+
 /// Decides whether one flow of a silent peer is reset.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Patience {
@@ -224,6 +235,11 @@ pub struct Patience {
 }
 
 impl Patience {
+    /// Whether the flow will be reset if nothing changes.
+    pub(crate) fn is_running_out(self) -> bool {
+        !self.had_alternative.is_zero()
+    }
+
     /// Counts a tick of `step`. The flow is reset after a `silence` of `limit`, if it had another place for
     /// the second half of that. So a cluster that returns from an outage a moment before the others takes no
     /// flows from them.
@@ -390,7 +406,7 @@ mod tests {
         liveness.tick(CLUSTER, start + 2 * SILENCE_MAX);
 
         assert_eq!(liveness.loss(RTT), None);
-        assert!(!liveness.is_silent(RTT));
+        assert_eq!(liveness.tunnel_silence(), 2 * TICK);
     }
 
     #[test]

@@ -9,7 +9,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The largest batch. Above it, fewer system calls save nothing.
-pub(crate) const BATCH_MAX: usize = 64 * 1024;
+pub(crate) const BATCH_MAX: usize = 256 * 1024;
+
+/// The batch of a connection that is neither full nor known to be fast.
+pub(crate) const BATCH_USUAL: usize = 64 * 1024;
 
 /// The smallest batch: three packets.
 const BATCH_MIN: usize = 4 * 1024;
@@ -52,15 +55,13 @@ impl Pace {
         }
 
         let period = std::mem::replace(self, Self::new(now));
-        if !period.was_full {
-            return Some(BATCH_MAX);
-        }
+        let least = if period.was_full { BATCH_MIN } else { BATCH_USUAL };
 
         let by_rate = period.bytes as u128 * BATCH_TIME.as_micros() / elapsed.as_micros();
         Some(
             usize::try_from(by_rate)
                 .unwrap_or(BATCH_MAX)
-                .clamp(BATCH_MIN, BATCH_MAX),
+                .clamp(least, BATCH_MAX),
         )
     }
 }
@@ -73,12 +74,12 @@ mod tests {
     fn batches_follow_the_rate_only_while_the_connection_is_full() {
         // (bytes in one period, full, batch)
         let periods = [
-            (1_000, false, BATCH_MAX),
+            (1_000, false, BATCH_USUAL),
             (100_000, true, BATCH_MIN),
             (1_000_000, true, 20_000),
             (100_000_000, true, BATCH_MAX),
             (100_000, true, BATCH_MIN),
-            (100_000, false, BATCH_MAX),
+            (100_000, false, BATCH_USUAL),
         ];
         let mut now = Instant::now();
         let mut pace = Pace::new(now);

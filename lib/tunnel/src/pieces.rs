@@ -14,8 +14,8 @@ use tokio_util::io::poll_read_buf;
 /// First read size, bytes. Most flows are small.
 const MIN: usize = 4 * 1024;
 
-/// Largest read size, bytes. Above this, fewer system calls no longer matter.
-const MAX: usize = 64 * 1024;
+/// Largest read size, bytes. A larger piece and its copies no longer fit into the cache of a core.
+const MAX: usize = 128 * 1024;
 
 /// The read size of one direction of a flow.
 #[derive(Debug, Clone, Copy)]
@@ -51,10 +51,13 @@ impl Pieces {
         self.size
     }
 
-    /// Doubles the read size if the last read filled its buffer.
+    /// Doubles the read size if the last read filled its buffer. Halves it after a tiny read, which would keep
+    /// a large buffer alive.
     pub(crate) fn taken(&mut self, len: usize) {
         if len >= self.size {
             self.size = (self.size * 2).min(MAX);
+        } else if len < MIN {
+            self.size = (self.size / 2).max(MIN);
         }
     }
 }

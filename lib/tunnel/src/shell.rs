@@ -9,3 +9,4 @@ pub(crate) mod paced;
 pub(crate) mod pings;
 pub(crate) mod quic;
 pub(crate) mod read_ahead;
+pub(crate) mod tcp_options;

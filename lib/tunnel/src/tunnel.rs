@@ -11,21 +11,25 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tombolo_clusterset::ClusterId;
 use tombolo_trust::SpiffeId;
 
-use crate::control::Kind;
+use crate::control::{Demand, Kind};
+use crate::health::{Fitness, Health};
 use crate::limits::CONTROL_QUEUE;
 use crate::liveness::SILENCE_MAX;
 use crate::metrics::{Direction, ResetReason, Transport};
-use crate::tunnel_state::{Command, PeerConnection, TunnelContext, TunnelState};
+use crate::monitor::Cadence;
+use crate::tunnel_state::{Command, PeerConnection, TunnelContext, TunnelState, own_flows_max};
 
 mod incoming;
 mod leaving;
 mod open;
 mod supervision;
+mod supervisor;
 mod work;
 
 pub use crate::tunnel_state::TunnelEvent;
 pub use incoming::{Accept, IncomingFlow, NoFlows};
 pub use open::OpenError;
+pub(crate) use supervisor::Supervisors;
 pub(crate) use work::{ControlStream, HelloResult, greet};
 
 /// The detail of a refusal at the budget.
@@ -126,7 +130,30 @@ impl Tunnel {
         Some(self.0.peer_hello.replica).filter(|replica| *replica != 0)
     }
 
-    /// Whether nothing has arrived for some pings. New flows should use another tunnel.
+    /// What the probes say about the tunnel.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        *self.0.health.borrow()
+    }
+
+    /// Sets how often the peer is probed, in all its tunnels.
+    pub fn set_cadence(&self, cadence: Cadence) {
+        if let Some(peer) = self.0.signals.peer.get()
+            && std::mem::replace(&mut *peer.cadence.lock(), cadence) != cadence
+        {
+            peer.news.notify_one();
+        }
+    }
+
+    /// Whether a new flow of this side may have to wait for a stream. quinn announces freed streams only when
+    /// they exceed an eighth of the limit.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        let most = own_flows_max(&self.0.context);
+        self.own_flows() >= most - most / 8
+    }
+
+    /// Whether pings in the tunnel, or to its replica, get no answer. New flows should use another tunnel.
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.0.is_silent()
@@ -134,14 +161,9 @@ impl Tunnel {
 
     /// Resolves when [`Tunnel::is_silent`] is true. Cancel-safe.
     pub async fn until_silent(&self) {
+        let mut health = self.0.health.subscribe();
         // `self` holds the sender, so this cannot fail.
-        drop(
-            self.0
-                .is_silent
-                .subscribe()
-                .wait_for(|is_silent| *is_silent)
-                .await,
-        );
+        drop(health.wait_for(|health| health.fitness == Fitness::Silent).await);
     }
 
     /// Whether the tunnel carries so much that a new flow may have to wait.
@@ -162,10 +184,10 @@ impl Tunnel {
         }
     }
 
-    /// Asks the peer, which has dialled this tunnel, to keep so many tunnels open. Earlier releases cannot be
+    /// Asks the peer, which has dialled this tunnel, to keep tunnels open. Earlier releases cannot be
     /// asked.
-    pub fn demand(&self, tunnels: usize) {
-        if self.0.has_credit() && self.0.control.try_send(Command::Demand { tunnels }).is_err() {
+    pub fn demand(&self, demand: Demand) {
+        if self.0.has_credit() && self.0.control.try_send(Command::Demand(demand)).is_err() {
             tracing::debug!(cluster = %self.cluster(), "cannot ask for tunnels: this one is closing");
         }
     }
@@ -221,15 +243,6 @@ impl Tunnel {
             .saturating_duration_since(self.0.since)
     }
 
-    /// Round trip time of the last answered ping.
-    #[must_use]
-    pub fn rtt(&self) -> Option<Duration> {
-        match self.0.rtt_micros.load(Ordering::Relaxed) {
-            0 => None,
-            micros => Some(Duration::from_micros(micros)),
-        }
-    }
-
     /// Events from now on. A receiver that is more than [`crate::limits::EVENT_QUEUE`] events behind loses
     /// the oldest.
     #[must_use]
@@ -250,7 +263,7 @@ impl Tunnel {
     }
 
     /// Whether new flows should use a new tunnel: this side's certificate has been renewed since, or the
-    /// tunnel uses HTTP/2 although QUIC works again.
+    /// tunnel uses QUIC as a fallback although TCP works again.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         *self.0.current_generation.borrow() != self.0.generation

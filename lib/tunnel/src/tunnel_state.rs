@@ -10,22 +10,23 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::{Notify, Semaphore, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::{ClusterId, LinkProfile};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::SpiffeId;
 
 use crate::compat::STALLED_MAX;
 use crate::compat::stalls::Stalls;
-use crate::control::{Hello, Kind};
+use crate::control::{Demand, Hello, Kind};
 use crate::datagrams::{Backlog, Datagrams};
 use crate::flow_table::{FlowState, FlowTable};
-use crate::heartbeats::Heartbeats;
+use crate::health::{Fitness, Health};
 use crate::limits::{EVENT_QUEUE, FIRST_FLOWS, FLOWS_PER_SIDECAR, FlowControl, Limits, MANY_FLOWS};
 use crate::metrics::{Direction, Metrics, ResetReason};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
+use crate::signals::Signals;
 use crate::window::Budget;
 
 /// An event of a tunnel.
@@ -36,13 +37,10 @@ pub enum TunnelEvent {
         /// Round trip time.
         rtt: Duration,
     },
-    /// Something other than the answer to a ping has arrived.
-    Heard,
-    /// The peer cannot dial, and needs so many tunnels.
-    Demand {
-        /// The number of tunnels.
-        tunnels: usize,
-    },
+    /// The tunnel's health has changed in more than its round trip.
+    HealthChanged,
+    /// The peer cannot dial, and needs tunnels.
+    Demand(Demand),
     /// The tunnel accepts no new flows. Running flows may continue.
     GoingAway {
         /// The reason.
@@ -70,9 +68,8 @@ pub(crate) struct TunnelContext {
     pub(crate) cluster: ClusterId,
     pub(crate) reset_after: Duration,
     pub(crate) budget: Arc<Budget>,
-    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) limits: Limits,
-    pub(crate) ping_every: Duration,
+    pub(crate) profile: LinkProfile,
     pub(crate) metrics: Metrics,
     pub(crate) seams: Seams,
     pub(crate) tasks: TaskTracker,
@@ -120,14 +117,14 @@ pub(crate) struct TunnelState {
     pub(crate) is_going_away: AtomicBool,
     /// The peer accepts no new flows.
     pub(crate) peer_is_going_away: AtomicBool,
-    /// It uses HTTP/2, and QUIC works again.
+    /// It uses QUIC as a fallback, and TCP works again.
     pub(crate) is_superseded: AtomicBool,
-    pub(crate) is_silent: watch::Sender<bool>,
+    pub(crate) health: watch::Sender<Health>,
+    pub(crate) signals: Signals,
     /// The peer has no flows left after this side's go-away.
     pub(crate) peer_idle: watch::Sender<bool>,
     /// Commands for the control stream.
     pub(crate) control: mpsc::Sender<Command>,
-    pub(crate) rtt_micros: AtomicU64,
     /// The shortest round trip so far. The dialler gets the first value from the hellos.
     pub(crate) rtt_min_micros: AtomicU64,
     pub(crate) events: broadcast::Sender<TunnelEvent>,
@@ -147,7 +144,7 @@ pub(crate) struct TunnelState {
 #[derive(Debug)]
 pub(crate) enum Command {
     GoAway { reason: String, grace: Duration },
-    Demand { tunnels: usize },
+    Demand(Demand),
 }
 
 impl TunnelState {
@@ -197,10 +194,10 @@ impl TunnelState {
             is_going_away: AtomicBool::new(false),
             peer_is_going_away: AtomicBool::new(false),
             is_superseded: AtomicBool::new(false),
-            is_silent: watch::Sender::new(false),
+            health: watch::Sender::default(),
+            signals: Signals::default(),
             peer_idle: watch::Sender::new(false),
             control,
-            rtt_micros: AtomicU64::new(0),
             rtt_min_micros: AtomicU64::new(match direction {
                 Direction::Outbound => micros(hello_time),
                 Direction::Inbound => u64::MAX,
@@ -241,7 +238,7 @@ impl TunnelState {
     }
 
     pub(crate) fn is_silent(&self) -> bool {
-        *self.is_silent.borrow()
+        self.health.borrow().fitness == Fitness::Silent
     }
 
     pub(crate) fn has_credit(&self) -> bool {
@@ -277,6 +274,7 @@ impl TunnelState {
                 self.reset_flow(&flow, cause);
             }
             self.carrier.close(reason);
+            self.signals.request_tick();
         }
     }
 
@@ -315,7 +313,7 @@ pub(crate) fn allowed_flows(limits: &Limits, kind: Kind) -> usize {
 }
 
 /// Number of flows that this side may open in one tunnel.
-fn own_flows_max(context: &TunnelContext) -> usize {
+pub(crate) fn own_flows_max(context: &TunnelContext) -> usize {
     let own = match context.reversible {
         true => Kind::Gateway,
         false => Kind::Sidecar,

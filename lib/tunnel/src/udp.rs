@@ -178,7 +178,9 @@ impl UdpSender {
     fn push_rest(&mut self) -> io::Result<()> {
         while !self.rest.is_empty() {
             let Self { send, rest, .. } = self;
-            let Some(written) = poll_fn(|cx| send.poll_write(cx, rest)).now_or_never() else {
+            let Some(written) =
+                poll_fn(|cx| send.poll_write(cx, &[io::IoSlice::new(rest)], rest.len())).now_or_never()
+            else {
                 break;
             };
             self.rest.advance(written?);

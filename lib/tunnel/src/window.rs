@@ -87,7 +87,8 @@ impl Budget {
     }
 
     /// Whether windows are limited by the budget, so that unused credit should return.
-    pub(crate) fn is_short(&self) -> bool {
+    #[must_use]
+    pub fn is_short(&self) -> bool {
         self.used_sixteenths() >= WINDOW_BY_USE[0].0
     }
 
@@ -133,6 +134,12 @@ pub struct ReceiveWindow {
 }
 
 impl ReceiveWindow {
+    /// Its size in bytes.
+    #[must_use]
+    pub fn size(&self) -> u32 {
+        self.size
+    }
+
     /// The most bytes that can have arrived and not been read.
     #[must_use]
     pub fn outstanding(&self) -> u32 {

@@ -71,7 +71,6 @@ impl Pod {
                 pod: format!("web-{number}"),
                 ips: vec![ip],
                 node: "node".to_owned(),
-                probes: Vec::new(),
                 tcp_probes: [PROBED_PORT].into(),
                 token: folder.join("token"),
                 state: folder,

@@ -10,9 +10,9 @@ use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
 use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::inbound::{Application, Inbound};
 use tombolo_proxy::upstream::OwnConnections;
-use tombolo_sidecar_core::pools::Topology;
 use tombolo_sidecar_core::shell::core::{CACHE, Core, Feeds, Setup, listen};
 use tombolo_sidecar_core::shell::tap;
+use tombolo_sidecar_core::topology::Topology;
 use tombolo_tunnel::{IdentityConfig, LocalIdentity, LocalIdentityError};
 use tombolo_wire::local::{DrillFeed, LinksFeed, SnapshotFeed};
 

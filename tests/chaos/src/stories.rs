@@ -13,7 +13,7 @@ mod trust;
 use crate::story::Story;
 
 /// All stories in the order in which they run.
-const ALL: [&Story; 20] = [
+const ALL: [&Story; 21] = [
     &clusters::VANISHES,
     &clusters::CONTROL_PATH,
     &clusters::DATA_PATH,
@@ -26,6 +26,7 @@ const ALL: [&Story; 20] = [
     &gateways::DRAINED,
     &gateways::MOVED,
     &paths::UDP_BLOCKED,
+    &paths::TCP_BLOCKED,
     &paths::LOSSY,
     &trust::EXPIRED,
     &trust::ROTATED,
@@ -67,7 +68,8 @@ mod tests {
     #[test]
     fn the_documentation_lists_each_story() {
         let text = include_str!("../../../docs/internals/chaos.md");
-        let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("| `")).collect();
+        let (scenarios, _) = text.split_once("## The network").unwrap();
+        let rows: Vec<&str> = scenarios.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), ALL.len());
         for (story, row) in ALL.iter().zip(rows) {
             let schedule = match story.share {

@@ -101,7 +101,7 @@ impl Testbed {
             testbed.join(cluster).await?;
         }
         testbed.ready().await?;
-        testbed.links_over("quic").await?;
+        testbed.wait_for_links().await?;
         Ok(testbed)
     }
 
@@ -291,19 +291,9 @@ impl Testbed {
     /// # Errors
     /// Names the missing links.
     pub async fn wait_for_links(&self) -> Result<Duration> {
-        self.links(|_| true).await
-    }
-
-    /// Like [`Self::wait_for_links`], for links over `transport`. A gateway that is dialled while it starts is reached
-    /// over TCP first, and over QUIC some seconds later.
-    async fn links_over(&self, transport: &str) -> Result<Duration> {
-        self.links(|link| link["transport"] == transport).await
-    }
-
-    async fn links(&self, counts: impl Fn(&Value) -> bool) -> Result<Duration> {
         let began = Instant::now();
         loop {
-            let missing = self.missing_links(&counts).await;
+            let missing = self.missing_links().await;
             if missing.is_empty() {
                 return Ok(began.elapsed());
             }
@@ -318,7 +308,7 @@ impl Testbed {
         }
     }
 
-    async fn missing_links(&self, counts: impl Fn(&Value) -> bool) -> Vec<String> {
+    async fn missing_links(&self) -> Vec<String> {
         let mut missing = Vec::new();
         for cluster in CLUSTERS {
             let state = self.state((cluster, Role::Gateway)).await.unwrap_or_default();
@@ -326,7 +316,7 @@ impl Testbed {
             for other in CLUSTERS.iter().filter(|other| **other != cluster) {
                 let up = links
                     .iter()
-                    .any(|link| link["cluster"] == other.name && link["state"] == "up" && counts(link));
+                    .any(|link| link["cluster"] == other.name && link["state"] == "up");
                 if !up {
                     missing.push(format!("{} → {}", cluster.name, other.name));
                 }

@@ -14,8 +14,9 @@ use tombolo_clusterset::{
     ClusterId, Drill, LinkState, Locality, ServiceKey, Snapshot, VerdictTracker, Verdicts,
 };
 use tombolo_dns::zone::{Zone, ZoneBuilder};
-use tombolo_gateway::links::{LinkSettings, Links};
+use tombolo_pool::links::{Dial, LinkSettings, Links, Target};
 use tombolo_proxy::upstream::Attempt;
+use tombolo_tunnel::monitor::Monitor;
 use tombolo_wire::convert::SnapshotBatch;
 use tombolo_wire::local::{Interest, snapshot_changes, snapshot_events};
 use tombolo_wire::v1;
@@ -83,7 +84,8 @@ pub struct Gateway {
     tunnels: BTreeMap<u64, Tunnel>,
     /// When each cluster was last heard in a tunnel that has closed since.
     heard_in_closed: BTreeMap<ClusterId, Duration>,
-    dials: BTreeMap<u64, (ClusterId, SocketAddr, Duration)>,
+    dials: BTreeMap<u64, (Dial, Duration)>,
+    monitors: BTreeMap<ClusterId, Monitor>,
     flows: BTreeMap<u64, Flow>,
     counter: u64,
     drill: Option<(Drill, Instant)>,
@@ -106,9 +108,10 @@ impl Gateway {
             snapshot: None,
             batch: SnapshotBatch::new(cluster.clone()),
             base: None,
-            links: Links::new(cluster.clone(), LinkSettings::default()),
+            links: Links::new(LinkSettings::default()),
             tunnels: BTreeMap::new(),
             heard_in_closed: BTreeMap::new(),
+            monitors: BTreeMap::new(),
             dials: BTreeMap::new(),
             flows: BTreeMap::new(),
             counter: 0,
@@ -181,7 +184,7 @@ impl Gateway {
         let Some(snapshot) = self.snapshot.clone() else {
             return;
         };
-        let actions = self.links.set_members(&snapshot, env.instant());
+        let actions = self.links.set_targets(&Target::members(&snapshot), env.instant());
         self.run_actions(actions, env);
         self.zone = self.zones.build(&snapshot, &self.verdicts);
     }

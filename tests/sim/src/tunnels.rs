@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tombolo_clusterset::{ClusterId, ServiceKey};
-use tombolo_tunnel::liveness::Liveness;
+use tombolo_tunnel::monitor::Sample;
 
 /// A packet between two gateways.
 #[derive(Debug, Clone)]
@@ -44,12 +44,10 @@ pub struct Tunnel {
     pub peer: usize,
     /// Cluster of the peer, from its certificate.
     pub cluster: ClusterId,
-    /// When the next ping is sent.
-    pub ping_at: Duration,
     /// When the last packet arrived.
     pub last_received: Duration,
-    /// The product's rules for silence.
-    pub liveness: Liveness,
+    /// What the product's monitor sees of it.
+    pub sample: Sample,
     /// When a replaced tunnel closes. Until then, its flows can finish.
     pub ends_at: Option<Duration>,
 }

@@ -13,7 +13,7 @@ use crate::values::GatewayValues;
 /// Transport protocols of tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocols {
-    /// QUIC, and HTTP/2 if UDP is blocked.
+    /// HTTP/2 for TCP flows, and QUIC for UDP flows.
     Both,
     /// HTTP/2 over TLS only.
     Tcp,

@@ -43,7 +43,7 @@ impl Path {
 
     fn step(&mut self, ms: u64, works: bool) {
         let now = self.at();
-        if self.tracker.ping_due(now) <= now {
+        if self.now.is_multiple_of(100) {
             self.tracker.on_ping_sent(now);
             if works {
                 self.answers.push(self.now + 100);
@@ -318,16 +318,4 @@ fn the_times_follow_a_long_round_trip() {
 
     assert_eq!(tracker.suspect_after(), Duration::from_millis(2_500));
     assert_eq!(tracker.down_after(), Duration::from_millis(3_200));
-}
-
-#[test]
-fn a_pause_of_this_process_is_no_silence() {
-    let mut path = Path::new();
-    path.run(1_010, true);
-
-    path.now += 60_000;
-    path.tracker.skip_pause(path.at());
-    path.poll();
-
-    path.check(&[Up]);
 }

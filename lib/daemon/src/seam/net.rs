@@ -32,6 +32,11 @@ pub trait Network: Send + Sync + Debug {
     /// Connects to `peer`. The caller sets a timeout.
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
 
+    /// Like [`Network::dial`], and both sides send segments of at most `mss` bytes. Only the host's network has segments.
+    fn dial_with_mss(&self, peer: SocketAddr, _mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        self.dial(peer)
+    }
+
     /// Connects from `source` to `peer`, on a socket with `SO_PRIORITY`, by which firewall rules recognise it. The caller sets a timeout.
     /// Errors do not contain the address. Only the host's network has such sockets.
     fn dial_marked(

@@ -1,6 +1,7 @@
 //! HTTP/2 (RFC 9113): conversions between its heads and ours.
 
 pub(crate) mod body;
+pub(crate) mod growth;
 pub(crate) mod settings;
 pub(crate) mod small_frames;
 pub(crate) mod windows;

@@ -35,6 +35,9 @@ use crate::upstream::connection::Http1;
 use crate::upstream::counts::RequestPermit;
 use crate::upstream::port::Port;
 
+/// A client that still wants its answer ends its side so soon after its request. It allows for one lost packet.
+const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(400);
+
 /// Gets the head and the whole body of a request that was answered. Bodies that are too long to be kept are
 /// not offered.
 pub(crate) type Mirror<'m> = &'m (dyn Fn(&RequestHead, &[Bytes]) + Sync);
@@ -317,6 +320,25 @@ async fn gone(body: &mut Body<'_>, reply: &mut Reply<'_>) -> io::Error {
         biased;
         error = reset => error,
         error = reply.cancelled() => error,
+    }
+}
+
+/// Like [`gone`], for a request that waits for its connection. An HTTP/1 client that ends its side long after
+/// its request has given up. No server has seen the request, and none must see it later.
+async fn gone_before_connection(body: &mut Body<'_>, reply: &mut Reply<'_>) -> io::Error {
+    if let Ok(error) = tokio::time::timeout(HALF_CLOSE_WITHIN, gone(body, reply)).await {
+        return error;
+    }
+    let Body::Http1 { reader, .. } = body else {
+        return gone(body, reply).await;
+    };
+
+    match reader.ended_behind_body().now_or_never() {
+        Some(Ok(())) => pending().await,
+        Some(Err(error)) => error,
+        None => {
+            (reader.ended_behind_body().await.err()).unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_tunnel::Gathered;
+use tombolo_tunnel::{Gathered, when_woken};
 
 use super::downstream::Session;
 use super::exchange::{Exchange, NextStep};
@@ -92,12 +92,12 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     let session = handler.session();
     let (mut reader, mut writer) = split(stream);
     let shutdown = &session.upstream.process.shutdown;
-    let mut drain = pin!(async {
+    let mut drain = pin!(when_woken(async {
         shutdown.drain().await;
         if !handler.drain_grace().is_zero() {
             Box::pin(sleep(handler.drain_grace())).await;
         }
-    });
+    }));
 
     // A timer for each request would take time. This one is moved when it has run out.
     let mut idle = pin!(sleep(idle_max(session)));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tombolo_daemon::connection_limit::LimitError;
 use tombolo_daemon::seam::net::Stream;
+use tombolo_tunnel::when_woken;
 
 use super::Inbound;
 use super::caller::Caller;
@@ -71,9 +72,9 @@ pub(super) async fn serve(
     tokio::select! {
         biased;
         ended = multiplexer.drive(connection, accept) => ended.map_or_else(|error| End::ResetByLocal(error.to_string()), |()| End::Completed),
-        never = aging => never,
-        end = inbound.until_grant_ends(caller.peer_cluster()) => end,
-        reason = caller.until_revoked(&process.identity) => End::Revoked(reason),
+        never = when_woken(aging) => never,
+        end = when_woken(inbound.until_grant_ends(caller.peer_cluster())) => end,
+        reason = when_woken(caller.until_revoked(&process.identity)) => End::Revoked(reason),
     }
 }
 
@@ -97,7 +98,7 @@ async fn serve_stream(
     let end = tokio::select! {
         biased;
         end = http::serve(Requests::new(&inbound, caller, client, Version::Http1), stream) => end,
-        () = upstream.process.shutdown.deadline_passed() => End::ResetAtDrain,
+        () = when_woken(upstream.process.shutdown.deadline_passed()) => End::ResetAtDrain,
     };
     record.end(Ok(end));
 }

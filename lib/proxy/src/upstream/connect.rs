@@ -4,6 +4,7 @@
 //! first success wins.
 
 mod application;
+mod delay;
 mod direct;
 mod endpoint;
 mod error;
@@ -29,10 +30,10 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
+use self::delay::Delay;
 use self::direct::Detours;
 use self::endpoint::HANDSHAKES_AT_ONCE;
 use self::error::ConnectError;
-pub use self::error::NoTunnel;
 use self::multiplexed::MultiplexedConnections;
 pub(crate) use self::own::OwnConnection;
 pub use self::own::OwnConnections;
@@ -171,7 +172,7 @@ impl Upstream {
             (callee, []) => return Err(NoRoute::NoEndpoint(callee.to_string()).into()),
             // There is nothing else to try, so only the attempt limits the time.
             (Callee::Address(_) | Callee::Application(_), [attempt]) => {
-                match run_attempt(self, route, attempt).await {
+                match run_attempt(self, route, attempt, &Delay::default()).await {
                     Ok(success) => Ok(BackendConnection::new(attempt, success, 1)),
                     Err(error) => Err(vec![error]),
                 }
@@ -202,8 +203,7 @@ async fn race_attempts(
     let mut dispatch = Dispatch::new(attempts.len(), process.now());
     let mut pending = FuturesUnordered::new();
 
-    // The state of each pending attempt's link when the attempt began.
-    let mut states: BTreeMap<usize, LinkState> = BTreeMap::new();
+    let mut remote: BTreeMap<usize, RemoteAttempt<'_>> = BTreeMap::new();
     let mut reasons: Vec<ConnectError> = Vec::new();
     let mut made = 0;
 
@@ -217,14 +217,16 @@ async fn race_attempts(
                 let link = attempt
                     .cluster()
                     .map(|cluster| link(&links.borrow_and_update(), cluster));
-                states.extend(link.map(|link| (number, link.state)));
+                let delay = Delay::default();
                 dispatch.on_begun(number, link.and_then(|link| link.rtt), process.now());
-                if link.is_some() {
+                if let Some((cluster, link)) = attempt.cluster().zip(link) {
                     dispatch.on_remote(number);
+                    let delay = Some(delay.clone());
+                    remote.insert(number, RemoteAttempt { cluster, link, delay });
                 }
 
                 made += 1;
-                pending.push(async move { (number, run_attempt(upstream, route, attempt).await) });
+                pending.push(async move { (number, run_attempt(upstream, route, attempt, &delay).await) });
                 continue;
             }
             Step::Wait(until) => until,
@@ -238,7 +240,7 @@ async fn race_attempts(
                     Ok(success) => return Ok(BackendConnection::new(attempt, success, made)),
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
-                        states.remove(&number);
+                        remote.remove(&number);
                         dispatch.on_failed(number, error.may_try_elsewhere());
                         if reasons.len() < REASONS_MAX {
                             reasons.push(error);
@@ -246,20 +248,30 @@ async fn race_attempts(
                     }
                 }
             }
-            Ok(()) = links.changed() => {
-                let links = links.borrow_and_update().clone();
-                for (number, before) in &states {
-                    let cluster = attempts.get(*number).and_then(Attempt::cluster);
-                    if cluster.is_some_and(|cluster| is_worse(*before, link(&links, cluster).state)) {
-                        dispatch.on_suspect(*number, process.now());
-                    }
-                }
-            }
+            Ok(()) = links.changed() => {}
             () = tokio::time::sleep_until(until.into()) => {}
+        }
+
+        for (number, attempt) in &mut remote {
+            if attempt.delay.take_if(|delay| delay.is_set()).is_some() {
+                dispatch.on_delayed(*number, attempt.link.rtt);
+            }
+            if is_worse(attempt.link.state, link(&links.borrow(), attempt.cluster).state) {
+                dispatch.on_suspect(*number, process.now());
+            }
         }
     }
 
     Err(reasons)
+}
+
+/// A pending attempt in another cluster.
+struct RemoteAttempt<'r> {
+    cluster: &'r ClusterId,
+    /// As of the attempt's start.
+    link: Link,
+    /// None once it has counted.
+    delay: Option<Delay>,
 }
 
 fn link(links: &Links, cluster: &ClusterId) -> Link {
@@ -276,13 +288,14 @@ async fn run_attempt(
     upstream: &Arc<Upstream>,
     route: &Route,
     attempt: &Attempt,
+    delay: &Delay,
 ) -> Result<Success, ConnectError> {
     let connected = match (attempt, route.callee.protocol()) {
         (Attempt::Application { address, caller }, _) => {
             return Ok(application::dial(upstream, *address, *caller).await?.into());
         }
         (Attempt::Cluster { cluster, endpoint }, _) => {
-            connect_to_cluster(upstream, route, cluster, *endpoint).await
+            connect_to_cluster(upstream, route, cluster, *endpoint, delay).await
         }
         (Attempt::Endpoint { address, peer }, Protocol::Udp) => {
             endpoint::connect_udp(*address, peer).await.map(Success::from)
@@ -306,6 +319,7 @@ async fn connect_to_cluster(
     route: &Route,
     cluster: &ClusterId,
     endpoint: Option<IpAddr>,
+    delay: &Delay,
 ) -> Result<Success, ConnectError> {
     let pod = direct::find(upstream, route, cluster, endpoint);
     let is_detour = pod.is_some();
@@ -319,6 +333,8 @@ async fn connect_to_cluster(
         cluster,
         endpoint,
         is_detour,
+        delay,
+        opener: route.opener.as_ref(),
     };
     tunnel::open(upstream, route, destination).await
 }

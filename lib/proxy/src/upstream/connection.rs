@@ -1,20 +1,23 @@
 //! A connection to a backend, and one request over it.
 
+mod driver;
+
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use h2::Reason;
 use h2::client::SendRequest;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tombolo_traffic::retry::Outcome;
 use tombolo_tunnel::Gathered;
 
+pub(crate) use self::driver::Http2Options;
+use self::driver::{Driver, HandleState, takes_requests};
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
 use super::retirement::{Retirement, Signs};
@@ -23,6 +26,7 @@ use crate::codec::body::{Body, Sink};
 use crate::codec::h1::body::{BodyDecoder, Encoding};
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h2::body::Receiver;
+use crate::codec::h2::growth::GROWN_STREAMS_MAX;
 use crate::codec::h2::settings::{self, STREAMS_MAX};
 use crate::codec::h2::{self as convert, of_h2};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
@@ -57,8 +61,8 @@ pub(crate) enum Connection {
 #[derive(Debug, Clone)]
 pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
-    /// Counts the handles, and lets the connection's task see a GOAWAY.
-    handles: Arc<Mutex<SendRequest<Bytes>>>,
+    /// Counts the handles.
+    handles: Arc<HandleState>,
     pub(crate) retirement: Retirement,
     /// See [`Connection::mark_tls`].
     pub(crate) tls: u64,
@@ -89,6 +93,7 @@ impl Http2 {
         let most = match self.sender.current_max_send_streams() {
             // The server has not sent its settings yet.
             0 => STREAMS_MAX as usize,
+            most if self.handles.has_grown.load(Ordering::Relaxed) => most.min(GROWN_STREAMS_MAX),
             most => most,
         };
         Arc::strong_count(&self.handles) <= most
@@ -140,37 +145,6 @@ impl Http2 {
                 signs,
             },
         ))
-    }
-}
-
-fn takes_requests(sender: &mut SendRequest<Bytes>) -> bool {
-    let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
-    !matches!(ready, Poll::Ready(Err(_)))
-}
-
-/// Runs an HTTP/2 connection. `going_away` is notified as soon as the server takes no further requests.
-async fn drive(
-    connection: impl Future<Output = Result<(), h2::Error>>,
-    sender: Weak<Mutex<SendRequest<Bytes>>>,
-    mut going_away: Option<Arc<Notify>>,
-) {
-    let mut connection = pin!(connection);
-    let ended = poll_fn(|cx| {
-        let ended = connection.as_mut().poll(cx);
-        let refuses = || {
-            sender
-                .upgrade()
-                .is_some_and(|sender| !takes_requests(&mut sender.lock()))
-        };
-        if let Some(going_away) = going_away.take_if(|_| ended.is_ready() || refuses()) {
-            going_away.notify_one();
-        }
-
-        ended
-    });
-
-    if let Err(error) = ended.await {
-        tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
     }
 }
 
@@ -228,13 +202,12 @@ impl SendError {
 }
 
 impl Connection {
-    /// A connection over which requests can be sent. `going_away` is notified when an HTTP/2 backend takes no
-    /// further requests.
+    /// A connection over which requests can be sent.
     pub(crate) async fn new(
         backend: Backend,
         version: Version,
         open: Option<ConnectionPermit>,
-        going_away: Option<Arc<Notify>>,
+        options: Http2Options,
     ) -> io::Result<Self> {
         let (stream, own) = backend.into_stream()?;
         if version == Version::Http1 {
@@ -255,11 +228,19 @@ impl Connection {
         let gathered = Gathered::new(stream);
         let handshake = settings::client().handshake(gathered.clone());
         let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
-        let handles = Arc::new(Mutex::new(sender.clone()));
-        let watched = Arc::downgrade(&handles);
+        let handles = Arc::new(HandleState {
+            sender: Mutex::new(sender.clone()),
+            has_grown: false.into(),
+        });
+
+        let driver = Driver {
+            connection,
+            handles: Arc::downgrade(&handles),
+            options,
+        };
         tokio::spawn(async move {
             let _while_open = (own, open);
-            drive(gathered.drive(connection), watched, going_away).await;
+            driver.run(gathered).await;
         });
 
         Ok(Self::Http2(Http2 {

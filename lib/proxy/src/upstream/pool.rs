@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::connection::{Connection, Http1, Http2};
+use super::retirement::Signs;
 
 /// How long a connection may wait for its next request, without a policy. Most servers close it later.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(55);
@@ -59,6 +60,8 @@ pub(crate) struct Pool {
     /// The last one was used most recently.
     waiting: Mutex<Vec<Entry<Box<Http1>>>>,
     http2: Mutex<Vec<Entry<Http2>>>,
+    /// The requests of all clients. Each waiting HTTP/1 connection to a dead pod would take one more.
+    pub(crate) signs: Signs,
 }
 
 #[derive(Debug)]
@@ -131,7 +134,7 @@ impl Pool {
             let at = found.or_else(|| replaceable(&waiting))?;
             let mut entry = waiting.remove(at);
             drop(waiting);
-            if found.is_none() || entry.is_older(oldest, now) {
+            if found.is_none() || entry.is_older(oldest, now) || self.signs.is_unanswered(now) {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
@@ -260,12 +263,51 @@ mod tests {
     use crate::upstream::retirement::{AGE_MAX, Retirement};
 
     #[tokio::test]
+    async fn no_waiting_connection_gets_a_request_while_its_pod_answers_none() {
+        let start = Seams::host().clock.now().into_std();
+        let pool = Pool::default();
+        let owner = Owner::default();
+        let mut servers = Vec::new();
+        for _ in 0..3 {
+            let (near, far) = UnixStream::pair().unwrap();
+            let backend = Backend::Connection(Stream::Unix(near), None);
+            if let Connection::Http1(connection) =
+                Connection::new(backend, Version::Http1, None, Default::default())
+                    .await
+                    .unwrap()
+            {
+                pool.put(connection, &owner, false, start);
+            }
+            servers.push(far);
+        }
+
+        let demand = Demand {
+            owner: &owner,
+            http2: false,
+            tls: 0,
+            is_idempotent: true,
+            is_first: false,
+            idle: IDLE_MAX,
+        };
+        let is_reused_after = |seconds| pool.take(demand, start + Duration::from_secs(seconds)).is_some();
+
+        pool.signs.on_request(start);
+        assert!(is_reused_after(1));
+        assert!(!is_reused_after(3));
+
+        pool.signs.on_response();
+        assert!(is_reused_after(3));
+    }
+
+    #[tokio::test]
     async fn a_retired_connection_gets_no_further_request() {
         let start = Seams::host().clock.now().into_std();
         for version in [Version::Http1, Version::Http2] {
             let (near, _far) = UnixStream::pair().unwrap();
             let backend = Backend::Connection(Stream::Unix(near), None);
-            let mut connection = Connection::new(backend, version, None, None).await.unwrap();
+            let mut connection = Connection::new(backend, version, None, Default::default())
+                .await
+                .unwrap();
             connection.retire(Retirement::at(start + AGE_MAX));
             let pool = Pool::default();
             let owner = Owner::default();

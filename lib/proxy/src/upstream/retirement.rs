@@ -23,7 +23,8 @@ pub(super) const DETOUR_AGE_MAX: Duration = Duration::from_secs(10);
 /// listens again in less time, and the next sweep still ends an idle flow.
 const LEAVING_GRACE: Duration = Duration::from_millis(900);
 
-/// An HTTP/2 connection to another cluster gets no request while it has answered none for so long. The
+/// A connection to another cluster gets no request while its pod has answered none for so long.
+/// The
 /// gateways keep a flow open when its pod is frozen or gone, and only a new connection shows that.
 const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 
@@ -39,24 +40,24 @@ pub(crate) struct Retirement {
     pub(super) signs: Option<Arc<Signs>>,
 }
 
-/// What was noticed about a connection to another cluster.
+/// What was noticed about a connection or endpoint in another cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Signs {
     leaving_since: OnceLock<Instant>,
-    /// When the first HTTP/2 request after the last response was sent.
+    /// When the first request after the last response was sent.
     unanswered_since: Mutex<Option<Instant>>,
 }
 
 impl Signs {
-    pub(super) fn on_request(&self, now: Instant) {
+    pub(crate) fn on_request(&self, now: Instant) {
         self.unanswered_since.lock().get_or_insert(now);
     }
 
-    pub(super) fn on_response(&self) {
+    pub(crate) fn on_response(&self) {
         *self.unanswered_since.lock() = None;
     }
 
-    fn is_unanswered(&self, now: Instant) -> bool {
+    pub(super) fn is_unanswered(&self, now: Instant) -> bool {
         (self.unanswered_since.lock()).is_some_and(|since| now > since + UNANSWERED_MAX)
     }
 

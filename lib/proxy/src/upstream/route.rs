@@ -10,7 +10,7 @@ use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_traffic::egress::Address;
 use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
-use tombolo_tunnel::ClientPod;
+use tombolo_tunnel::{ClientPod, FlowPath};
 
 use super::called::Called;
 use crate::callee::{Callee, PortId};
@@ -57,6 +57,8 @@ pub(crate) struct Route {
     pub(crate) client_hello: Option<Bytes>,
     /// The pod behind a client of a gateway.
     pub(crate) pod: ClientPod,
+    /// The flow of a sidecar that a gateway passes on.
+    pub(crate) opener: Option<FlowPath>,
 }
 
 impl Route {
@@ -71,6 +73,7 @@ impl Route {
             source: None,
             client_hello: None,
             pod: ClientPod::Unnamed,
+            opener: None,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
+use rand::Rng;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tombolo_clusterset::calls::CallsAnswer;
@@ -16,6 +17,8 @@ use tombolo_daemon::supervise::{Supervisor, infallible};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_observability::workload::Workload;
 use tombolo_observability::{Observer, report};
+use tombolo_pool::links::LinkSettings;
+use tombolo_pool::{Dialler, Pool};
 use tombolo_proxy::listen::{self, Statuses};
 use tombolo_proxy::outbound::{self, Outbound};
 use tombolo_proxy::upstream::{Links, OwnConnections, Settings};
@@ -27,11 +30,10 @@ use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
 use super::gateways::Gateways;
 use super::saturation::Saturation;
-use super::tunnels::OwnTunnels;
 use super::{drills, links, tap, tcp_probes};
 use crate::Error;
 use crate::metrics::Metrics;
-use crate::pools::Topology;
+use crate::topology::Topology;
 
 /// Where the leaf certificate is cached, below the data directory.
 pub const CACHE: &str = "leaf";
@@ -165,17 +167,18 @@ impl Core {
 
         let endpoint = EndpointConfig {
             metrics: tunnel_metrics,
-            ping_every: setup.profile.ping_interval,
+            profile: setup.profile,
             ..EndpointConfig::sidecar(setup.site.cluster.clone())
         };
         let endpoint = Endpoint::bind(endpoint, identity.clone(), seams.clone(), Arc::new(NoFlows)).await?;
-        let gateways = Gateways::new(
-            endpoint.clone(),
-            setup.site.cluster.clone(),
-            setup.way.clone(),
-            setup.profile,
-            seams.clone(),
-        );
+        let pool = Pool::new(seams.clone());
+        let gateways = Gateways {
+            pool: pool.clone(),
+            cluster: setup.site.cluster.clone(),
+            topology: setup.way.clone(),
+            reported: feeds.links.receiver(),
+        };
+        let link_settings = LinkSettings::of_sidecar(seams.entropy.rng().random());
         let (published, links) = watch::channel(Arc::default());
         let settings = Settings {
             cluster: setup.site.cluster.clone(),
@@ -186,7 +189,7 @@ impl Core {
             snapshots: feeds.snapshots.clone(),
             links: links.clone(),
             pods: None,
-            tunnels: Arc::new(OwnTunnels(Arc::clone(&gateways))),
+            tunnels: Arc::new(gateways),
             metrics: Arc::new(metrics.clone()),
             observer: Arc::clone(&observer),
             own: setup.own,
@@ -198,11 +201,12 @@ impl Core {
         let link_task = links::LinkTask {
             snapshots: feeds.snapshots.clone(),
             reported: feeds.links,
-            gateways: Arc::clone(&gateways),
+            topology: setup.way,
+            dialler: Dialler::new(pool.clone(), endpoint.clone(), link_settings),
             published,
             seams: seams.clone(),
         };
-        supervisor.companion("links", infallible(link_task.run()));
+        supervisor.companion("links", link_task.run());
         supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
         let apply = drills::apply(
             feeds.drills,
@@ -216,7 +220,7 @@ impl Core {
         drop(parts.set(Parts {
             proxy: Arc::clone(&proxy),
             links,
-            gateways,
+            pool,
         }));
         let core = Self {
             proxy,
@@ -269,7 +273,7 @@ impl Core {
 pub(super) struct Parts {
     pub(super) proxy: Arc<Outbound>,
     links: watch::Receiver<Arc<Links>>,
-    gateways: Arc<Gateways>,
+    pool: Pool,
 }
 
 pub async fn listen(what: &'static str, address: SocketAddr, seams: &Seams) -> Result<Listener, Error> {
@@ -322,16 +326,20 @@ fn links(parts: &Parts) -> Value {
 }
 
 fn paths(parts: &Parts) -> Value {
-    let path = |path: crate::pools::PathReport| {
-        json!({
-            "cluster": path.gateway.cluster,
-            "address": path.gateway.address,
-            "phase": path.phase,
-            "link": path.link.as_str(),
-            "reason": path.reason,
+    let view = parts.pool.view();
+    let paths = view.clusters.iter().flat_map(|(cluster, link)| {
+        link.addresses.iter().map(move |path| {
+            json!({
+                "cluster": cluster,
+                "address": path.address,
+                "phase": path.phase,
+                "link": path.state.as_str(),
+                "reason": path.reason,
+            })
         })
-    };
-    parts.gateways.report().into_iter().map(path).collect()
+    });
+
+    paths.collect()
 }
 
 fn ejected(parts: &Parts) -> Value {

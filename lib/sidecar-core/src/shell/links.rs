@@ -1,66 +1,77 @@
-//! Keeps the links to other clusters up to date, and dials lost gateways again.
+//! Keeps the tunnels to gateways, and the links to other clusters up to date.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tombolo_daemon::Seams;
+use tombolo_daemon::seam::clock::at;
+use tombolo_daemon::supervise::TaskResult;
+use tombolo_pool::{Dialler, View};
 use tombolo_proxy::upstream::Links;
 use tombolo_wire::local::{LinksFeed, SnapshotFeed};
 
-use super::gateways::Gateways;
 use crate::combined_links::CombinedLinks;
+use crate::topology::Topology;
 
-/// Longest time between two updates. Every known change triggers one; this limits the effect of a missed change.
-const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The task that publishes the links.
+/// The task that dials, and publishes the links.
 #[derive(Debug)]
 pub(super) struct LinkTask {
     pub(super) snapshots: SnapshotFeed,
     /// The links that the gateway of this cluster reports.
     pub(super) reported: LinksFeed,
-    pub(super) gateways: Arc<Gateways>,
+    pub(super) topology: Topology,
+    pub(super) dialler: Dialler,
     pub(super) published: watch::Sender<Arc<Links>>,
     pub(super) seams: Seams,
 }
 
 impl LinkTask {
     /// Runs until the process ends.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(mut self) -> TaskResult {
         let mut snapshots = self.snapshots.receiver();
         let mut reported = self.reported.receiver();
-        let mut own = self.gateways.changes();
+        snapshots.mark_changed();
+
         let mut combined = CombinedLinks::default();
+        let mut view = Arc::default();
+        let mut changes_at = None;
+
         loop {
-            reported.mark_unchanged();
-            own.mark_unchanged();
-            if let Some(snapshot) = snapshots.borrow_and_update().clone() {
-                self.gateways.set_snapshot(&snapshot, self.reported.current());
-            }
-            self.gateways.redial();
-            let again = self.publish(&mut combined);
             tokio::select! {
-                Ok(()) = snapshots.changed() => {}
-                Ok(()) = reported.changed() => {}
-                Ok(()) = own.changed() => {}
-                () = tokio::time::sleep(again) => {}
+                Ok(()) = snapshots.changed() => self.set_targets(),
+                Ok(()) = reported.changed() => self.set_targets(),
+                notices = self.dialler.changed() => drop(notices?),
+                () = at(changes_at) => {}
+            }
+
+            let old = std::mem::replace(&mut view, self.dialler.update());
+            log_changes(&old, &view);
+            let Some(snapshot) = self.snapshots.current() else {
+                continue;
+            };
+
+            let now = self.seams.clock.now();
+            let new = combined.update(now.into_std(), &snapshot, &self.reported.current(), &view.links);
+            changes_at = new.changes_in.map(|wait| now + wait);
+            if **self.published.borrow() != new.links {
+                self.published.send_replace(Arc::new(new.links));
             }
         }
     }
 
-    /// Publishes the links as they are now. Returns how long they stay valid if nothing happens.
-    fn publish(&self, combined: &mut CombinedLinks) -> Duration {
-        let Some(snapshot) = self.snapshots.current() else {
-            return UPDATE_INTERVAL;
-        };
-        let now = self.seams.clock.now().into_std();
-        let links = combined.update(now, &snapshot, &self.reported.current(), &self.gateways.links());
-        let until = |at: Instant| at.saturating_duration_since(now);
-        let waits = [links.changes_in, self.gateways.deadline().map(until)];
-        self.published.send_replace(Arc::new(links.links));
-        // One millisecond later, so that the deadline has passed.
-        let wait = waits.into_iter().flatten().min().unwrap_or(UPDATE_INTERVAL);
-        wait.min(UPDATE_INTERVAL) + Duration::from_millis(1)
+    fn set_targets(&mut self) {
+        if let Some(snapshot) = self.snapshots.current() {
+            let targets = self.topology.targets(&snapshot, &self.reported.current());
+            self.dialler.set_targets(&targets);
+        }
+    }
+}
+
+fn log_changes(old: &View, new: &View) {
+    for (cluster, link) in &new.clusters {
+        let report = &link.report;
+        if old.links.get(cluster).copied().unwrap_or_default().state != report.state {
+            tracing::info!(%cluster, address = report.peer, state = report.state.as_str(), reason = report.reason, "path changed");
+        }
     }
 }

@@ -22,8 +22,8 @@ use tombolo_wire::local::{
 use super::{agent, reports};
 use crate::Error;
 use crate::pod::{PodConfig, labels};
-use crate::pools::Topology;
 use crate::shell::core::{Core, Feeds, Setup};
+use crate::topology::Topology;
 
 /// Kubernetes 1.35 and later copies this label from the node to the pod (KEP-4742).
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";

@@ -87,6 +87,7 @@ impl Inner {
         drop(tunnels);
 
         log_opening(&tunnel);
+        self.supervisors.add(&tunnel);
         if direction == Direction::Inbound {
             self.handler.tunnel(tunnel.clone());
         }

@@ -3,24 +3,26 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rand::Rng;
 use rustls_pki_types::{CertificateDer, ServerName};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tombolo_clusterset::ClusterId;
 use tombolo_trust::Permit;
 
 use super::{Inner, TransportChoice, fallback};
-use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START};
+use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START, TCP_HANDSHAKE_WAIT};
 use crate::metrics::{Direction, Transport};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutStream, canonical};
 use crate::shell::h2::{self, H2Carrier};
 use crate::shell::paced::PacedStream;
-use crate::shell::quic;
 use crate::shell::read_ahead::ReadAhead;
+use crate::shell::{quic, tcp_options};
 use crate::tunnel::{Tunnel, greet};
 
 /// Why a tunnel could not be opened.
@@ -64,6 +66,11 @@ fn protocol(transport: Transport) -> &'static str {
 }
 
 impl DialError {
+    /// `other` if the peer has answered there.
+    fn or_answer(self, other: Self) -> Self {
+        if other.is_no_answer() { self } else { other }
+    }
+
     /// Whether nothing answered, so that another transport may work.
     fn is_no_answer(&self) -> bool {
         match self {
@@ -72,6 +79,10 @@ impl DialError {
                 source.kind(),
                 io::ErrorKind::TimedOut
                     | io::ErrorKind::ConnectionRefused
+                    | io::ErrorKind::ConnectionReset
+                    | io::ErrorKind::UnexpectedEof
+                    | io::ErrorKind::NetworkUnreachable
+                    | io::ErrorKind::PermissionDenied
                     | io::ErrorKind::HostUnreachable
                     | io::ErrorKind::InvalidInput
             ),
@@ -93,53 +104,57 @@ pub(super) async fn dial(
     }
 }
 
-/// Dials over the preferred transport, and after a delay also over the other. The first tunnel wins. If the
-/// peer answers over the preferred one, that result is final.
+/// Dials over TCP, and after a delay also over QUIC. If the peer answers over TCP, that result is final.
 async fn dial_auto(inner: &Arc<Inner>, address: SocketAddr, expect: &ClusterId) -> Result<Tunnel, DialError> {
-    let [first, second] = match inner.preferred == Transport::H2 || inner.fallbacks.contains(address) {
-        true => [Transport::H2, Transport::Quic],
-        false => [Transport::Quic, Transport::H2],
-    };
-    let mut first = pin!(dial_over(inner, address, expect, first));
-    let mut second = pin!(dial_over(inner, address, expect, second));
+    let is_accepted = AtomicBool::new(false);
+    let mut tcp = pin!(open_in_time(inner, address, expect, Transport::H2, &is_accepted));
+    let mut quic = pin!(dial_over(inner, address, expect, Transport::Quic));
+
     let delayed = async {
-        tokio::time::sleep(HEAD_START).await;
-        // While other tunnels show that UDP passes, this handshake has only lost a packet.
-        while hears_quic(inner, address) {
-            tokio::time::sleep(inner.ping_every).await;
+        if !inner.fallbacks.contains(address) {
+            sleep(HEAD_START).await;
         }
-        second.as_mut().await
+        // While other tunnels show that TCP passes, this handshake has only lost a packet.
+        while hears_tcp(inner, address) {
+            sleep(inner.profile.ping_interval).await;
+        }
+        quic.as_mut().await
     };
 
-    let tunnel = tokio::select! {
-        result = &mut first => match result {
-            Err(error) if error.is_no_answer() => second.await?,
-            answer => answer?,
+    let fallback = tokio::select! {
+        result = &mut tcp => match result {
+            Err(error) if error.is_no_answer() => quic.await.map_err(|other| error.or_answer(other))?,
+            answer => return answer,
         },
-        result = delayed => match result {
-            Ok(tunnel) => tunnel,
-            Err(_) => first.await?,
-        },
+        result = delayed => {
+            let Ok(fallback) = result else { return tcp.await };
+
+            // TCP needs one round trip more, which exceeds its head start on a long path.
+            if is_accepted.load(Ordering::Relaxed)
+                && let Ok(Ok(tunnel)) = timeout(TCP_HANDSHAKE_WAIT, tcp).await
+            {
+                fallback.retire("TCP answers too");
+                return Ok(tunnel);
+            }
+            fallback
+        }
     };
 
-    if tunnel.transport() != inner.preferred && tunnel.transport() == Transport::H2 {
-        fallback::record(inner, address, &tunnel);
-    }
-    Ok(tunnel)
+    fallback::record(inner, address, &fallback);
+    Ok(fallback)
 }
 
-/// Whether a QUIC tunnel to `address` answers.
-fn hears_quic(inner: &Inner, address: SocketAddr) -> bool {
+/// Whether there are TCP tunnels to `address`, and none is silent. An idle one shows nothing by itself.
+fn hears_tcp(inner: &Inner, address: SocketAddr) -> bool {
     let is_alike = |tunnel: &&Tunnel| {
-        (tunnel.transport(), tunnel.direction()) == (Transport::Quic, Direction::Outbound)
+        (tunnel.transport(), tunnel.direction()) == (Transport::H2, Direction::Outbound)
             && canonical(tunnel.remote_addr()) == canonical(address)
+            && tunnel.is_usable()
     };
     let tunnels = inner.tunnels.lock();
 
-    tunnels
-        .values()
-        .filter(is_alike)
-        .any(|tunnel| tunnel.is_usable() && !tunnel.is_silent())
+    let mut alike = tunnels.values().filter(is_alike).peekable();
+    alike.peek().is_some() && alike.all(|tunnel| !tunnel.is_silent())
 }
 
 /// Dials over one transport, with a timeout.
@@ -149,14 +164,24 @@ pub(super) async fn dial_over(
     expect: &ClusterId,
     transport: Transport,
 ) -> Result<Tunnel, DialError> {
-    match tokio::time::timeout(DIAL_TIMEOUT, open(inner, address, expect, transport)).await {
-        Ok(result) => result,
-        Err(_) => Err(DialError::Timeout {
-            address,
-            transport,
-            after: DIAL_TIMEOUT,
-        }),
-    }
+    open_in_time(inner, address, expect, transport, &AtomicBool::new(false)).await
+}
+
+/// Sets `is_accepted` when there is a TCP connection.
+async fn open_in_time(
+    inner: &Arc<Inner>,
+    address: SocketAddr,
+    expect: &ClusterId,
+    transport: Transport,
+    is_accepted: &AtomicBool,
+) -> Result<Tunnel, DialError> {
+    let opened = timeout(DIAL_TIMEOUT, open(inner, address, expect, transport, is_accepted)).await;
+
+    opened.unwrap_or(Err(DialError::Timeout {
+        address,
+        transport,
+        after: DIAL_TIMEOUT,
+    }))
 }
 
 async fn open(
@@ -164,6 +189,7 @@ async fn open(
     address: SocketAddr,
     expect: &ClusterId,
     transport: Transport,
+    is_accepted: &AtomicBool,
 ) -> Result<Tunnel, DialError> {
     let failed = |source| DialError::Failed {
         address,
@@ -180,7 +206,11 @@ async fn open(
     let named = inner.cut.name(address, expect);
     let connected = match transport {
         Transport::Quic => connect_quic(inner, address, expect).await,
-        Transport::H2 => connect_h2(inner, address, expect).await,
+        Transport::H2 => {
+            let stream = connect_tcp(inner, address, expect).await.map_err(failed)?;
+            is_accepted.store(true, Ordering::Relaxed);
+            connect_h2(inner, stream, address, expect).await
+        }
     };
     let (chain, carrier) = connected.map_err(failed)?;
 
@@ -234,8 +264,27 @@ async fn connect_quic(inner: &Inner, address: SocketAddr, expect: &ClusterId) ->
     ))
 }
 
-async fn connect_h2(inner: &Inner, address: SocketAddr, expect: &ClusterId) -> io::Result<Connected> {
-    let stream = PacedStream::new(inner.seams.network.dial(address).await?)?;
+async fn connect_tcp(inner: &Inner, address: SocketAddr, expect: &ClusterId) -> io::Result<PacedStream> {
+    let network = &inner.seams.network;
+    let stream = match *expect == inner.own.cluster {
+        true => network.dial(address).await?,
+        false => {
+            network
+                .dial_with_mss(address, tcp_options::safe_segment(address))
+                .await?
+        }
+    };
+
+    tcp_options::configure(&stream, Direction::Outbound)?;
+    PacedStream::new(stream)
+}
+
+async fn connect_h2(
+    inner: &Inner,
+    stream: PacedStream,
+    address: SocketAddr,
+    expect: &ClusterId,
+) -> io::Result<Connected> {
     let cluster = Arc::new(OnceLock::from(expect.clone()));
     let stream = ReadAhead::new(CutStream::new(stream, Arc::clone(&inner.cut), cluster));
 

@@ -1,4 +1,4 @@
-//! Returns to QUIC at addresses that `auto` has reached only over TCP.
+//! Returns to TCP at addresses that `auto` has reached only over QUIC.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
 
 use super::{Inner, dial};
-use crate::limits::QUIC_PROBE_PAUSES;
+use crate::limits::TRANSPORT_RETRY_PAUSES;
 use crate::metrics::Transport;
 use crate::tunnel::Tunnel;
 
-/// The tunnels over TCP to each address at which QUIC did not answer. An entry ends with its last tunnel.
+/// The tunnels over QUIC to each address at which TCP did not answer. An entry ends with its last tunnel.
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks(Mutex<BTreeMap<SocketAddr, Vec<Tunnel>>>);
 
@@ -38,7 +38,7 @@ impl Fallbacks {
     }
 }
 
-/// Records a tunnel over TCP. It becomes outdated when QUIC answers again.
+/// Records a tunnel over QUIC. It becomes outdated when TCP answers again.
 pub(super) fn record(inner: &Arc<Inner>, address: SocketAddr, tunnel: &Tunnel) {
     match inner.fallbacks.0.lock().entry(address) {
         Entry::Occupied(mut entry) => entry.get_mut().push(tunnel.clone()),
@@ -51,7 +51,7 @@ pub(super) fn record(inner: &Arc<Inner>, address: SocketAddr, tunnel: &Tunnel) {
 }
 
 async fn probe(inner: Arc<Inner>, address: SocketAddr, cluster: ClusterId) {
-    let (mut pause, pause_max) = QUIC_PROBE_PAUSES;
+    let (mut pause, pause_max) = TRANSPORT_RETRY_PAUSES;
 
     loop {
         tokio::time::sleep(pause).await;
@@ -59,9 +59,9 @@ async fn probe(inner: Arc<Inner>, address: SocketAddr, cluster: ClusterId) {
             return;
         }
 
-        match dial::dial_over(&inner, address, &cluster, Transport::Quic).await {
+        match dial::dial_over(&inner, address, &cluster, Transport::H2).await {
             Ok(tunnel) => break tunnel.retire("it was only a probe"),
-            Err(error) => tracing::debug!(%address, %error, "QUIC still does not work"),
+            Err(error) => tracing::debug!(%address, %error, "TCP still does not work"),
         }
         pause = pause_max.min(2 * pause);
     }

@@ -25,6 +25,7 @@ use crate::shell::h2::{self, H2Carrier};
 use crate::shell::paced::PacedStream;
 use crate::shell::quic::{self, QuicEndpoint};
 use crate::shell::read_ahead::ReadAhead;
+use crate::shell::tcp_options;
 use crate::tunnel::greet;
 
 /// With port 0: how many ports are tried. One that is free for TCP may be in use for UDP.
@@ -263,6 +264,7 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
             let generation = inner.identity.generation();
             let cluster = Arc::new(OnceLock::new());
             let handshake = async {
+                tcp_options::configure(&stream, Direction::Inbound)?;
                 let stream = PacedStream::new(stream)?;
                 let stream = CutStream::new(stream, Arc::clone(&inner.cut), Arc::clone(&cluster));
                 let tls = acceptor.accept(ReadAhead::new(stream)).await?;

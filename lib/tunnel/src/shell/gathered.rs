@@ -4,7 +4,7 @@
 //! this layer, the frames of many streams leave together.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::paced::BatchSize;
-use crate::pace::BATCH_MAX;
+use crate::pace::{BATCH_MAX, BATCH_USUAL};
 use crate::pieces::poll_piece;
 
 /// The bytes that may wait without a [`BatchSize`]. A task that writes more has to wait for the connection.
@@ -23,7 +23,13 @@ const WAITING_MAX: usize = 256 * 1024;
 /// The most bytes that a tunnel reads for `h2` while it cannot write. `h2` reads nothing while its answer to
 /// a ping waits. If both sides did that with full sockets, neither would ever go on. The peer needs to send
 /// less than half of this to go on.
-const UNREAD_MAX: usize = 1024 * 1024;
+const UNREAD_MAX: usize = 16 * BATCH_MAX;
+
+/// The task yields after it has read so much, so that its streams pass the bytes on while these are in the cache.
+const READ_PER_TURN: usize = 128 * 1024;
+
+/// A write of this size is sent from where it is. Its copy would cost more than a system call.
+const COPIED_MAX: usize = 48 * 1024;
 
 /// Capacity that the buffer keeps when it is empty: enough for the frames of an idle tunnel.
 const KEPT_CAPACITY: usize = 4 * 1024;
@@ -40,8 +46,12 @@ struct Buffered<T> {
     batch: Option<BatchSize>,
     /// See [`UNREAD_MAX`].
     unread: BytesMut,
+    received: usize,
+    read_in_turn: usize,
     /// The connection may hold back what it has taken: a TLS session does when its socket is full.
     unflushed: bool,
+    /// Whether a write without a copy waits for the connection.
+    is_blocked: bool,
     /// Why sending failed. The next write returns it.
     failed: Option<io::Error>,
 }
@@ -69,9 +79,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Gathered<T> {
             waiting: BytesMut::new(),
             batch,
             unread: BytesMut::new(),
+            received: 0,
+            read_in_turn: 0,
             unflushed: false,
+            is_blocked: false,
             failed: None,
         })))
+    }
+
+    /// The bytes that were read since the last call.
+    pub fn take_received(&self) -> usize {
+        std::mem::take(&mut self.0.lock().received)
     }
 
     /// Runs `task`, which writes to this connection, and sends what it wrote after each time it was polled.
@@ -81,10 +99,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Gathered<T> {
         poll_fn(|cx| {
             let polled = task.as_mut().poll(cx);
             let mut buffered = self.0.lock();
+            buffered.read_in_turn = 0;
+            let is_blocked = std::mem::take(&mut buffered.is_blocked);
             let progress = match buffered.poll_send(cx) {
-                Poll::Pending if buffered.batch.is_some() => buffered.read_meanwhile(cx),
-                Poll::Pending => Ok(()),
-                Poll::Ready(sent) => sent,
+                Poll::Ready(Err(error)) => Err(error),
+                sent if (is_blocked || sent.is_pending()) && buffered.batch.is_some() => {
+                    buffered.read_meanwhile(cx)
+                }
+                _ => Ok(()),
             };
 
             if let Err(error) = progress {
@@ -101,7 +123,7 @@ impl<T: AsyncRead + Unpin> Buffered<T> {
     /// Takes what has arrived and the task has not read.
     fn read_meanwhile(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while self.unread.len() < UNREAD_MAX {
-            match poll_piece(&mut self.inner, cx, BATCH_MAX)? {
+            match poll_piece(&mut self.inner, cx, BATCH_USUAL)? {
                 Poll::Ready(piece) if !piece.is_empty() => self.unread.extend_from_slice(&piece),
                 Poll::Ready(_) | Poll::Pending => break,
             }
@@ -113,6 +135,21 @@ impl<T: AsyncRead + Unpin> Buffered<T> {
 }
 
 impl<T: AsyncWrite + Unpin> Buffered<T> {
+    /// Sends everything that waits, and the start of `parts` in the same write. Returns how much of these.
+    fn poll_send_with(&mut self, cx: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        loop {
+            let waiting = self.waiting.len();
+            let all = [&[IoSlice::new(&self.waiting)], parts].concat();
+            let sent = ready!(Pin::new(&mut self.inner).poll_write_vectored(cx, &all))?;
+
+            self.unflushed = true;
+            self.waiting.advance(sent.min(waiting));
+            if sent == 0 || sent > waiting {
+                return Poll::Ready(Ok(sent.saturating_sub(waiting)));
+            }
+        }
+    }
+
     /// Sends everything that waits.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
@@ -144,8 +181,19 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffered = self.0.lock();
+        if buffered.read_in_turn >= READ_PER_TURN {
+            buffered.read_in_turn = 0;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+
         if buffered.unread.is_empty() {
-            return Pin::new(&mut buffered.inner).poll_read(cx, buffer);
+            let room = buffer.remaining();
+            let read = Pin::new(&mut buffered.inner).poll_read(cx, buffer);
+            let len = room - buffer.remaining();
+            buffered.received = buffered.received.saturating_add(len);
+            buffered.read_in_turn += len;
+            return read;
         }
 
         let len = buffered.unread.len().min(buffer.remaining());
@@ -159,6 +207,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let mut buffered = self.0.lock();
         if let Some(error) = buffered.failed.take() {
             return Poll::Ready(Err(error));
@@ -170,9 +226,24 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
             ready!(buffered.poll_send(cx))?;
         }
 
-        let len = bytes.len().min(waiting_max);
-        buffered.waiting.extend_from_slice(&bytes[..len]);
-        Poll::Ready(Ok(len))
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        if len.min(waiting_max) >= COPIED_MAX && buffered.inner.is_write_vectored() {
+            let sent = buffered.poll_send_with(cx, parts);
+            buffered.is_blocked = sent.is_pending();
+            return sent;
+        }
+
+        let mut room = waiting_max;
+        for part in parts {
+            let fitting = &part[..part.len().min(room)];
+            buffered.waiting.extend_from_slice(fitting);
+            room -= fitting.len();
+        }
+        Poll::Ready(Ok(waiting_max - room))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     /// [`Gathered::drive`] flushes.
@@ -254,7 +325,7 @@ mod tests {
     async fn two_tunnels_that_write_before_they_read_go_on() {
         const LEN: usize = 4 * BATCH_MAX;
         let side = async |stream| {
-            let connection = Gathered::paced(stream, BatchSize::largest());
+            let connection = Gathered::paced(stream, BatchSize::usual());
             let mut io = connection.clone();
             let task = async {
                 io.write_all(&vec![7; LEN]).await.unwrap();

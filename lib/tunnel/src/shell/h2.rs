@@ -10,6 +10,7 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,6 +36,8 @@ use super::paced::BatchSize;
 use super::read_ahead::ReadAhead;
 use crate::compat;
 use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER};
+use crate::pace::BATCH_MAX;
+use crate::when_woken::when_woken;
 
 /// The protocol of the TLS handshake (RFC 7301).
 const ALPN: &[u8] = b"tombolo-h2/2";
@@ -48,7 +51,7 @@ const REVERSE: HeaderValue = HeaderValue::from_static("reverse");
 const REVERSE_AUTHORITY: &str = "reverse.tombolo.internal:0";
 
 /// Largest DATA frame. Fewer frames are needed than with 16 KiB.
-const FRAME_MAX: u32 = 64 * 1024;
+const FRAME_MAX: u32 = BATCH_MAX as u32;
 
 /// Largest header list. Requests have one short header.
 const HEADER_LIST_MAX: u32 = 4 * 1024;
@@ -89,6 +92,17 @@ fn negotiated(tls: &Tls) -> io::Result<FlowControl> {
     }
 }
 
+/// Collects the writes to `tls`. A whole batch then leaves in one system call.
+fn gathered(mut tls: Tls, batch: &BatchSize) -> Gathered<Tls> {
+    let limit = Some(2 * BATCH_MAX);
+    match &mut tls {
+        TlsStream::Client(client) => client.get_mut().1.set_buffer_limit(limit),
+        TlsStream::Server(server) => server.get_mut().1.set_buffer_limit(limit),
+    }
+
+    Gathered::paced(tls, batch.clone())
+}
+
 /// Either side of an HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct H2Carrier {
@@ -123,7 +137,7 @@ impl H2Carrier {
         let flow_control = negotiated(&tls)?;
         let reads = tls.get_ref().0.get_ref().reads();
         let batch = tls.get_ref().0.get_ref().batch();
-        let io = Gathered::paced(tls, batch.clone());
+        let io = gathered(tls, &batch);
 
         let handshake = client_settings(flow_control, limits).handshake(io.clone());
         let (requests, mut connection) = io.drive(handshake).await.map_err(h2_error)?;
@@ -142,15 +156,15 @@ impl H2Carrier {
                     if reversible { PARKED_STREAMS } else { 0 },
                     stop.clone(),
                 );
-                tokio::pin!(parking);
 
                 let reason = tokio::select! {
-                    () = stop.cancelled() => "closed here".to_owned(),
+                    biased;
+                    () = when_woken(stop.cancelled()) => "closed here".to_owned(),
+                    () = when_woken(parking) => "closed here".to_owned(),
                     result = connection => match result {
                         Ok(()) => "the peer closed the connection".to_owned(),
                         Err(error) => error.to_string(),
                     },
-                    () = &mut parking => "closed here".to_owned(),
                 };
 
                 stop.cancel();
@@ -184,7 +198,7 @@ impl H2Carrier {
         let reads = tls.get_ref().0.get_ref().reads();
         let streams = limits.flows_per_tunnel + PARKED_STREAMS + 1;
         let batch = tls.get_ref().0.get_ref().batch();
-        let io = Gathered::paced(tls, batch.clone());
+        let io = gathered(tls, &batch);
 
         let handshake = server_settings(flow_control, limits, streams).handshake::<_, Bytes>(io.clone());
         let mut connection = io.drive(handshake).await.map_err(h2_error)?;
@@ -369,10 +383,12 @@ async fn serve<T>(
 ) where
     T: AsyncRead + AsyncWrite + Unpin,
 {
+    let mut stopped = pin!(when_woken(stop.cancelled()));
+
     let reason = loop {
         let accepted = tokio::select! {
             accepted = connection.accept() => accepted,
-            () = stop.cancelled() => {
+            () = &mut stopped => {
                 connection.abrupt_shutdown(h2::Reason::NO_ERROR);
                 // A peer that does not receive the close in time sees the connection end.
                 drop(tokio::time::timeout(CLOSE_TIMEOUT, std::future::poll_fn(|cx| connection.poll_closed(cx))).await);

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::future::{pending, poll_fn};
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -97,20 +97,29 @@ impl SendHalf {
         }
     }
 
-    /// Writes as many of `bytes` as flow control allows.
-    pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if bytes.is_empty() {
+    /// Writes up to the first `most` bytes of `parts`, as flow control allows.
+    pub(crate) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+        most: usize,
+    ) -> Poll<io::Result<usize>> {
+        let Some(first) = parts.iter().find(|part| !part.is_empty()) else {
             return Poll::Ready(Ok(0));
-        }
+        };
 
         match &mut self.sink {
-            Sink::Quic { stream, .. } => Pin::new(stream).poll_write(cx, bytes).map_err(io::Error::from),
+            Sink::Quic { stream, .. } => Pin::new(stream)
+                .poll_write(cx, &first[..first.len().min(most)])
+                .map_err(io::Error::from),
             Sink::H2(stream) => {
-                let room = ready!(poll_room(stream, cx, bytes.len()))?;
-                let len = room.min(bytes.len());
-                stream
-                    .send_data(Bytes::copy_from_slice(&bytes[..len]), false)
-                    .map_err(h2_error)?;
+                let len = ready!(poll_room(stream, cx, most))?.min(most);
+                let mut frame = Vec::with_capacity(len);
+                for part in parts {
+                    frame.extend_from_slice(&part[..part.len().min(len - frame.len())]);
+                }
+
+                stream.send_data(frame.into(), false).map_err(h2_error)?;
                 Poll::Ready(Ok(len))
             }
         }
@@ -372,8 +381,11 @@ impl RecvHalf {
                 }
                 Source::H2(stream) => match ready!(poll_data(stream, cx))? {
                     Some(data) => {
-                        self.held += data.len();
-                        self.ahead.extend_from_slice(&data);
+                        let (fitting, rest) = data.split_at(data.len().min(buffer.remaining()));
+                        buffer.put_slice(fitting);
+                        self.held += rest.len();
+                        self.ahead = rest.into();
+                        return Poll::Ready(release(stream, fitting.len()));
                     }
                     None => self.ended = true,
                 },
@@ -382,6 +394,10 @@ impl RecvHalf {
 
         let taken = self.ahead.split_to(self.ahead.len().min(buffer.remaining()));
         buffer.put_slice(&taken);
+        if self.ahead.is_empty() {
+            self.ahead = BytesMut::new();
+        }
+
         self.release_held(taken.len())?;
         Poll::Ready(Ok(()))
     }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tombolo_daemon::seam::net::Stream;
 
-use crate::pace::{BATCH_MAX, Pace};
+use crate::pace::{BATCH_USUAL, Pace};
 
 /// The current size of batches, for the layers that write to the connection.
 #[derive(Debug, Clone)]
@@ -18,8 +18,8 @@ pub(crate) struct BatchSize(Arc<AtomicUsize>);
 
 impl BatchSize {
     #[cfg(test)]
-    pub(crate) fn largest() -> Self {
-        Self(Arc::new(AtomicUsize::new(BATCH_MAX)))
+    pub(crate) fn usual() -> Self {
+        Self(Arc::new(AtomicUsize::new(BATCH_USUAL)))
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -41,7 +41,7 @@ impl PacedStream {
             pace: Pace::new(Instant::now()),
             batch: BatchSize(Arc::default()),
         };
-        stream.set_batch(BATCH_MAX)?;
+        stream.set_batch(BATCH_USUAL)?;
         Ok(stream)
     }
 
@@ -80,7 +80,7 @@ impl AsyncWrite for PacedStream {
         cx: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let has_room = self.batch.bytes() == BATCH_MAX || self.inner.poll_few_unsent(cx)?.is_ready();
+        let has_room = self.batch.bytes() >= BATCH_USUAL || self.inner.poll_few_unsent(cx)?.is_ready();
         let written = match has_room {
             true => Pin::new(&mut self.inner).poll_write_vectored(cx, bytes)?,
             false => Poll::Pending,

@@ -27,7 +27,9 @@ use self::runtime::DeferringRuntime;
 pub(crate) use self::socket::QuicSocket;
 use super::cut::{CutSet, CutSocket};
 use crate::compat;
-use crate::limits::{DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, Limits, SEND_WINDOW};
+use crate::limits::{
+    DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, KEEPALIVE_EVERY, Limits, SEND_WINDOW,
+};
 
 /// The protocol of the TLS handshake (RFC 7301). Change it only for what the hello's version cannot
 /// negotiate.
@@ -49,10 +51,6 @@ const SOCKET_BUFFER: usize = 4 * 1024 * 1024;
 /// Largest packet size to probe for, bytes of UDP payload. With jumbo frames, bulk transfers need a quarter
 /// of the packets. quinn passes ten packets to the kernel at once, which accepts at most 64 KiB.
 const PACKET_MAX: u16 = 6_500;
-
-/// Interval of keep-alive packets. They keep NAT bindings, which may last only 30 s, and prevent the idle
-/// timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// A lost packet of a handshake is sent again after three times this. The default would make that a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -90,14 +88,6 @@ pub(crate) fn expected(incoming: &quinn::Incoming) -> FlowControl {
         FIRST_ID_LEN => FlowControl::Credit,
         _ => FlowControl::Fixed,
     }
-}
-
-/// The size of the receive buffer that a socket at `ip` gets.
-pub(crate) fn receive_buffer(ip: IpAddr, network: &dyn Network) -> io::Result<usize> {
-    let socket = with_buffers(network.udp((ip, 0).into())?)?;
-
-    // Linux reports twice the size, because it counts its own overhead.
-    Ok(SockRef::from(&socket).recv_buffer_size()? / 2)
 }
 
 /// Opens the endpoint that listens.
@@ -205,7 +195,7 @@ fn transport_config(flow_control: FlowControl, limits: &Limits) -> Arc<Transport
 
     let cubic = Arc::new(quinn::congestion::CubicConfig::default());
     transport.congestion_controller_factory(Arc::new(congestion::WithProbes(cubic)));
-    transport.keep_alive_interval(Some(KEEP_ALIVE));
+    transport.keep_alive_interval(Some(KEEPALIVE_EVERY));
     let mut packets = MtuDiscoveryConfig::default();
     packets.upper_bound(PACKET_MAX);
     transport.mtu_discovery_config(Some(packets));

@@ -264,6 +264,7 @@ async fn a_full_window_does_not_close_the_tunnel(transport: Transport) {
         .await
         .expect("the window never fills");
     for tunnel in [&pair.tunnel, &pair.inbound] {
+        tunnel.set_cadence(crate::monitor::Cadence::Fast);
         let mut events = tunnel.events();
         for answer in 0..10 {
             let answered = timeout(DOWN_AFTER, next_pong(&mut events)).await;

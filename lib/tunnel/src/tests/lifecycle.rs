@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, timeout};
+use tombolo_clusterset::LinkProfile;
 use tombolo_trust::TrustState;
 use tombolo_trust::cert::fingerprint;
 
 use super::on_both_transports;
 use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, next_pong, run, serial};
 use crate::limits::Limits;
+use crate::limits::{HEAD_START, TCP_HANDSHAKE_WAIT};
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
 on_both_transports!(
@@ -35,7 +37,7 @@ async fn pings_measure_the_round_trip_time(transport: Transport) {
         for _ in 0..3 {
             assert!(next_pong(&mut events).await < Duration::from_secs(1));
         }
-        assert!(tunnel.rtt().is_some());
+        assert!(tunnel.health().rtt.is_some());
     }
     let mut events = pair.inbound.events();
     pair.tunnel.close("the test has ended");
@@ -245,38 +247,33 @@ async fn a_dropped_endpoint_closes_its_tunnels(transport: Transport) {
     pair.inbound.closed().await;
 }
 
-/// A path that forwards only TCP.
-async fn tcp_only(target: std::net::SocketAddr) -> std::net::SocketAddr {
-    let listener = TcpListener::bind(loopback()).await.unwrap();
-    let address = listener.local_addr().unwrap();
+/// Forwards the first `count` TCP connections. Further ones get no answer.
+fn tcp_relay(socket: TcpSocket, target: std::net::SocketAddr, count: usize) {
+    let listener = socket.listen(16).unwrap();
+
     tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
+        for _ in 0..count {
+            let (mut client, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
                 let mut server = TcpStream::connect(target).await.unwrap();
                 tokio::io::copy_bidirectional(&mut client, &mut server).await
             });
         }
+        std::future::pending::<()>().await;
     });
-    address
+}
+
+/// A socket that refuses connections, and its address.
+fn closed_port() -> (TcpSocket, std::net::SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(loopback()).unwrap();
+
+    let address = socket.local_addr().unwrap();
+    (socket, address)
 }
 
 /// Forwards UDP for the newest client. Returns its address.
 pub(super) async fn udp_relay(
-    address: std::net::SocketAddr,
-    target: std::net::SocketAddr,
-) -> (std::net::SocketAddr, tokio_util::task::AbortOnDropHandle<()>) {
-    relay_for(Client::Newest, address, target).await
-}
-
-/// Whose packets a relay forwards.
-#[derive(Clone, Copy, PartialEq)]
-enum Client {
-    First,
-    Newest,
-}
-
-async fn relay_for(
-    served: Client,
     address: std::net::SocketAddr,
     target: std::net::SocketAddr,
 ) -> (std::net::SocketAddr, tokio_util::task::AbortOnDropHandle<()>) {
@@ -291,7 +288,7 @@ async fn relay_for(
         let mut client = None;
         loop {
             tokio::select! {
-                Ok((length, from)) = near.recv_from(&mut there) => if served == Client::Newest || client.is_none_or(|first| first == from) {
+                Ok((length, from)) = near.recv_from(&mut there) => {
                     client = Some(from);
                     far.send(&there[..length]).await.unwrap();
                 },
@@ -305,81 +302,53 @@ async fn relay_for(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auto_prefers_quic_and_falls_back() {
-    let world = World::new();
-    let west = Site::start(&world, "west", |_| ()).await;
-    let east = Site::start(&world, "east", |_| ()).await;
-    let cluster = &east.member.cluster;
-    let tunnel = west
-        .endpoint
-        .dial(east.addr(), cluster, TransportChoice::Auto)
-        .await
-        .unwrap();
-    assert_eq!(tunnel.transport(), Transport::Quic);
-    let blocked = tcp_only(east.addr()).await;
-    let dial = || west.endpoint.dial(blocked, cluster, TransportChoice::Auto);
-    let first = dial().await.unwrap();
-    assert_eq!(first.transport(), Transport::H2);
-    // A dial that tries QUIC is always slow. On a busy machine, others can be slow too.
-    let mut fastest = Duration::MAX;
-    for _ in 0..10 {
-        let start = Instant::now();
-        let later = dial().await.unwrap();
-        fastest = fastest.min(start.elapsed());
-        assert_eq!((later.transport(), later.is_outdated()), (Transport::H2, false));
-    }
-    assert!(
-        fastest < crate::limits::HEAD_START,
-        "QUIC was tried first although it is blocked"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auto_keeps_quic_while_another_tunnel_shows_that_udp_passes() {
+async fn auto_keeps_tcp_while_another_tunnel_shows_that_it_passes() {
     run(TEST_TIMEOUT, async {
         let world = World::new();
-        let west = Site::start(&world, "west", |_| ()).await;
+        let west = Site::start(&world, "west", |config| config.profile = LinkProfile::WAN).await;
         let east = Site::start(&world, "east", |_| ()).await;
-        let address = tcp_only(east.addr()).await;
-        let _udp = relay_for(Client::First, address, east.addr()).await;
+        let (socket, address) = closed_port();
+        tcp_relay(socket, east.addr(), 1);
+        let _udp = udp_relay(address, east.addr()).await;
+
         let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
-        let first = (west.endpoint)
-            .dial(address, &east.member.cluster, TransportChoice::Quic)
-            .await
-            .unwrap();
+        let first = dial().await.unwrap();
+        assert_eq!(first.transport(), Transport::H2);
 
         let mut second = std::pin::pin!(dial());
-        let early = tokio::time::timeout(3 * crate::limits::HEAD_START, &mut second).await;
-        assert!(early.is_err(), "a lost handshake is no reason for TCP: {early:?}");
+        let early = timeout(2 * HEAD_START + TCP_HANDSHAKE_WAIT, &mut second).await;
+        assert!(
+            early.is_err(),
+            "a lost handshake is no reason for QUIC: {early:?}"
+        );
 
-        first.close("UDP is blocked");
-        assert_eq!(second.await.unwrap().transport(), Transport::H2);
+        first.close("TCP is blocked");
+        assert_eq!(second.await.unwrap().transport(), Transport::Quic);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auto_returns_to_quic() {
+async fn auto_falls_back_to_quic_and_returns_to_tcp() {
     run(TEST_TIMEOUT, async {
         let world = World::new();
         let west = Site::start(&world, "west", |_| ()).await;
         let east = Site::start(&world, "east", |_| ()).await;
-        let address = tcp_only(east.addr()).await;
+        let (socket, address) = closed_port();
+        let _udp = udp_relay(address, east.addr()).await;
+
         let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
         let first = dial().await.unwrap();
-        assert_eq!((first.transport(), first.is_outdated()), (Transport::H2, false));
+        assert_eq!((first.transport(), first.is_outdated()), (Transport::Quic, false));
 
-        let _udp = udp_relay(address, east.addr()).await;
+        tcp_relay(socket, east.addr(), 10);
         let mut ticks = interval(Duration::from_millis(20));
         while !first.is_outdated() {
             ticks.tick().await;
         }
 
         let second = dial().await.unwrap();
-        assert_eq!(
-            (second.transport(), second.is_outdated()),
-            (Transport::Quic, false)
-        );
+        assert_eq!((second.transport(), second.is_outdated()), (Transport::H2, false));
     })
     .await;
 }
@@ -400,10 +369,7 @@ async fn each_quic_tunnel_has_its_own_source_port() {
 async fn the_error_has_the_address() {
     let world = World::new();
     let west = Site::start(&world, "west", |_| ()).await;
-    // Bound but not listening, so that nobody else uses the port.
-    let silent = TcpSocket::new_v4().unwrap();
-    silent.bind(loopback()).unwrap();
-    let address = silent.local_addr().unwrap();
+    let (_socket, address) = closed_port();
     let error = west
         .endpoint
         .dial(address, &super::site::cluster_id("east"), TransportChoice::H2)

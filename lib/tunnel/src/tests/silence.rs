@@ -129,9 +129,10 @@ async fn a_peer_that_only_sends_is_silent() {
             let dialled =
                 (pair.west.endpoint).dial(address, &pair.east.member.cluster, choice(Transport::Quic));
             let tunnel = dialled.await.unwrap();
-            let flow = tunnel.open(&pair.west.header("echo", 1)).await.unwrap();
+            let mut flow = tunnel.open(&pair.west.header("echo", 1)).await.unwrap();
 
             is_lost.set(true);
+            flow.write_all(b"request").await.unwrap();
 
             tunnel.until_silent().await;
             assert!(flow.path().is_silent());

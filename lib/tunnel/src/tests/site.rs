@@ -214,7 +214,7 @@ impl Site {
         let member = world.member(name);
         let identity = world.identity(&member, "role/gateway");
         let mut config = EndpointConfig::gateway(member.cluster.clone(), Some(loopback()));
-        config.ping_every = Duration::from_millis(20);
+        config.profile.ping_interval = Duration::from_millis(20);
         adjust(&mut config);
         let metrics = config.metrics.clone();
         let (sender, events) = mpsc::unbounded_channel();
@@ -358,7 +358,7 @@ pub(crate) async fn next_pong(events: &mut tokio::sync::broadcast::Receiver<Tunn
     loop {
         match events.recv().await.unwrap() {
             TunnelEvent::Pong { rtt } => return rtt,
-            TunnelEvent::Heard => {}
+            TunnelEvent::HealthChanged => {}
             other => panic!("{other:?}"),
         }
     }

@@ -52,9 +52,9 @@ impl Tunnel {
     /// Waits until neither side has flows. The last bytes of ended flows may be in flight, so the peer must
     /// confirm this. If it is silent instead, the tunnel closes like any other.
     async fn both_idle(&self) {
-        self.no_flows().await;
         // `self` holds the sender, so this cannot fail.
         drop(self.0.peer_idle.subscribe().wait_for(|is_idle| *is_idle).await);
+        self.no_flows().await;
     }
 
     /// Resolves when there are no flows.

@@ -1,17 +1,21 @@
 //! Opens the flows of a tunnel.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
 use super::{BUDGET_USED_UP, Tunnel};
 use crate::flow::{Flow, FlowCount};
+use crate::flow_table::PathChange;
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::STREAM_WAIT;
-use crate::metrics::Direction;
+use crate::metrics::{Direction, Transport};
 use crate::reply::{DETAIL_MAX, Refusal, Reply};
 use crate::shell::halves::FrameReadError;
 use crate::tunnel_state::udp_share;
@@ -20,6 +24,9 @@ use crate::window::ReceiveWindow;
 
 /// Longest reply, bytes: a refusal with its detail.
 const REPLY_MAX: usize = DETAIL_MAX + 64;
+
+/// What a reply may take beyond the round trip.
+const REPLY_LATE_AFTER: Duration = Duration::from_millis(20);
 
 /// Why a tunnel could not open a flow. No payload has reached a backend, so the flow may be tried elsewhere.
 #[derive(Debug, thiserror::Error)]
@@ -106,16 +113,20 @@ impl Tunnel {
     /// # Errors
     /// [`OpenError`]. No payload has reached a backend.
     pub async fn open(&self, header: &FlowHeader) -> Result<Flow, OpenError> {
-        Ok(self.open_nested(header).await?.0)
+        Ok(self.open_nested(header, || ()).await?.0)
     }
 
     /// Like [`Tunnel::open`], and returns whether the sidecar of the endpoint has got the header's
-    /// ClientHello.
+    /// ClientHello. `on_delay` runs if the flow waits in the peer for a further tunnel.
     ///
     /// # Errors
     /// Those of [`Tunnel::open`].
-    pub async fn open_nested(&self, header: &FlowHeader) -> Result<(Flow, bool), OpenError> {
-        let (flow, accepted) = self.begin(header, Protocol::Tcp).await?;
+    pub async fn open_nested(
+        &self,
+        header: &FlowHeader,
+        on_delay: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(Flow, bool), OpenError> {
+        let (flow, accepted) = self.begin(header, Protocol::Tcp, on_delay).await?;
         Ok((flow, accepted.is_nested))
     }
 
@@ -133,7 +144,7 @@ impl Tunnel {
             .admit(())
             .map_err(|_| self.overloaded(format!("this side has {share} UDP flows in the tunnel")))?;
 
-        let (flow, accepted) = self.begin(header, Protocol::Udp).await?;
+        let (flow, accepted) = self.begin(header, Protocol::Udp, || ()).await?;
         let id = accepted.datagram_flow;
         let queue = self
             .0
@@ -144,7 +155,12 @@ impl Tunnel {
         Ok(UdpFlow::new(flow, queue, Some(place)))
     }
 
-    async fn begin(&self, header: &FlowHeader, protocol: Protocol) -> Result<(Flow, Acceptance), OpenError> {
+    async fn begin(
+        &self,
+        header: &FlowHeader,
+        protocol: Protocol,
+        on_delay: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(Flow, Acceptance), OpenError> {
         if header.protocol != protocol {
             let reason = format!("{} cannot be opened as {protocol}", header.protocol);
             return Err(HeaderError::Field {
@@ -172,13 +188,32 @@ impl Tunnel {
 
         let frame = frame::encode(&wire).map_err(|_| HeaderError::TooLong { len })?;
 
+        let _unanswered = self.0.signals.begin_open();
         let mut flow = self.new_flow(header).await?;
+        flow.guard.state().set_on_path_change(move |change| {
+            if matches!(change, PathChange::Delay) {
+                on_delay();
+            }
+        });
         if let Some(window) = window {
             flow.guard.state().set_window(window);
         }
 
-        let accepted = self.send_header(&mut flow, frame).await?;
+        let is_last_hop = header.cluster.is_none();
+        let accepted = tokio::select! {
+            biased;
+            accepted = self.send_header(&mut flow, frame) => accepted?,
+            never = self.reveal_loss(), if is_last_hop && self.transport() == Transport::H2 => match never {},
+        };
         Ok((flow, accepted))
+    }
+
+    /// Sends a ping when a reply is late. TCP repeats a lone lost packet only after 200 ms, and the flow would
+    /// go to another cluster meanwhile. A later packet reveals the loss at once.
+    async fn reveal_loss(&self) -> Infallible {
+        sleep(self.0.rtt_min() + REPLY_LATE_AFTER).await;
+        self.0.signals.ping.notify_one();
+        pending().await
     }
 
     /// Opens a stream. Below the limit of flows, it waits only for the path, and so without a time limit of
@@ -206,6 +241,8 @@ impl Tunnel {
             Err(FrameReadError::Io(error)) => return Err(failed(&error)),
             Err(error) => return Err(self.protocol_error(error.to_string())),
         };
+
+        self.0.signals.clear_question();
 
         match Reply::from_wire(reply) {
             Some(Reply::Connected {

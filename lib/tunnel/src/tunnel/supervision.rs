@@ -1,4 +1,4 @@
-//! Watches an open tunnel for silence, and carries out what [`crate::liveness`] decides.
+//! Samples one tunnel for its monitor, and carries out the verdicts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,99 +6,78 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Tunnel, TunnelEvent};
-use crate::control::{Hello, Kind};
-use crate::flow_table::{PathChange, SilenceCheck};
-use crate::heartbeats::Heartbeat;
+use crate::flow_table::PathChange;
+use crate::health::{Fitness, Health};
 use crate::limits::{BUSY_BYTES, RECLAIM_EVERY, UPDATES_WAITING_MAX};
-use crate::liveness::{DATAGRAMS_MOVE_AFTER, Liveness, Loss, ReceiveCounts, Signs, Timing};
-use crate::metrics::{ResetReason, Transport};
+use crate::liveness::{Loss, ReceiveCounts, SilenceCheck};
+use crate::metrics::ResetReason;
+use crate::monitor::{Sample, TunnelTraits, Verdict};
+use crate::tunnel_state::micros;
 
 /// The time over which a tunnel counts as busy or not.
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
 
+/// Below this silence, no flow needs a look. It is less than half of the shortest time until a reset.
+const HARMLESS_SILENCE: Duration = Duration::from_millis(300);
+
 /// The state between two ticks of a tunnel.
 #[derive(Debug)]
 pub(super) struct Supervision {
-    liveness: Liveness,
-    reset_after: Duration,
-    replica: Heartbeat,
-    cluster: Heartbeat,
-    received: ReceiveCounts,
-    /// Whether a ping was answered since the last tick.
-    has_pong: bool,
+    tunnel: Tunnel,
     reclaimed_at: Instant,
     /// When the payload was last counted, and the count.
     payload: (Instant, u64),
 }
 
 impl Supervision {
-    pub(super) fn new(tunnel: &Tunnel, now: Instant) -> Self {
-        let context = &tunnel.0.context;
-        let Hello { kind, replica, .. } = tunnel.0.peer_hello;
-        let reset_after = tunnel.reset_after();
-        let timing = Timing {
-            ping_every: context.ping_every,
-            reset_after,
-            reports_breaks: tunnel.transport() == Transport::H2,
-        };
-
-        let heartbeat = |is_shared: bool, replica| match is_shared {
-            true => context.heartbeats.of(tunnel.peer(), replica),
-            false => Heartbeat::default(),
-        };
-
+    pub(super) fn new(tunnel: Tunnel, now: Instant) -> Self {
         Self {
-            liveness: Liveness::new(timing, now),
-            reset_after,
-            replica: heartbeat(replica != 0, Some(replica)),
-            cluster: heartbeat(kind == Kind::Gateway, None),
-            received: ReceiveCounts::default(),
-            has_pong: false,
+            tunnel,
             reclaimed_at: now,
             payload: (now, 0),
         }
     }
 
-    pub(super) fn on_pong(&mut self) {
-        self.has_pong = true;
+    pub(super) fn traits(&self) -> TunnelTraits {
+        TunnelTraits {
+            replica: self.tunnel.replica(),
+            transport: self.tunnel.transport(),
+            direction: self.tunnel.direction(),
+            reset_after: self.tunnel.reset_after(),
+        }
     }
 
-    pub(super) fn tick(&mut self, tunnel: &Tunnel, now: Instant) {
-        let state = &tunnel.0;
-        let sample = state.carrier.sample();
-        let received = ReceiveCounts {
-            arrivals: sample.arrivals,
-            answers: sample.answers,
-            payload: state.traffic.received.load(Ordering::Relaxed),
-        };
-        let earlier = std::mem::replace(&mut self.received, received);
-        let is_heard = received.has_sign_since(earlier);
+    pub(super) fn is_closed(&self) -> bool {
+        self.tunnel.close_reason().is_some()
+    }
 
-        // Only an answer shows that other tunnels should work too.
-        let is_answered = received.answers != earlier.answers;
+    pub(super) fn sample(&self) -> Sample {
+        let state = &self.tunnel.0;
+        // Taken first, so that the counts include it.
+        let pong = state.signals.take_pong();
+        let carrier = state.carrier.sample();
 
-        let signs = Signs {
-            tunnel: is_heard,
-            replica: self.replica.exchange(is_answered),
-            // A gateway that is shutting down is no place for new flows.
-            cluster: self.cluster.exchange(is_answered && !state.is_leaving()),
-            refusal: sample.is_refused,
-            // The port of a retired tunnel closes with it.
-            replica_refusal: self
-                .replica
-                .exchange_refusal(sample.is_refused && !state.is_leaving()),
-        };
-        let step = self.liveness.tick(signs, now);
-
-        if !std::mem::take(&mut self.has_pong) && is_heard {
-            state.send_event(TunnelEvent::Heard);
+        Sample {
+            received: ReceiveCounts {
+                arrivals: carrier.arrivals,
+                answers: carrier.answers,
+                payload: state.traffic.received.load(Ordering::Relaxed),
+            },
+            pong,
+            rtt: carrier.rtt.unwrap_or(state.rtt_min()),
+            is_refused: carrier.is_refused,
+            awaits_answer: state.signals.awaits_answer(),
+            has_flows: self.tunnel.open_flows() > 0,
+            is_leaving: state.is_leaving(),
         }
+    }
 
-        let rtt = sample.rtt.or(tunnel.rtt()).unwrap_or_default();
-        if let Some(loss) = self.liveness.loss(rtt) {
+    pub(super) fn apply(&mut self, verdict: Verdict, now: Instant) {
+        let tunnel = &self.tunnel;
+        let state = &tunnel.0;
+        if let Some(loss) = verdict.loss {
             return state.close(reset_reason(loss), &loss.to_string());
         }
-
         if state.table.backlog() > UPDATES_WAITING_MAX {
             return state.close(
                 ResetReason::ProtocolError,
@@ -106,49 +85,63 @@ impl Supervision {
             );
         }
 
-        self.report_silence(tunnel);
-        self.reset_flows(tunnel, step);
-        self.measure_payload(tunnel, now);
-        self.reclaim(tunnel, now);
+        if verdict.sends_ping {
+            state.signals.clear_question();
+            state.signals.ping.notify_one();
+        }
+        if tunnel.age() > state.context.limits.tunnel_age {
+            tunnel.retire("the tunnel is too old");
+        }
+        // A QUIC peer may change its address, which cuts need to know.
+        state.named.lock().update(tunnel.remote_addr());
+
+        self.publish(verdict.health);
+        self.reset_flows(verdict.silence);
+        self.measure_payload(now);
+        self.reclaim(now);
     }
 
-    fn report_silence(&self, tunnel: &Tunnel) {
-        let is_silent = self.liveness.is_silent(tunnel.0.rtt_min());
-        let has_changed =
-            (tunnel.0.is_silent).send_if_modified(|old| std::mem::replace(old, is_silent) != is_silent);
+    fn publish(&self, health: Health) {
+        let state = &self.tunnel.0;
+        if let Some(rtt) = health.rtt {
+            state.rtt_min_micros.fetch_min(micros(rtt), Ordering::Relaxed);
+        }
 
-        if has_changed {
-            tunnel.0.table.report(PathChange::Silence(is_silent));
+        let was_silent = state.is_silent();
+        if (state.health).send_if_modified(|old| std::mem::replace(old, health).differs_from(health)) {
+            state.send_event(TunnelEvent::HealthChanged);
+        }
+
+        let is_silent = health.fitness == Fitness::Silent;
+        if is_silent != was_silent {
+            state.table.report(PathChange::Silence(is_silent));
         }
     }
 
     /// Resets the flows that are better off elsewhere.
-    fn reset_flows(&self, tunnel: &Tunnel, step: Duration) {
-        let check = SilenceCheck {
-            step,
-            reset_after: self.reset_after,
-            tunnel_silence: self.liveness.tunnel_silence(),
-            replica_silence: self.liveness.replica_silence(),
-            hears_cluster: self.liveness.hears_cluster(),
-        };
-        if !tunnel.is_silent() && check.tunnel_silence < DATAGRAMS_MOVE_AFTER / 2 {
+    fn reset_flows(&self, check: SilenceCheck) {
+        let state = &self.tunnel.0;
+        if check.tunnel_silence < HARMLESS_SILENCE {
             return;
         }
 
-        for flow in tunnel.0.table.all() {
+        for flow in state.table.all() {
             if flow.has_lost_patience(check) {
-                tunnel.0.reset_flow(&flow, ResetReason::Failover);
+                state.reset_flow(&flow, ResetReason::Failover);
+            } else if flow.is_losing_patience() {
+                // This tunnel may work although the probes are lost.
+                state.signals.on_question();
             }
         }
     }
 
-    fn measure_payload(&mut self, tunnel: &Tunnel, now: Instant) {
+    fn measure_payload(&mut self, now: Instant) {
         let (counted_at, before) = self.payload;
         if now < counted_at + BUSY_PERIOD {
             return;
         }
 
-        let traffic = &tunnel.0.traffic;
+        let traffic = &self.tunnel.0.traffic;
         let total = traffic.sent.load(Ordering::Relaxed) + traffic.received.load(Ordering::Relaxed);
         traffic
             .is_busy
@@ -156,13 +149,13 @@ impl Supervision {
         self.payload = (now, total);
     }
 
-    fn reclaim(&mut self, tunnel: &Tunnel, now: Instant) {
-        let state = &tunnel.0;
+    fn reclaim(&mut self, now: Instant) {
+        let state = &self.tunnel.0;
         let budget = &state.context.budget;
         state.metrics.windows(budget.used());
 
         let is_due = now >= self.reclaimed_at + RECLAIM_EVERY;
-        if is_due && budget.is_short() && state.has_credit() && tunnel.open_flows() > 0 {
+        if is_due && budget.is_short() && state.has_credit() && self.tunnel.open_flows() > 0 {
             self.reclaimed_at = now;
             state.table.reclaim();
         }

@@ -6,14 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tombolo_clusterset::ClusterId;
 use tombolo_wire::{frame, v1};
 
 use super::incoming::{Accept, IncomingFlow, refuse};
-use super::supervision::Supervision;
 use super::{BUDGET_USED_UP, Tunnel, TunnelEvent};
-use crate::control::{self, Action, Control, ControlError, Hello, Kind};
+use crate::control::{self, Action, Control, ControlError, Demand, Hello, Kind};
 use crate::flow::{Flow, FlowCount};
 use crate::flow_table::{FlowTable, PathChange, UPDATES_MAX};
 use crate::header::{FlowHeader, HEADER_MAX, HeaderError};
@@ -23,10 +22,11 @@ use crate::reply::Refusal;
 use crate::shell::carrier::Carrier;
 use crate::shell::halves::{FrameReadError, RecvHalf, SendHalf};
 use crate::shell::pings::{PingEvent, Pings};
-use crate::tunnel_state::{Command, allowed_flows, micros};
+use crate::tunnel_state::{Command, allowed_flows};
 
 /// Longest control frame, bytes: the updates of many flows.
-const CONTROL_MAX: usize = 32 * UPDATES_MAX;
+const CONTROL_MAX: usize = 8 * 1024;
+const _: () = assert!(32 * UPDATES_MAX <= CONTROL_MAX);
 
 /// Authority of the control stream's CONNECT.
 const CONTROL_AUTHORITY: &str = "control.tombolo.internal:0";
@@ -132,10 +132,6 @@ impl Tunnel {
         let writer = write_control(send, messages, &self.0.table);
         tokio::pin!(writer);
 
-        let mut ticks = tokio::time::interval(self.0.context.ping_every);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut supervision = Supervision::new(self, Instant::now());
-
         loop {
             let message = tokio::select! {
                 error = &mut writer => return format!("control stream: {error}"),
@@ -148,13 +144,13 @@ impl Tunnel {
                     }
                 }
                 event = pings.next() => {
-                    if let Err(error) = self.on_ping_event(event, &mut control, &pings, &mut supervision) {
+                    if let Err(error) = self.on_ping_event(event, &mut control, &pings) {
                         return format!("control stream: {error}");
                     }
                     None
                 }
-                _ = ticks.tick() => {
-                    self.on_tick(&mut control, &mut pings, &mut supervision);
+                () = self.0.signals.ping.notified() => {
+                    pings.ping(&mut control, Instant::now());
                     None
                 }
                 Some(command) = commands.recv() => Some(message_for(command, &mut control)),
@@ -175,7 +171,6 @@ impl Tunnel {
         event: PingEvent,
         control: &mut Control,
         pings: &Pings,
-        supervision: &mut Supervision,
     ) -> Result<(), ControlError> {
         let action = match event {
             PingEvent::Answer { rtt } => Some(Action::Pong { rtt }),
@@ -184,27 +179,11 @@ impl Tunnel {
 
         match action {
             Some(Action::Send(pong)) => pings.send(&pong),
-            Some(Action::Pong { rtt }) => {
-                supervision.on_pong();
-                self.record_rtt(rtt);
-            }
+            Some(Action::Pong { rtt }) => self.record_rtt(rtt),
             _ => {}
         }
 
         Ok(())
-    }
-
-    /// Checks the tunnel for silence and age, and sends the next ping.
-    fn on_tick(&self, control: &mut Control, pings: &mut Pings, supervision: &mut Supervision) {
-        let now = Instant::now();
-        supervision.tick(self, now);
-        if self.age() > self.0.context.limits.tunnel_age {
-            self.retire("the tunnel is too old");
-        }
-
-        // A QUIC peer may change its address, which cuts need to know.
-        self.0.named.lock().update(self.remote_addr());
-        pings.ping(control, now);
     }
 
     /// Applies an action of the control stream. Returns the message to send.
@@ -218,15 +197,14 @@ impl Tunnel {
             }
             Action::GoAway { reason, grace } => self.on_go_away(reason, grace),
             Action::Flows(updates) => self.0.table.receive(&updates),
-            Action::Demand { tunnels } => self.0.send_event(TunnelEvent::Demand { tunnels }),
+            Action::Demand(demand) => self.0.send_event(TunnelEvent::Demand(demand)),
         }
 
         None
     }
 
     fn record_rtt(&self, rtt: Duration) {
-        self.0.rtt_micros.store(micros(rtt), Ordering::Relaxed);
-        self.0.rtt_min_micros.fetch_min(micros(rtt), Ordering::Relaxed);
+        self.0.signals.on_pong(rtt);
         self.0.send_event(TunnelEvent::Pong { rtt });
     }
 
@@ -350,9 +328,9 @@ impl Tunnel {
 fn message_for(command: Command, control: &mut Control) -> v1::Control {
     match command {
         Command::GoAway { reason, grace } => control.go_away(&reason, grace),
-        Command::Demand { tunnels } => {
+        Command::Demand(Demand { tunnels, datagrams }) => {
             let tunnels = u32::try_from(tunnels).unwrap_or(u32::MAX);
-            control::message(v1::control::Message::Demand(v1::Demand { tunnels }))
+            control::message(v1::control::Message::Demand(v1::Demand { tunnels, datagrams }))
         }
     }
 }

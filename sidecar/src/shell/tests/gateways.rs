@@ -9,18 +9,16 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tombolo_clusterset::dispatch::HEDGE_DELAY;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::{ClusterId, LinkProfile, LinkState, Snapshot};
+use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_daemon::Seams;
-use tombolo_proxy::upstream::Tunnels;
-use tombolo_sidecar_core::pools::Topology;
-use tombolo_sidecar_core::shell::gateways::Gateways;
-use tombolo_sidecar_core::shell::tunnels::OwnTunnels;
+use tombolo_pool::links::{LinkSettings, Target};
+use tombolo_pool::{Dialler, Pool, Request};
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, FlowHeader, LocalIdentity, NoFlows, OpenError, Refusal, Tunnel,
 };
 
 use super::site::{Remote, Site, World, in_time, name_of, reached};
-use tombolo_test_support::fixtures::{self, cluster, key};
+use tombolo_test_support::fixtures::{cluster, key};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flows_avoid_a_gateway_that_is_draining() {
@@ -58,7 +56,7 @@ struct Caller {
     world: World,
     gke: Remote,
     identity: LocalIdentity,
-    gateways: Arc<Gateways>,
+    pool: Pool,
     remote: ClusterId,
 }
 
@@ -69,22 +67,26 @@ impl Caller {
         let identity = world.identity("home", CALLER);
         let config = EndpointConfig::sidecar(cluster("home"));
         let endpoint = Endpoint::bind(config, identity.clone(), Seams::host(), Arc::new(NoFlows));
-        let gateways = Gateways::new(
-            endpoint.await.unwrap(),
-            cluster("home"),
-            Topology::Local,
-            LinkProfile::LAN,
-            Seams::host(),
-        );
-        let mut snapshot = Snapshot::empty(cluster("home"));
-        let view = fixtures::view("gke", &[gke.address]);
-        snapshot.clusters.insert(cluster("gke"), view);
-        gateways.set_snapshot(&snapshot, Arc::default());
+        let pool = Pool::new(Seams::host());
+        let mut dialler = Dialler::new(pool.clone(), endpoint.await.unwrap(), LinkSettings::of_sidecar(0));
+
+        let target = Target {
+            addresses: vec![gke.address],
+            ..Target::default()
+        };
+        dialler.set_targets(&[(cluster("gke"), target)].into());
+        tokio::spawn(async move {
+            loop {
+                dialler.update();
+                dialler.changed().await.unwrap();
+            }
+        });
+
         Self {
             world,
             gke,
             identity,
-            gateways,
+            pool,
             remote: cluster("gke"),
         }
     }
@@ -109,44 +111,20 @@ impl Caller {
     where
         F: Future<Output = Result<T, OpenError>>,
     {
-        let tunnels = OwnTunnels(Arc::clone(&self.gateways));
         let mut tried = BTreeSet::new();
         loop {
-            let next = tunnels.next(&self.remote, &tried, Duration::from_secs(1));
+            let next = self.pool.next(Request {
+                cluster: &self.remote,
+                protocol: Protocol::Tcp,
+                tried: &tried,
+                wait: Duration::from_secs(1),
+                on_delay: &|| (),
+            });
             let tunnel = next.await.map_err(|none| none.to_string())?;
             tried.insert(tunnel.id());
             match open(tunnel).await {
                 Err(error) if error.is_of_tunnel() => {}
                 opened => return opened.map_err(|error| error.to_string()),
-            }
-        }
-    }
-
-    /// The result of `opened` while lost gateways are dialled again.
-    async fn redialling<T>(&self, opened: impl Future<Output = T>) -> T {
-        let opened = async {
-            tokio::select! {
-                opened = opened => opened,
-                () = self.redial() => unreachable!("redialling never ends"),
-            }
-        };
-        in_time(opened).await
-    }
-
-    /// Dials lost gateways again, as a running sidecar does.
-    async fn redial(&self) {
-        let mut changes = self.gateways.changes();
-        loop {
-            self.gateways.redial();
-            let wait = async {
-                match self.gateways.deadline() {
-                    Some(at) => tokio::time::sleep_until(at.into()).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                changed = changes.changed() => changed.unwrap(),
-                () = wait => {}
             }
         }
     }
@@ -164,18 +142,15 @@ async fn a_flow_uses_the_new_tunnel_if_its_tunnel_is_replaced_first() {
         async move {
             if tries.fetch_add(1, Ordering::Relaxed) == 0 {
                 caller.identity.renew(caller.world.leaf("home", CALLER));
-                // Other flows come first: one detects the old certificate, and another gets the new tunnel.
-                let newer = async || caller.open(async |newer| Ok(newer.id())).await;
-                while newer().await.unwrap() == tunnel.id() {
-                    tokio::task::yield_now().await;
-                }
+                tunnel.closed().await;
             }
             tunnel.open(&caller.header()).await
         }
     });
     let mut flow = in_time(opened).await.unwrap();
     assert_eq!(name_of(&mut flow).await.as_deref(), Some("gke"));
-    assert_eq!(tries.into_inner(), 2);
+    // The tunnel of the probes is replaced too.
+    assert!((2..=3).contains(&tries.into_inner()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,16 +160,23 @@ async fn an_old_tunnel_is_used_until_its_replacement_answers() {
     let open = async || {
         let opened = caller.open(|tunnel| {
             let header = header.clone();
-            async move { tunnel.open(&header).await.map(|_| tunnel.id()) }
+            async move { tunnel.open(&header).await.map(|_| tunnel) }
         });
         in_time(opened).await.unwrap()
     };
     let first = open().await;
+
     // A certificate of another clusterset, which no gateway accepts.
     caller.identity.renew(World::new().leaf("home", CALLER));
-    for _ in 0..3 {
-        assert_eq!(open().await, first);
-    }
+    let has_failed = || !caller.pool.view().clusters["gke"].addresses[0].reason.is_empty();
+    in_time(async {
+        while !has_failed() {
+            open().await;
+        }
+    })
+    .await;
+
+    assert!(first.is_usable() && open().await.is_outdated());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,7 +193,7 @@ async fn a_flow_waits_for_a_new_tunnel_if_its_tunnel_is_lost_first() {
             tunnel.open(&caller.header()).await
         }
     });
-    let mut flow = caller.redialling(opened).await.unwrap();
+    let mut flow = in_time(opened).await.unwrap();
     assert_eq!(name_of(&mut flow).await.as_deref(), Some("gke"));
     assert_eq!(tries.into_inner(), 2);
 }
@@ -230,8 +212,11 @@ async fn a_flow_to_a_gateway_that_stays_down_fails() {
             tunnel.open(&caller.header()).await
         }
     });
-    assert!(caller.redialling(opened).await.is_err());
-    assert_eq!(tries.into_inner(), 1);
+    assert!(in_time(opened).await.is_err());
+    assert!(
+        tries.into_inner() <= 2,
+        "there is one tunnel for flows and one for probes"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -240,14 +225,16 @@ async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost_and_it_has_
     let open = async || {
         let opened = caller.open(|tunnel| {
             let header = caller.header();
-            async move { Ok((tunnel.id(), tunnel.open(&header).await?)) }
+            async move { tunnel.open(&header).await }
         });
         in_time(opened).await.unwrap()
     };
-    let (first, mut flow) = open().await;
+    let mut flow = open().await;
     assert_eq!(name_of(&mut flow).await.as_deref(), Some("gke"));
     caller.identity.renew(caller.world.leaf("home", CALLER));
-    while open().await.0 == first {}
+    while !flow.path().is_leaving() {
+        open().await;
+    }
     flow.path().set_alternative(|| true);
     caller.gke.endpoint.set_cut([cluster("home")].into(), true);
     let reset = tokio::time::timeout(2 * tombolo_tunnel::liveness::RESET_AFTER, flow.read_u8()).await;
@@ -270,4 +257,19 @@ async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel()
         in_time(flow.read_exact(&mut [0; 4096])).await.unwrap();
         stalled.push(flow);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_tunnel_causes_another_dial() {
+    let caller = Caller::new().await;
+    let header = &caller.header();
+    let open = || caller.open(|tunnel| async move { tunnel.open(header).await });
+
+    let burst = (0..3 * tombolo_tunnel::limits::FLOWS_PER_SIDECAR).map(|_| open());
+    let flows = in_time(futures_util::future::try_join_all(burst)).await;
+
+    assert_eq!(
+        name_of(flows.unwrap().last_mut().unwrap()).await.as_deref(),
+        Some("gke")
+    );
 }

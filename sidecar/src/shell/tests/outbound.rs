@@ -80,7 +80,10 @@ async fn a_remote_cluster_is_reached_through_a_tunnel() {
         header.source
     );
     site.wait_for_admin("/state", r#""gke":{"rtt_ms":"#).await;
-    assert_eq!(gke.endpoint.tunnels().len(), 1, "one tunnel per gateway");
+    assert!(
+        gke.endpoint.tunnels().len() <= 2,
+        "one tunnel for flows, and one for probes"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

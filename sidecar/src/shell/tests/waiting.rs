@@ -11,7 +11,7 @@ use tombolo_daemon::seam::clock::{Clock, HostClock};
 use tombolo_traffic::Kind;
 
 use super::requests::{route, server};
-use super::site::{Site, World, in_time};
+use super::site::{Remote, Site, World, in_time};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -81,4 +81,48 @@ async fn an_unfinished_head_is_refused_after_a_minute() {
     let (sent, took) = await_end(&mut stream, MINUTE / 20, MINUTE * 5 / 4).await;
     assert!(sent.starts_with("HTTP/1.1 408"), "{sent}");
     assert!(took > MINUTE, "{took:?}");
+}
+
+/// The pause is the input here: it tells a client that gives up from one that only ends its side.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_is_cancelled_if_its_client_gives_up_before_there_is_a_connection() {
+    let world = World::new();
+    let mut gke = Remote::start(&world, "gke", None).await;
+    gke.endpoint.set_cut([].into(), true);
+
+    let mut site = Site::start(&world);
+    site.member("gke", &[gke.address]);
+    site.import(
+        "shop/checkout",
+        1,
+        Protocol::Tcp,
+        &[("gke", &["10.0.0.7:80".parse().unwrap()])],
+    );
+    site.publish().await;
+
+    let post = async || {
+        let mut stream = in_time(TcpStream::connect(site.listener(1))).await.unwrap();
+        stream
+            .write_all(b"POST / HTTP/1.1\r\nHost: checkout.shop\r\nContent-Length: 2\r\n\r\n{}")
+            .await
+            .unwrap();
+        stream
+    };
+    let mut patient = post().await;
+    patient.shutdown().await.unwrap();
+    let mut impatient = post().await;
+
+    assert!(
+        timeout(Duration::from_secs(2), impatient.read_u8())
+            .await
+            .is_err()
+    );
+    impatient.shutdown().await.unwrap();
+    assert!(in_time(impatient.read_u8()).await.is_err(), "it gets no answer");
+
+    gke.endpoint.set_cut([].into(), false);
+    assert_eq!(
+        in_time(gke.headers.recv()).await.unwrap().client,
+        patient.local_addr().unwrap()
+    );
 }

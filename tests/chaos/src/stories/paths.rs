@@ -23,17 +23,12 @@ pub(super) const UDP_BLOCKED: Story = Story {
     },
     needs: Needs::USUAL,
     affected: Affected::Path,
-    budget: Budget {
-        // The only link is Down 1.1 s after the failure. A new one over TCP is up less than 1 s later.
-        failover_p99_ms: Some(2_100.0),
-        ..Budget::FAILOVER
-    },
+    budget: Budget::FAILOVER,
     run: |harness| -> Running<'_> { Box::pin(udp_blocked(harness)) },
 };
 
 async fn udp_blocked(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    check_transport(harness, "the link is up over QUIC", "quic").await?;
     harness.apply_faults(
         "UDP to aks-westeurope is dropped",
         &Faults::none().and([Fault::Udp(AKS, GKE)]),
@@ -41,6 +36,34 @@ async fn udp_blocked(harness: &mut Harness) -> Result<()> {
     harness.wait(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
     harness.clear_faults("UDP is allowed again")?;
+    harness.wait(COOLDOWN).await;
+    Ok(())
+}
+
+pub(super) const TCP_BLOCKED: Story = Story {
+    name: "tcp-blocked",
+    title: "a firewall starts to drop TCP on the only path to the only serving cluster",
+    budget: Budget {
+        // The tunnels count as silent after half a second. A new dial tries TCP first.
+        failover_p99_ms: Some(2_100.0),
+        ..Budget::FAILOVER
+    },
+    run: |harness| -> Running<'_> { Box::pin(tcp_blocked(harness)) },
+    ..UDP_BLOCKED
+};
+
+async fn tcp_blocked(harness: &mut Harness) -> Result<()> {
+    harness.wait(BASELINE).await;
+    check_transport(harness, "the link is up over TCP", "h2").await?;
+
+    harness.apply_faults(
+        "TCP to aks-westeurope is dropped",
+        &Faults::none().and([Fault::Tcp(AKS, GKE)]),
+    )?;
+    harness.wait(Duration::from_secs(10)).await;
+    check_transport(harness, "the link is up over QUIC", "quic").await?;
+
+    harness.clear_faults("TCP is allowed again")?;
     harness.wait(COOLDOWN).await;
     Ok(())
 }

@@ -19,6 +19,8 @@ pub enum Fault {
     Isolated(Node),
     /// UDP between two nodes, in both directions.
     Udp(Node, Node),
+    /// The same for TCP.
+    Tcp(Node, Node),
     /// Everything to one TCP port.
     Port(SocketAddr),
     /// A random part of all packets, per mille.
@@ -42,6 +44,9 @@ impl Fault {
             ],
             Self::Udp(a, b) => [pair(a, b), pair(b, a)]
                 .map(|pair| format!("{pair} meta l4proto udp"))
+                .to_vec(),
+            Self::Tcp(a, b) => [pair(a, b), pair(b, a)]
+                .map(|pair| format!("{pair} meta l4proto tcp"))
                 .to_vec(),
             Self::Port(to) => vec![format!("ip daddr {} tcp dport {}", to.ip(), to.port())],
             Self::Loss(per_mille) => vec![format!("numgen random mod 1000 < {per_mille}")],

@@ -10,8 +10,13 @@ use std::time::{Duration, Instant};
 use arbitrary::{Arbitrary, Unstructured};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::{ClusterId, ClusterView, Snapshot};
-use tombolo_gateway::links::{Action, LinkSettings, Links, TunnelId, TunnelInfo};
+use tombolo_clusterset::{ClusterId, ClusterView, LinkState, Snapshot};
+use tombolo_pool::links::{
+    self, Action, Dial, LinkSettings, Links, TunnelId, TunnelInfo, TunnelStatus, Usage,
+};
+use tombolo_tunnel::Transport;
+use tombolo_tunnel::control::Demand;
+use tombolo_tunnel::health::{Fitness, Health};
 use tombolo_wire::v1;
 
 use super::{instant, steps};
@@ -49,14 +54,12 @@ enum Step {
         cluster: u8,
         port: u8,
     },
-    Pong {
+    Status {
         which: u8,
+        bits: u8,
         rtt_ms: u8,
     },
     GoingAway {
-        which: u8,
-    },
-    Outdated {
         which: u8,
     },
     Closed {
@@ -77,15 +80,17 @@ fn run(input: &[u8]) {
     let (Ok(here), Ok(outbound_only)) = (u8::arbitrary(&mut input), bool::arbitrary(&mut input)) else {
         return;
     };
+    let settings = if here < 0x80 {
+        LinkSettings::default()
+    } else {
+        LinkSettings::of_sidecar(0)
+    };
     let here = world::cluster(here);
     let mut site = Site {
-        links: Links::new(
-            here.clone(),
-            LinkSettings {
-                outbound_only,
-                ..LinkSettings::default()
-            },
-        ),
+        links: Links::new(LinkSettings {
+            outbound_only,
+            ..settings
+        }),
         here,
         now: instant(),
         rng: StdRng::seed_from_u64(1),
@@ -132,6 +137,30 @@ fn run(input: &[u8]) {
     }
 }
 
+fn status(bits: u8, rtt_ms: u8) -> TunnelStatus {
+    let has = |bit: u8| bits >> bit & 1 != 0;
+    let (state, fitness) = match bits & 3 {
+        0 => (LinkState::Up, Fitness::Good),
+        1 => (LinkState::Up, Fitness::Silent),
+        2 => (LinkState::Suspect, Fitness::Slow),
+        _ => (LinkState::Down, Fitness::Silent),
+    };
+
+    TunnelStatus {
+        health: Health {
+            state,
+            rtt: Some(Duration::from_millis(rtt_ms.into())),
+            fitness,
+            is_damped: has(2),
+            is_probe: has(3),
+            is_stalled: has(4),
+            is_lost: has(5),
+        },
+        flows: has(6).into(),
+        is_outdated: has(7),
+    }
+}
+
 /// Simulates the I/O code around the links.
 struct Site {
     links: Links,
@@ -141,7 +170,7 @@ struct Site {
     /// Gateway addresses of the members.
     gateways: BTreeMap<ClusterId, Vec<SocketAddr>>,
     /// Running dials.
-    dials: Vec<(ClusterId, SocketAddr)>,
+    dials: Vec<Dial>,
     open: BTreeMap<TunnelId, ClusterId>,
     /// Retired tunnels that are not closed yet.
     retired: BTreeSet<TunnelId>,
@@ -158,20 +187,19 @@ impl Site {
             }
             Step::Members { bits, variant } => {
                 let snapshot = self.members(bits, variant);
-                self.links.set_members(&snapshot, now)
+                self.links.set_targets(&links::Target::members(&snapshot), now)
             }
             Step::Dialled { which } => match self.end_dial(which) {
-                Some((cluster, address)) => {
-                    let facts = self.tunnel(&cluster, address);
-                    self.links.on_dialled(&cluster, address, facts, now)
+                Some(dial) => {
+                    let facts = self.tunnel(&dial.cluster, dial.address);
+                    self.links.on_dialled(&dial, facts, now)
                 }
                 None => Vec::new(),
             },
             Step::DialFailed { which } => {
-                if let Some((cluster, address)) = self.end_dial(which) {
+                if let Some(dial) = self.end_dial(which) {
                     let reason = "refused".to_owned();
-                    self.links
-                        .on_dial_failed(&cluster, address, reason, now, &mut self.rng);
+                    self.links.on_dial_failed(&dial, reason, now, &mut self.rng);
                 }
                 Vec::new()
             }
@@ -184,10 +212,9 @@ impl Site {
                 self.links.on_inbound(&cluster, facts, now);
                 Vec::new()
             }
-            Step::Pong { which, rtt_ms } => {
+            Step::Status { which, bits, rtt_ms } => {
                 if let Some((tunnel, cluster)) = self.selected(which) {
-                    self.links
-                        .on_pong(&cluster, tunnel, Duration::from_millis(rtt_ms.into()), now);
+                    self.links.on_status(&cluster, tunnel, status(bits, rtt_ms));
                 }
                 Vec::new()
             }
@@ -198,19 +225,26 @@ impl Site {
                 }
                 Vec::new()
             }
-            Step::Outdated { which } => {
-                if let Some((tunnel, cluster)) = self.selected(which) {
-                    self.links.on_outdated(&cluster, tunnel);
-                }
-                Vec::new()
-            }
             Step::Flows { cluster, flows } => {
-                self.links.on_flows(&world::cluster(cluster), flows.into(), now);
+                let usage = Usage {
+                    flows: flows.into(),
+                    has_new_flows: flows & 4 != 0,
+                    has_datagrams: flows & 1 != 0,
+                    is_refused: flows & 2 != 0,
+                };
+                self.links.on_usage(&world::cluster(cluster), usage, now);
                 Vec::new()
             }
             Step::Demand { which, tunnels } => {
                 if let Some((tunnel, cluster)) = self.selected(which) {
-                    self.links.on_demand(&cluster, tunnel, tunnels.into());
+                    self.links.on_demand(
+                        &cluster,
+                        tunnel,
+                        Demand {
+                            tunnels: tunnels.into(),
+                            datagrams: tunnels & 1 != 0,
+                        },
+                    );
                 }
                 Vec::new()
             }
@@ -252,7 +286,7 @@ impl Site {
         snapshot
     }
 
-    fn end_dial(&mut self, which: u8) -> Option<(ClusterId, SocketAddr)> {
+    fn end_dial(&mut self, which: u8) -> Option<Dial> {
         let at = usize::from(which).checked_rem(self.dials.len())?;
         Some(self.dials.swap_remove(at))
     }
@@ -263,7 +297,12 @@ impl Site {
         self.open.insert(id, cluster.clone());
         TunnelInfo {
             id,
-            transport: "quic",
+            transport: if id.is_multiple_of(4) {
+                Transport::Quic
+            } else {
+                Transport::H2
+            },
+            health: Health::default(),
             remote,
             replica: Some(id % 3).filter(|replica| *replica > 0),
         }
@@ -280,7 +319,8 @@ impl Site {
     fn act(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Dial { cluster, address } => {
+                Action::Dial(dial) => {
+                    let Dial { cluster, address, .. } = dial.clone();
                     let known = self
                         .gateways
                         .get(&cluster)
@@ -289,7 +329,7 @@ impl Site {
                         known && cluster != self.here,
                         "{address} of {cluster} must not be dialled"
                     );
-                    self.dials.push((cluster, address));
+                    self.dials.push(dial);
                 }
                 Action::Retire { tunnel, reason } => {
                     assert!(

@@ -246,6 +246,7 @@ impl Gateway {
                 let service = flow.service.clone();
                 let port = flow.port;
                 flow.requests.insert(hop, Request::Sent(tunnel));
+                self.await_answer(tunnel, env);
                 self.send(
                     peer,
                     &cluster,

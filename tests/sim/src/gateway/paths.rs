@@ -1,11 +1,12 @@
 //! The tunnels of a gateway.
 
-use std::time::Duration;
-
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::link::LinkProfile;
-use tombolo_gateway::links::{Action, TunnelInfo};
-use tombolo_tunnel::liveness::{Liveness, RESET_AFTER, Signs, Timing};
+use tombolo_pool::links::{Action, TunnelInfo, TunnelStatus};
+use tombolo_tunnel::health::{Fitness, Health};
+use tombolo_tunnel::liveness::RESET_AFTER;
+use tombolo_tunnel::monitor::{Monitor, Sample, TunnelTraits, Verdict};
+use tombolo_tunnel::{Direction, Transport};
 
 use super::{DIAL_TIMEOUT, Flow, Gateway, Outcome, REPLACED_TUNNEL_LIFE, Request, TUNNEL_TIMEOUT, number_of};
 use crate::agent::gateways;
@@ -14,21 +15,18 @@ use crate::mutant::Mutant;
 use crate::net::{Message, Node};
 use crate::tunnels::{Packet, Tunnel};
 
-const PING_INTERVAL: Duration = LinkProfile::LAN.ping_interval;
-
 impl Gateway {
     pub(super) fn run_actions(&mut self, actions: Vec<Action>, env: &mut Environment) {
         for action in actions {
             match action {
-                Action::Dial { cluster, address } => {
+                Action::Dial(dial) => {
                     self.counter += 1;
                     let tunnel = self.counter * 64 + self.number as u64;
-                    self.dials
-                        .insert(tunnel, (cluster.clone(), address, env.now + DIAL_TIMEOUT));
-                    if let Some(peer) = number_of(address) {
+                    self.dials.insert(tunnel, (dial.clone(), env.now + DIAL_TIMEOUT));
+                    if let Some(peer) = number_of(dial.address) {
                         self.send(
                             peer,
-                            &cluster,
+                            &dial.cluster,
                             Packet::Dial {
                                 tunnel,
                                 cluster: self.cluster.clone(),
@@ -62,76 +60,102 @@ impl Gateway {
         let late: Vec<u64> = self
             .dials
             .iter()
-            .filter(|(_, dial)| dial.2 <= env.now)
+            .filter(|(_, dial)| dial.1 <= env.now)
             .map(|(id, _)| *id)
             .collect();
         for tunnel in late {
-            if let Some((cluster, address, _)) = self.dials.remove(&tunnel) {
+            if let Some((dial, _)) = self.dials.remove(&tunnel) {
                 self.links
-                    .on_dial_failed(&cluster, address, "no answer".to_owned(), now, &mut env.rng);
+                    .on_dial_failed(&dial, "no answer".to_owned(), now, &mut env.rng);
             }
         }
-        let ids: Vec<u64> = self.tunnels.keys().copied().collect();
-        for id in ids {
-            let Some(tunnel) = self.tunnels.get_mut(&id) else {
-                continue;
-            };
-            if tunnel.ends_at.is_some_and(|at| at <= env.now) {
-                let peer = tunnel.peer;
-                let cluster = tunnel.cluster.clone();
+
+        let ended = self
+            .tunnels
+            .iter()
+            .filter(|(_, tunnel)| tunnel.ends_at.is_some_and(|at| at <= env.now));
+        for id in ended.map(|(id, _)| *id).collect::<Vec<u64>>() {
+            if let Some(Tunnel { peer, cluster, .. }) = self.remove_tunnel(id, "replaced", env) {
                 self.send(peer, &cluster, Packet::Closed { tunnel: id }, env);
-                self.remove_tunnel(id, "replaced", env);
-            } else if tunnel.ping_at <= env.now {
-                tunnel.ping_at = env.now + PING_INTERVAL;
-                let peer = tunnel.peer;
-                let cluster = tunnel.cluster.clone();
-                self.send(
-                    peer,
-                    &cluster,
-                    Packet::Ping {
-                        tunnel: id,
-                        sent: env.now,
-                    },
-                    env,
-                );
-                self.supervise(id, env);
             }
+        }
+
+        let due = self
+            .monitors
+            .iter()
+            .filter(|(_, monitor)| monitor.deadline() <= now.into());
+        for cluster in due.map(|(cluster, _)| cluster.clone()).collect::<Vec<_>>() {
+            self.supervise(&cluster, env);
         }
     }
 
-    /// Applies the product's rules for silence to a tunnel, once for each ping.
-    fn supervise(&mut self, id: u64, env: &mut Environment) {
-        let Some(cluster) = self.tunnels.get(&id).map(|tunnel| tunnel.cluster.clone()) else {
+    /// A flow has sent its header in the tunnel.
+    pub(super) fn await_answer(&mut self, id: u64, env: &Environment) {
+        if let Some(tunnel) = self.tunnels.get_mut(&id)
+            && let Some(monitor) = self.monitors.get_mut(&tunnel.cluster)
+        {
+            tunnel.sample.awaits_answer = true;
+            monitor.on_question(env.instant().into());
+        }
+    }
+
+    /// Applies the product's rules for pings and silence to the tunnels to `cluster`.
+    fn supervise(&mut self, cluster: &ClusterId, env: &mut Environment) {
+        let Some(monitor) = self.monitors.get_mut(cluster) else {
             return;
         };
-        let of_cluster = self.tunnels.values().filter(|other| other.cluster == cluster);
-        let cluster_silence = env.now
-            - of_cluster
-                .map(|other| other.last_received)
-                .max()
-                .unwrap_or_default();
+        let take = |tunnel: &mut Tunnel| Sample {
+            pong: tunnel.sample.pong.take(),
+            ..tunnel.sample
+        };
+        let sample = |id| self.tunnels.get_mut(&id).map(take).unwrap_or_default();
+
+        monitor.set_cadence(self.links.cadence(cluster));
+        for verdict in monitor.tick(sample, env.instant().into()) {
+            self.apply_verdict(cluster, verdict, env);
+        }
+    }
+
+    fn apply_verdict(&mut self, cluster: &ClusterId, verdict: Verdict, env: &mut Environment) {
+        let id = verdict.tunnel;
         let Some(tunnel) = self.tunnels.get_mut(&id) else {
             return;
         };
-
+        let peer = tunnel.peer;
         let silence = env.now - tunnel.last_received;
-        let signs = Signs {
-            tunnel: silence <= PING_INTERVAL,
-            cluster: cluster_silence <= PING_INTERVAL,
-            ..Signs::default()
-        };
-        tunnel.liveness.tick(signs, env.instant().into());
-        if signs.tunnel {
-            self.links.on_heard(&cluster, id, env.instant());
-        }
 
-        let is_hasty = env.has(Mutant::HastyReset) && silence >= Duration::from_secs(1);
-        if is_hasty || tunnel.liveness.loss(Duration::ZERO).is_some() {
-            let heard = self.heard_in_closed.get(&cluster).copied().unwrap_or_default();
+        if verdict.sends_ping {
+            tunnel.sample.awaits_answer = false;
+            self.send(
+                peer,
+                cluster,
+                Packet::Ping {
+                    tunnel: id,
+                    sent: env.now,
+                },
+                env,
+            );
+        }
+        self.links.on_status(
+            cluster,
+            id,
+            TunnelStatus {
+                health: verdict.health,
+                ..TunnelStatus::default()
+            },
+        );
+
+        let is_hasty = env.has(Mutant::HastyReset) && verdict.health.fitness == Fitness::Silent;
+        if is_hasty || verdict.loss.is_some() {
+            let of_cluster = self.tunnels.values().filter(|other| other.cluster == *cluster);
+            let heard = of_cluster
+                .map(|other| other.last_received)
+                .chain(self.heard_in_closed.get(cluster).copied());
+
             env.facts.push(Fact::TunnelGivenUp {
                 at: self.number,
                 silence,
-                cluster_silence: cluster_silence.min(env.now - heard),
+                cluster_silence: env.now - heard.max().unwrap_or_default(),
             });
             self.remove_tunnel(id, "silent", env);
         }
@@ -151,6 +175,10 @@ impl Gateway {
     /// Removes a tunnel. Its unanswered requests are sent again through another tunnel.
     fn remove_tunnel(&mut self, id: u64, reason: &'static str, env: &mut Environment) -> Option<Tunnel> {
         let tunnel = self.tunnels.remove(&id)?;
+        if let Some(monitor) = self.monitors.get_mut(&tunnel.cluster) {
+            monitor.remove(id);
+        }
+
         let heard = self.heard_in_closed.entry(tunnel.cluster.clone()).or_default();
         *heard = tunnel.last_received.max(*heard);
 
@@ -176,29 +204,43 @@ impl Gateway {
         peer: usize,
         cluster: ClusterId,
         id: u64,
+        direction: Direction,
         env: &Environment,
     ) -> TunnelInfo {
+        let now = env.instant().into();
+        let transport = Transport::Quic;
+        let replica = None;
+
+        let monitor = self
+            .monitors
+            .entry(cluster.clone())
+            .or_insert_with(|| Monitor::new(LinkProfile::LAN, now));
+        monitor.add(
+            id,
+            TunnelTraits {
+                replica,
+                transport,
+                direction,
+                reset_after: RESET_AFTER,
+            },
+        );
+        monitor.on_question(now);
+
         let tunnel = Tunnel {
             peer,
             cluster,
-            ping_at: env.now,
             last_received: env.now,
             ends_at: None,
-            liveness: Liveness::new(
-                Timing {
-                    ping_every: PING_INTERVAL,
-                    reset_after: RESET_AFTER,
-                    reports_breaks: false,
-                },
-                env.instant().into(),
-            ),
+            sample: Sample::default(),
         };
         self.tunnels.insert(id, tunnel);
+
         TunnelInfo {
             id,
-            transport: "quic",
+            transport,
             remote: gateways(peer)[0],
-            replica: None,
+            replica,
+            health: Health::default(),
         }
     }
 
@@ -222,21 +264,21 @@ impl Gateway {
                     self.send(from, &cluster, Packet::Closed { tunnel }, env);
                     return;
                 }
-                let facts = self.add_tunnel(from, cluster.clone(), tunnel, env);
+                let facts = self.add_tunnel(from, cluster.clone(), tunnel, Direction::Inbound, env);
                 self.send(from, &cluster, Packet::Dialled { tunnel }, env);
                 self.links.on_inbound(&cluster, facts, now);
             }
             Packet::Dialled { tunnel } => {
-                if let Some((cluster, address, _)) = self.dials.remove(&tunnel) {
-                    let facts = self.add_tunnel(from, cluster.clone(), tunnel, env);
-                    let actions = self.links.on_dialled(&cluster, address, facts, now);
+                if let Some((dial, _)) = self.dials.remove(&tunnel) {
+                    let facts = self.add_tunnel(from, dial.cluster.clone(), tunnel, Direction::Outbound, env);
+                    let actions = self.links.on_dialled(&dial, facts, now);
                     self.run_actions(actions, env);
                 }
             }
             Packet::Closed { tunnel } => {
-                if let Some((cluster, address, _)) = self.dials.remove(&tunnel) {
+                if let Some((dial, _)) = self.dials.remove(&tunnel) {
                     self.links
-                        .on_dial_failed(&cluster, address, "refused".to_owned(), now, &mut env.rng);
+                        .on_dial_failed(&dial, "refused".to_owned(), now, &mut env.rng);
                 } else {
                     self.remove_tunnel(tunnel, "closed by the peer", env);
                 }
@@ -246,9 +288,11 @@ impl Gateway {
                 None => self.reset(from, tunnel, env),
             },
             Packet::Pong { tunnel, sent } => {
-                if let Some(cluster) = self.on_packet(tunnel, env) {
-                    self.links
-                        .on_pong(&cluster, tunnel, env.now.saturating_sub(sent), now);
+                if let Some(cluster) = self.on_packet(tunnel, env)
+                    && let Some(tunnel) = self.tunnels.get_mut(&tunnel)
+                {
+                    tunnel.sample.pong = Some(env.now.saturating_sub(sent));
+                    self.supervise(&cluster, env);
                 }
             }
             Packet::Open {
@@ -301,7 +345,10 @@ impl Gateway {
         if self.is_cut(&cluster, env) {
             return None;
         }
-        self.tunnels.get_mut(&tunnel)?.last_received = env.now;
+
+        let tunnel = self.tunnels.get_mut(&tunnel)?;
+        tunnel.last_received = env.now;
+        tunnel.sample.received.answers += 1;
         Some(cluster)
     }
 }

@@ -15,6 +15,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("lib/trust", "clusterset"),
     ("lib/wire", "clusterset daemon trust"),
     ("lib/tunnel", "clusterset daemon trust wire"),
+    ("lib/pool", "clusterset daemon wire tunnel"),
     ("lib/traffic", "clusterset"),
     ("lib/traffic/api", "clusterset traffic"),
     ("lib/traffic/tools", "clusterset trust traffic traffic-api"),
@@ -22,11 +23,11 @@ const MAY_USE: &[(&str, &str)] = &[
     ("lib/observability/dashboard", "clusterset daemon observability"),
     (
         "lib/proxy",
-        "clusterset daemon trust wire tunnel traffic traffic-api edge-rules observability",
+        "clusterset daemon trust wire tunnel pool traffic traffic-api edge-rules observability",
     ),
     (
         "lib/sidecar-core",
-        "clusterset daemon trust wire tunnel traffic observability proxy",
+        "clusterset daemon trust wire tunnel pool traffic observability proxy",
     ),
     ("broker", "clusterset daemon trust wire"),
     (
@@ -40,7 +41,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("dns", "clusterset daemon wire"),
     (
         "east-west-gateway",
-        "clusterset daemon wire tunnel observability proxy",
+        "clusterset daemon wire tunnel pool observability proxy",
     ),
     (
         "sidecar",

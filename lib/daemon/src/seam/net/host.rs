@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
 };
-use socket2::{Domain, Type};
-use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use socket2::{Domain, SockRef, Type};
+use tokio::net::{TcpSocket, UdpSocket};
 
 use super::{Listener, Network, Stream};
 use crate::uds::{self, Socket, UdsError};
@@ -56,15 +56,13 @@ impl HostNetwork {
 
 impl Network for HostNetwork {
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
-        async move {
-            let stream = TcpStream::connect(peer).await.map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot connect to {peer}: {error}"))
-            })?;
-            stream.set_nodelay(true)?;
-            keep_alive(&stream)?;
-            Ok(Stream::Tcp(stream))
-        }
-        .boxed()
+        connect(peer, None).boxed()
+    }
+
+    // Other systems accept the option only for a connected socket.
+    #[cfg(target_os = "linux")]
+    fn dial_with_mss(&self, peer: SocketAddr, mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        connect(peer, Some(mss)).boxed()
     }
 
     #[cfg(target_os = "linux")]
@@ -104,6 +102,19 @@ impl Network for HostNetwork {
     fn udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
         bind_udp(address).map_err(|error| explain(address, &error))
     }
+}
+
+async fn connect(peer: SocketAddr, mss: Option<u16>) -> io::Result<Stream> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot connect to {peer}: {error}"));
+    let socket = tcp_socket(peer).map_err(named)?;
+    if let Some(mss) = mss {
+        SockRef::from(&socket).set_tcp_mss(mss.into())?;
+    }
+
+    let stream = socket.connect(peer).await.map_err(named)?;
+    stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
+    Ok(Stream::Tcp(stream))
 }
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {

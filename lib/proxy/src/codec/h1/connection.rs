@@ -142,6 +142,17 @@ impl Reader {
         std::future::pending().await
     }
 
+    /// Resolves when the peer ends the connection, also behind a short unread body. That body is kept.
+    /// Cancel-safe.
+    pub(crate) async fn ended_behind_body(&mut self) -> io::Result<()> {
+        while self.input.len() <= READ_MAX {
+            if self.fill().await? == 0 {
+                return Ok(());
+            }
+        }
+        std::future::pending().await
+    }
+
     /// The head of the next request, if all of it has arrived.
     pub(crate) fn arrived_request(&mut self) -> Result<Option<(RequestHead, Connection)>, Malformed> {
         head::take_request(&mut self.input, &mut self.search)

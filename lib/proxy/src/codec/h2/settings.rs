@@ -7,7 +7,7 @@ use crate::codec::h1::head::HEAD_MAX;
 pub(crate) const STREAMS_MAX: u32 = 1024;
 
 /// Flow control window of one request: enough for 100 MB/s at 10 ms.
-const WINDOW_OF_STREAM: u32 = 1 << 20;
+pub(super) const WINDOW_OF_STREAM: u32 = 1 << 20;
 
 /// The window of a connection has room for the windows of all its streams, so that unread streams never stop
 /// another one.

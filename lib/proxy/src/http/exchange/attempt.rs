@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
@@ -15,7 +16,7 @@ use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::upload::Upload;
-use super::{Exchange, NextStep, Retries, earlier, fault, gone};
+use super::{Exchange, NextStep, Retries, earlier, fault, gone_before_connection};
 use crate::codec::body::{CopyError, Sink, copy_encoded};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
@@ -79,10 +80,16 @@ impl<'t> Try<'t> {
             }
         }
 
+        if let Some(error) = exchange.gone().now_or_never() {
+            return Err(TryError::Client(error));
+        }
+
+        // Boxed, because most requests do not wait.
+        let gone = async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
         let mut lease = tokio::select! {
             biased;
-            error = gone(&mut exchange.body, &mut exchange.reply) => return Err(TryError::Client(error)),
             found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited) => found?,
+            error = gone => return Err(TryError::Client(error)),
             () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };
         record.sends(&lease.endpoint.labels, &mut exchange.head);

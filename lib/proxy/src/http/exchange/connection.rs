@@ -12,12 +12,13 @@ use tombolo_observability::call::Cause;
 use super::failure::{Event, Failure};
 use crate::callee::Callee;
 use crate::codec::Version;
+use crate::codec::h2::growth::WindowGrowth;
 use crate::codec::message::RequestHead;
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
 use crate::upstream::Route;
-use crate::upstream::connection::Connection;
+use crate::upstream::connection::{Connection, Http2Options};
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX};
@@ -180,8 +181,11 @@ async fn lease_dedicated(
         downstream.has_dialled();
 
         let backend = connected.map_err(|error| refused(error.detail))?;
-        let going_away = Some(Arc::clone(&downstream.going_away));
-        let connection = Connection::new(backend, version, None, going_away).await;
+        let options = Http2Options {
+            going_away: Some(Arc::clone(&downstream.going_away)),
+            growth: None,
+        };
+        let connection = Connection::new(backend, version, None, options).await;
         let connection = connection.map_err(|error| refused(error.to_string()))?;
         endpoint
             .pool
@@ -294,7 +298,13 @@ async fn dial(
             encrypted.map_err(|error| Failure::unreachable(format!("TLS to the backend failed: {error}")))?;
     }
 
-    let connection = Connection::new(backend, target.version, Some(open), None).await;
+    let rtt =
+        (endpoint.attempt.cluster()).and_then(|cluster| session.upstream.links.borrow().get(cluster)?.rtt);
+    let options = Http2Options {
+        going_away: None,
+        growth: rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, rtt)),
+    };
+    let connection = Connection::new(backend, target.version, Some(open), options).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     connection.mark_tls(demand.tls);
     connection.retire(connected.retirement);

@@ -28,16 +28,25 @@ pub(super) struct Feedback<'f> {
 
 impl<'f> Feedback<'f> {
     pub(super) fn begin(session: &'f Session, target: &'f Target<'f>, endpoint: &'f Endpoint) -> Self {
+        let now = session.upstream.process.now();
         endpoint.load.begin();
+        if endpoint.attempt.cluster().is_some() {
+            endpoint.pool.signs.on_request(now);
+        }
+
         Self {
             session,
             target,
             endpoint,
-            began: Some(session.upstream.process.now()),
+            began: Some(now),
         }
     }
 
     pub(super) fn report(&mut self, outcome: Outcome) {
+        if matches!(outcome, Outcome::Answered { .. }) {
+            self.endpoint.pool.signs.on_response();
+        }
+
         let (Some(began), Some(observation)) = (self.began.take(), observation(outcome)) else {
             return;
         };

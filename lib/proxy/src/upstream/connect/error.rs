@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::seam::net::HostNetwork;
+use tombolo_pool::NoTunnel;
 use tombolo_tunnel::{OpenError, Refusal};
 
 use crate::callee::Callee;
@@ -15,16 +16,6 @@ use crate::upstream::egress_gateway::GatewayError;
 /// Time limit for a connection within the cluster. A lost SYN packet is sent again after 1 s (RFC 6298 §2.1).
 /// Meanwhile other endpoints are tried.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// There is no tunnel to a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no tunnel to {cluster}: {reason}")]
-pub struct NoTunnel {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// Why.
-    pub reason: String,
-}
 
 /// Why one attempt failed. No byte of the flow has reached a backend.
 #[derive(Debug, thiserror::Error)]

@@ -16,6 +16,7 @@ use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::window::Budget;
 
+use super::delay::Delay;
 use super::own::OwnConnection;
 use crate::callee::PortId;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
@@ -111,12 +112,16 @@ impl MultiplexedConnections {
     pub(super) async fn open_or_turn(
         &self,
         key: &Key,
+        delay: &Delay,
         now: impl Fn() -> Instant,
     ) -> ControlFlow<MultiplexedStream, Option<Permit<Key>>> {
         if let Some(stream) = self.open(key, now()).await {
             return Break(stream);
         }
 
+        if self.dials.is_exhausted(key) {
+            delay.set();
+        }
         let turn = self.dials.acquire(key.clone()).await;
         if !turn.has_waited {
             return Continue(Some(turn));

@@ -10,10 +10,12 @@ use futures_util::future::BoxFuture;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::policy::requires_end_to_end;
+use tombolo_pool::{NoTunnel, Pool, Request};
 use tombolo_tunnel::limits::UNANNOUNCED_AGE_MAX;
 use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, OpenError, Refusal, Tunnel};
 
-use super::error::{ConnectError, NoTunnel};
+use super::delay::Delay;
+use super::error::ConnectError;
 use super::multiplexed::{Key, MultiplexedStream, NewConnection};
 use super::silence::alternative;
 use super::{Backend, DatagramBackend, Success, link};
@@ -33,15 +35,16 @@ const TUNNEL_WAIT: Duration = Duration::from_secs(1);
 /// How often a flow that waits in a silent tunnel looks for another.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Supplies tunnels to other clusters. Each role has its own way to keep them.
+/// Supplies tunnels that lead to other clusters. Those of a sidecar may end at a gateway of its own cluster.
 pub trait Tunnels: Send + Sync + Debug {
-    /// The best tunnel to `cluster` whose id is not in `tried`. Waits for one for at most `wait`.
-    fn next<'a>(
-        &'a self,
-        cluster: &'a ClusterId,
-        tried: &'a BTreeSet<u64>,
-        wait: Duration,
-    ) -> BoxFuture<'a, Result<Tunnel, NoTunnel>>;
+    /// The best tunnel for a new flow.
+    fn next<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Tunnel, NoTunnel>>;
+}
+
+impl Tunnels for Pool {
+    fn next<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Tunnel, NoTunnel>> {
+        Box::pin(Pool::next(self, request))
+    }
 }
 
 /// Where a flow goes.
@@ -52,6 +55,19 @@ pub(super) struct Destination<'d> {
     pub(super) endpoint: Option<IpAddr>,
     /// Whether a connection without gateways may become possible.
     pub(super) is_detour: bool,
+    pub(super) delay: &'d Delay,
+    /// The flow of a sidecar that this gateway passes on.
+    pub(super) opener: Option<&'d FlowPath>,
+}
+
+impl Destination<'_> {
+    /// The flow waits for a further tunnel.
+    fn on_delay(&self) {
+        self.delay.set();
+        if let Some(opener) = self.opener {
+            opener.announce_delay();
+        }
+    }
 }
 
 /// A flow that the other cluster has accepted.
@@ -114,7 +130,7 @@ pub(super) async fn open(
         return Err(ConnectError::NotEndToEnd(cluster.clone()));
     }
 
-    let flow = open_with_pod(upstream, port, cluster, header).await?;
+    let flow = open_with_pod(upstream, port, destination, header).await?;
     Ok(flow.into_success(upstream, destination))
 }
 
@@ -123,11 +139,11 @@ pub(super) async fn open(
 async fn open_with_pod(
     upstream: &Upstream,
     port: &PortId,
-    cluster: &ClusterId,
+    destination: Destination<'_>,
     mut header: FlowHeader,
 ) -> Result<AcceptedFlow, ConnectError> {
     if header.pod == ClientPod::Pending {
-        match open_in_best_tunnel(upstream, port, cluster, header.clone()).await {
+        match open_in_best_tunnel(upstream, port, destination, header.clone()).await {
             Err(ConnectError::Tunnel(OpenError::Refused {
                 refusal: Refusal::NotGranted,
                 ..
@@ -137,7 +153,7 @@ async fn open_with_pod(
         header.pod = (upstream.pods.wait_for(header.client.ip(), upstream.process.now())).await;
     }
 
-    open_in_best_tunnel(upstream, port, cluster, header).await
+    open_in_best_tunnel(upstream, port, destination, header).await
 }
 
 /// Opens the flow of a sidecar, with mTLS to the sidecar of the endpoint if that is possible.
@@ -163,7 +179,10 @@ async fn open_nested(
 
     let mut _turn = None;
     if let Some(key) = &key {
-        match multiplexed.open_or_turn(key, || process.now()).await {
+        match multiplexed
+            .open_or_turn(key, destination.delay, || process.now())
+            .await
+        {
             Break(stream) => return Ok(stream.into()),
             Continue(turn) => _turn = turn,
         }
@@ -178,7 +197,7 @@ async fn open_nested(
     let (offer, hello) = Offer::new(&process.identity, server, content).map_err(failed)?;
     header.client_hello = Some(hello);
 
-    let flow = open_in_best_tunnel(upstream, port, cluster, header).await?;
+    let flow = open_in_best_tunnel(upstream, port, destination, header).await?;
     let mut success = flow.into_success(upstream, destination);
     if !success.is_nested {
         return match is_end_to_end(upstream, port) {
@@ -234,12 +253,21 @@ fn is_end_to_end(upstream: &Upstream, port: &PortId) -> bool {
 async fn open_in_best_tunnel(
     upstream: &Upstream,
     port: &PortId,
-    cluster: &ClusterId,
+    destination: Destination<'_>,
     mut header: FlowHeader,
 ) -> Result<AcceptedFlow, ConnectError> {
     let tunnels = upstream.connector.tunnels.as_ref();
+    let cluster = destination.cluster;
+    let first = Request {
+        cluster,
+        protocol: header.protocol,
+        tried: &BTreeSet::new(),
+        wait: TUNNEL_WAIT,
+        on_delay: &|| destination.on_delay(),
+    };
+
+    let mut tunnel = tunnels.next(first).await?;
     let mut tried = BTreeSet::new();
-    let mut tunnel = tunnels.next(cluster, &tried, TUNNEL_WAIT).await?;
 
     loop {
         tried.insert(tunnel.id());
@@ -248,8 +276,8 @@ async fn open_in_best_tunnel(
         // No payload has been sent, so the flow can still move.
         let opened = tokio::select! {
             biased;
-            opened = open_in_tunnel(&tunnel, &header) => opened,
-            other = wait_for_other_tunnel(tunnels, cluster, &tunnel, &tried) => {
+            opened = open_in_tunnel(&tunnel, &header, destination.delay) => opened,
+            other = wait_for_other_tunnel(tunnels, Request { tried: &tried, ..first }, &tunnel) => {
                 // The silent tunnel may be the only one again later.
                 tried.remove(&tunnel.id());
                 tunnel = other;
@@ -269,14 +297,23 @@ async fn open_in_best_tunnel(
                 } else {
                     Duration::ZERO
                 };
-                tunnel = tunnels.next(cluster, &tried, wait).await.map_err(|_| error)?;
+                let request = Request {
+                    tried: &tried,
+                    wait,
+                    ..first
+                };
+                tunnel = tunnels.next(request).await.map_err(|_| error)?;
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-async fn open_in_tunnel(tunnel: &Tunnel, header: &FlowHeader) -> Result<AcceptedFlow, OpenError> {
+async fn open_in_tunnel(
+    tunnel: &Tunnel,
+    header: &FlowHeader,
+    delay: &Delay,
+) -> Result<AcceptedFlow, OpenError> {
     if header.protocol == Protocol::Udp {
         let flow = Box::new(tunnel.open_udp(header).await?);
         return Ok(AcceptedFlow {
@@ -286,7 +323,8 @@ async fn open_in_tunnel(tunnel: &Tunnel, header: &FlowHeader) -> Result<Accepted
         });
     }
 
-    let (flow, is_nested) = tunnel.open_nested(header).await?;
+    let delay = delay.clone();
+    let (flow, is_nested) = tunnel.open_nested(header, move || delay.set()).await?;
     Ok(AcceptedFlow {
         path: flow.path(),
         backend: Backend::Flow(Box::new(flow)),
@@ -295,16 +333,16 @@ async fn open_in_tunnel(tunnel: &Tunnel, header: &FlowHeader) -> Result<Accepted
 }
 
 /// Resolves with another tunnel that answers while `silent` does not.
-async fn wait_for_other_tunnel(
-    tunnels: &dyn Tunnels,
-    cluster: &ClusterId,
-    silent: &Tunnel,
-    tried: &BTreeSet<u64>,
-) -> Tunnel {
+async fn wait_for_other_tunnel(tunnels: &dyn Tunnels, request: Request<'_>, silent: &Tunnel) -> Tunnel {
+    let request = Request {
+        wait: Duration::ZERO,
+        ..request
+    };
+
     loop {
         silent.until_silent().await;
 
-        match tunnels.next(cluster, tried, Duration::ZERO).await {
+        match tunnels.next(request).await {
             Ok(other) if silent.is_silent() && !other.is_silent() => return other,
             Ok(_) | Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }

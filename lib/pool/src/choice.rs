@@ -5,23 +5,20 @@
 
 use std::time::Duration;
 
+use tombolo_clusterset::dispatch::tunnel_wait;
 use tombolo_clusterset::{Link, LinkState};
-use tombolo_tunnel::limits::FLOWS_PER_TUNNEL;
+use tombolo_tunnel::Kind;
+use tombolo_tunnel::limits::{FLOWS_PER_SIDECAR, FLOWS_PER_TUNNEL};
 
 /// Default of the most tunnels to one cluster. A cloud's NAT may give a node only 64 ports.
 pub const TUNNELS_DEFAULT: usize = 16;
 
+/// The most tunnels of a sidecar to one cluster. They have room for all its connections and UDP flows.
+pub const SIDECAR_TUNNELS_MAX: usize = 48;
+
 /// A link may have one tunnel for each such part of its round trip. A loss costs time in proportion to the
 /// round trip.
 const RTT_PER_TUNNEL: Duration = Duration::from_millis(2);
-
-/// A tunnel takes so many flows before a new one waits for a further tunnel.
-const FLOWS_WITHOUT_WAIT: usize = 2;
-
-/// A new tunnel takes three round trips over TCP. A flow waits for it one round trip longer, and some
-/// computing time.
-const WAIT_ROUND_TRIPS: u32 = 4;
-const WAIT_FOR_HANDSHAKES: Duration = Duration::from_millis(30);
 
 /// A busy tunnel counts as so many further flows.
 const BUSY_COST: usize = 4;
@@ -33,6 +30,8 @@ const RESERVE_COST: usize = 2;
 /// What limits the tunnels of one link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolLimit {
+    /// The role of this process. A sidecar is near its gateway, so it dials further tunnels only for room.
+    pub kind: Kind,
     /// The round trip of the link. None until it is measured.
     pub rtt: Option<Duration>,
     /// The most tunnels.
@@ -45,15 +44,18 @@ impl PoolLimit {
     pub fn wanted(self, flows: usize) -> usize {
         let by_rtt = self.rtt.unwrap_or_default().as_micros() / RTT_PER_TUNNEL.as_micros();
         let against_loss = (flows + 1).min(usize::try_from(by_rtt).unwrap_or(usize::MAX));
-        let for_room = flows.div_ceil(FLOWS_PER_TUNNEL / 4);
+        let wanted = match self.kind {
+            Kind::Gateway => against_loss.max(flows.div_ceil(FLOWS_PER_TUNNEL / 4)),
+            Kind::Sidecar => flows.div_ceil(FLOWS_PER_SIDECAR / 2),
+        };
 
-        against_loss.max(for_room).clamp(1, self.tunnels_max.max(1))
+        wanted.clamp(1, self.tunnels_max.max(1))
     }
 
     /// How long a new flow waits for a further tunnel.
     #[must_use]
     pub fn wait(self) -> Duration {
-        WAIT_ROUND_TRIPS * self.rtt.unwrap_or_default() + WAIT_FOR_HANDSHAKES
+        tunnel_wait(self.rtt)
     }
 }
 
@@ -103,15 +105,11 @@ pub struct Occupancy {
 
 /// Whether a new flow should wait for a further tunnel instead of taking `best`.
 #[must_use]
-pub fn should_wait(limit: PoolLimit, occupancy: Occupancy, best: Candidate, has_waited: bool) -> bool {
+pub fn should_wait(limit: PoolLimit, occupancy: Occupancy, best: Candidate) -> bool {
     let wanted = limit.wanted(occupancy.flows);
     let fair_share = occupancy.flows.div_ceil(wanted);
-    let most = match has_waited {
-        true => fair_share,
-        false => fair_share.max(FLOWS_WITHOUT_WAIT),
-    };
 
-    occupancy.tunnels < wanted && best.flows >= most
+    occupancy.tunnels < wanted && best.flows >= fair_share
 }
 
 /// Whether new flows are leaving one of `links`. They have waited there already, so they wait for no further
@@ -133,6 +131,7 @@ mod tests {
 
     fn limit(rtt_ms: u64) -> PoolLimit {
         PoolLimit {
+            kind: Kind::Gateway,
             rtt: Some(Duration::from_millis(rtt_ms)),
             tunnels_max: TUNNELS_DEFAULT,
         }
@@ -220,22 +219,22 @@ mod tests {
 
     #[test]
     fn only_the_flows_of_a_burst_wait() {
-        // (round trip, tunnels, all flows, flows in the best tunnel, has waited, waits)
+        // (round trip, tunnels, all flows, flows in the best tunnel, waits)
         let table = [
-            (80, 1, 1, 0, false, false),
-            (80, 1, 2, 1, false, false),
-            (80, 1, 3, 2, false, true),
-            (80, 5, 16, 1, true, true),
-            (80, 5, 64, 3, true, false),
-            (80, 16, 500, 40, false, false),
-            (0, 1, 64, 63, false, false),
+            (80, 1, 1, 0, false),
+            (80, 2, 2, 0, false),
+            (80, 2, 3, 1, true),
+            (80, 5, 16, 1, true),
+            (80, 5, 64, 3, false),
+            (80, 16, 500, 40, false),
+            (0, 1, 64, 63, false),
         ];
-        for (rtt_ms, tunnels, flows, in_best, has_waited, expected) in table {
+        for (rtt_ms, tunnels, flows, in_best, expected) in table {
             let best = Candidate {
                 flows: in_best,
                 ..idle(1)
             };
-            let waits = should_wait(limit(rtt_ms), Occupancy { tunnels, flows }, best, has_waited);
+            let waits = should_wait(limit(rtt_ms), Occupancy { tunnels, flows }, best);
             assert_eq!(
                 waits, expected,
                 "{flows} flows in {tunnels} tunnels at {rtt_ms} ms"

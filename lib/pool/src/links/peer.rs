@@ -1,5 +1,7 @@
 //! The link to one other cluster: its tunnels and its state.
 
+mod datagrams;
+mod report;
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,13 +11,22 @@ use std::time::{Duration, Instant};
 use tombolo_clusterset::link::Damping;
 use tombolo_clusterset::reachability::{BothLost, best_path};
 use tombolo_clusterset::{ClusterId, Lease, Link, LinkState};
-use tombolo_wire::convert::{LinkLoad, LinkReport};
+use tombolo_tunnel::Kind;
+use tombolo_tunnel::health::Fitness;
+use tombolo_tunnel::monitor::Cadence;
 
+use self::datagrams::DatagramTunnel;
 use super::address::Address;
-use super::demand::{Demand, Search};
-use super::member::{Fitness, Member};
-use super::{Action, BOTH_DIAL_OUT, LinkSettings, Offer, TunnelId, TunnelInfo};
-use crate::pool::PoolLimit;
+use super::demand::{HOLD, PeakDemand, Search};
+use super::member::Member;
+use super::{Action, Dial, LinkSettings, Target, TunnelId, TunnelInfo, Usage};
+use crate::choice::PoolLimit;
+
+/// A sidecar closes its tunnels so long after their last flow. Calls often come in bursts.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A sidecar dials the next gateway too if one has not answered in this time.
+const NEXT_GATEWAY_AFTER: Duration = Duration::from_millis(250);
 
 const ADDRESS_REMOVED: &str = "the gateway's address was removed";
 
@@ -26,12 +37,18 @@ pub(super) struct Peer {
     /// Whether a snapshot has named the cluster.
     is_member: bool,
     lease: Lease,
+    cadence: Cadence,
     both_lost: BothLost,
     addresses: BTreeMap<SocketAddr, Address>,
     members: BTreeMap<TunnelId, Member>,
     /// Tunnels that take no new flows. They watch their peer themselves, and close after their last flow.
     retired: BTreeSet<TunnelId>,
-    demand: Demand,
+    demand: PeakDemand,
+    datagrams: DatagramTunnel,
+    /// Until when a sidecar keeps its tunnels.
+    used_until: Option<Instant>,
+    /// Until when a sidecar dials all gateways, because one has refused a flow.
+    refused_until: Option<Instant>,
     search: Search,
     damping: Damping,
     /// As of the last poll.
@@ -47,11 +64,15 @@ impl Peer {
             settings,
             is_member: false,
             lease: Lease::Unknown,
+            cadence: Cadence::default(),
             both_lost: BothLost::default(),
             addresses: BTreeMap::new(),
             members: BTreeMap::new(),
             retired: BTreeSet::new(),
-            demand: Demand::default(),
+            demand: PeakDemand::default(),
+            datagrams: DatagramTunnel::default(),
+            used_until: None,
+            refused_until: None,
             search: Search::thorough(),
             damping: Damping::default(),
             link: Link::default(),
@@ -59,9 +80,11 @@ impl Peer {
         }
     }
 
-    pub(super) fn set_view(&mut self, gateways: &[SocketAddr], lease: Lease, now: Instant) -> Vec<Action> {
+    pub(super) fn set_target(&mut self, target: &Target, now: Instant) -> Vec<Action> {
+        let gateways = &target.addresses;
         self.is_member = true;
-        self.lease = lease;
+        self.lease = target.lease;
+        self.cadence = target.cadence;
         self.addresses.retain(|address, _| gateways.contains(address));
 
         for address in gateways {
@@ -89,31 +112,43 @@ impl Peer {
             .collect()
     }
 
-    pub(super) fn on_dialled(&mut self, address: SocketAddr, info: TunnelInfo, now: Instant) -> Vec<Action> {
-        let Some(dials) = self.addresses.get_mut(&address) else {
+    pub(super) fn on_dialled(&mut self, dial: &Dial, info: TunnelInfo, now: Instant) -> Vec<Action> {
+        if dial.is_for_datagrams {
+            self.datagrams.on_dial_ended(true, now);
+        }
+        let Some(dials) = self.addresses.get_mut(&dial.address) else {
             return vec![self.retire(info.id, ADDRESS_REMOVED)];
         };
-        dials.on_dialled(now);
 
-        let is_new_replica = !self.replicas().contains(&info.replica);
-        self.search.on_dial_ended(is_new_replica);
-        if !is_new_replica && self.has_enough(address, now) {
-            return vec![self.retire(info.id, size::NOT_NEEDED)];
+        if !dial.is_for_datagrams {
+            dials.on_dialled(now);
+
+            let is_new_replica = !self.replicas().contains(&info.replica);
+            self.search.on_dial_ended(is_new_replica);
+            if !is_new_replica && !info.health.is_probe && self.has_enough(dial.address, now) {
+                return vec![self.retire(info.id, size::NOT_NEEDED)];
+            }
         }
 
-        self.add(info, Some(address), now);
+        let mut member = Member::new(info, Some(dial.address), now);
+        member.is_for_datagrams = dial.is_for_datagrams;
+        self.members.insert(member.info.id, member);
         Vec::new()
     }
 
     pub(super) fn on_dial_failed(
         &mut self,
-        address: SocketAddr,
+        dial: &Dial,
         reason: String,
         now: Instant,
         rng: &mut impl rand::Rng,
     ) {
-        if let Some(dials) = self.addresses.get_mut(&address) {
-            dials.on_dial_failed(now, rng);
+        if dial.is_for_datagrams {
+            return self.datagrams.on_dial_ended(false, now);
+        }
+
+        if let Some(dials) = self.addresses.get_mut(&dial.address) {
+            dials.on_dial_failed(reason.clone(), now, rng);
             self.search.on_dial_ended(false);
             self.failure = Some(reason);
         }
@@ -127,39 +162,44 @@ impl Peer {
         {
             self.search = Search::thorough();
         }
-        self.add(info, None, now);
+        self.members.insert(info.id, Member::new(info, None, now));
     }
 
     pub(super) fn member(&mut self, tunnel: TunnelId) -> Option<&mut Member> {
         self.members.get_mut(&tunnel)
     }
 
-    pub(super) fn on_pong(&mut self, tunnel: TunnelId, rtt: Duration, now: Instant) {
-        let Some(member) = self.members.get_mut(&tunnel) else {
-            return;
-        };
-        let is_first = member.tracker.link().rtt.is_none();
-        member.tracker.on_pong(rtt, now);
-
-        if is_first
-            && let Some(dials) = member
-                .dialled
-                .and_then(|address| self.addresses.get_mut(&address))
-        {
-            dials.on_confirmed();
+    pub(super) fn on_usage(&mut self, usage: Usage, now: Instant) {
+        if usage.flows > 0 {
+            self.demand.on_use(self.limit().wanted(usage.flows), now);
+            self.used_until = Some(now + UNUSED_TIMEOUT);
         }
-    }
+        // A new replica that cannot dial gets its tunnels only from a search.
+        let is_demanded = self.current().any(|member| member.demanded.tunnels > 0);
+        if usage.has_new_flows || is_demanded || self.settings.outbound_only {
+            self.search.repeat_if_due(now);
+        }
 
-    pub(super) fn on_flows(&mut self, flows: usize, now: Instant) {
-        if flows > 0 {
-            self.demand.on_use(self.limit().wanted(flows), now);
+        if usage.has_datagrams {
+            self.datagrams.on_use(now);
+        }
+        if usage.is_refused {
+            self.refused_until = Some(now + HOLD);
         }
     }
 
     pub(super) fn on_going_away(&mut self, tunnel: TunnelId) {
-        if self.members.remove(&tunnel).is_some() {
-            self.retired.insert(tunnel);
-            self.failure = Some("the gateway is going away".to_owned());
+        let Some(member) = self.members.remove(&tunnel) else {
+            return;
+        };
+
+        self.retired.insert(tunnel);
+        self.failure = Some("the gateway is going away".to_owned());
+        if let Some(dials) = member
+            .dialled
+            .and_then(|address| self.addresses.get_mut(&address))
+        {
+            dials.is_leaving = true;
         }
     }
 
@@ -185,75 +225,71 @@ impl Peer {
     }
 
     pub(super) fn poll(&mut self, now: Instant) -> Vec<Action> {
-        for member in self.members.values_mut() {
-            member.poll(now);
+        if self.is_of_sidecar() && self.used_until.is_none_or(|until| now >= until) {
+            return self.rest();
         }
 
-        let dial_time = self.limit().wait();
+        for member in self.members.values_mut() {
+            if member.confirm_at.take_if(|at| now >= *at).is_some()
+                && let Some(dials) = member
+                    .dialled
+                    .and_then(|address| self.addresses.get_mut(&address))
+            {
+                dials.on_confirmed();
+            }
+        }
+
+        let dial_time = self.dial_time();
         for dials in self.addresses.values_mut() {
             dials.poll(dial_time, now);
         }
 
-        let actions = self.resize(now);
+        let mut actions = self.resize(now);
+        actions.extend(self.keep_datagram_tunnel(now));
         self.update_link(now);
         actions
     }
 
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let members = self.members.values().map(|member| member.deadline(now));
-        let unserved = self
+        let members = self.members.values().filter_map(|member| member.confirm_at);
+        let dials = self
             .addresses
-            .iter()
-            .filter(|(address, _)| !self.serves(**address));
-        let probes = unserved.filter_map(|(_, dials)| dials.probe_due());
-        let withdrawal = self.both_lost.deadline().filter(|at| *at > now);
+            .values()
+            .flat_map(|dials| dials.deadlines(self.dial_time()));
 
-        members.chain(probes).chain(withdrawal).min()
+        let all = members.chain(dials).chain(self.both_lost.deadline());
+        all.filter(|at| *at > now).min()
     }
 
     pub(super) fn link(&self) -> Link {
         self.link
     }
 
-    pub(super) fn offer(&self) -> Offer {
-        let ranked = self.ranked();
-        let best = ranked.first();
-        let preferred = ranked
-            .iter()
-            .filter(|member| Some(member.rank()) == best.map(|best| best.rank()));
-
-        Offer {
-            tunnels: ranked.iter().map(|member| member.info.id).collect(),
-            preferred: preferred.count(),
-            limit: self.limit(),
-            can_grow: best.is_some_and(|best| self.can_grow(best)),
-        }
+    pub(super) fn cadence(&self) -> Cadence {
+        self.cadence
     }
 
-    pub(super) fn report(&self) -> LinkReport {
-        let ranked = self.ranked();
-        let used = ranked.first();
-
-        LinkReport {
-            relay: None,
-            cluster: self.id.clone(),
-            state: self.link.state,
-            rtt: self.link.rtt,
-            transport: used
-                .map(|used| used.info.transport.to_owned())
-                .unwrap_or_default(),
-            peer: used.map(|used| used.info.remote.to_string()).unwrap_or_default(),
-            reversed: used.is_some_and(|used| used.dialled.is_none()),
-            reason: self.reason(),
-            load: LinkLoad::default(),
-            reset_after: Some(self.settings.reset_after),
-        }
+    fn is_of_sidecar(&self) -> bool {
+        self.settings.kind == Kind::Sidecar
     }
 
-    fn add(&mut self, info: TunnelInfo, dialled: Option<SocketAddr>, now: Instant) {
-        let follows_loss = matches!(self.link.state, LinkState::Suspect | LinkState::Down);
-        let member = Member::new(info, dialled, self.settings.profile, follows_loss, now);
-        self.members.insert(member.info.id, member);
+    /// A sidecar without flows needs no tunnels, and knows nothing about the link.
+    fn rest(&mut self) -> Vec<Action> {
+        self.link = Link::default();
+        self.failure = None;
+        for dials in self.addresses.values_mut() {
+            dials.failure = None;
+        }
+
+        self.retire_where(|_| true, "unused")
+    }
+
+    /// The time in which a dial should succeed.
+    fn dial_time(&self) -> Duration {
+        match self.settings.kind {
+            Kind::Gateway => self.limit().wait(),
+            Kind::Sidecar => self.limit().wait().max(NEXT_GATEWAY_AFTER),
+        }
     }
 
     fn retire(&mut self, tunnel: TunnelId, reason: &'static str) -> Action {
@@ -271,15 +307,9 @@ impl Peer {
             .collect()
     }
 
-    /// The tunnels for new flows, best first. Equal ones are ordered by age.
-    fn ranked(&self) -> Vec<&Member> {
-        let mut members: Vec<&Member> = self.members.values().collect();
-        members.sort_by_key(|member| member.rank());
-        members
-    }
-
     fn limit(&self) -> PoolLimit {
         PoolLimit {
+            kind: self.settings.kind,
             rtt: self.link.rtt,
             tunnels_max: self.settings.tunnels_max,
         }
@@ -287,7 +317,7 @@ impl Peer {
 
     /// The link has the state of its best tunnel, unless it flaps.
     fn update_link(&mut self, now: Instant) {
-        let mut link = best_path(self.members.values().map(|member| member.tracker.link()));
+        let mut link = best_path(self.members.values().map(Member::link));
         let was_up = self.link.state == LinkState::Up;
 
         if self.members.is_empty() && (self.failure.is_some() || was_up) {
@@ -299,7 +329,7 @@ impl Peer {
             && self
                 .members
                 .values()
-                .any(|member| member.fitness == Fitness::Good)
+                .any(|member| member.health.fitness == Fitness::Good)
         {
             link.state = LinkState::Up;
             link.rtt = link.rtt.or(self.link.rtt);
@@ -313,30 +343,5 @@ impl Peer {
 
         link.both_lost_for = self.both_lost.update(self.lease, link.state, now);
         self.link = link;
-    }
-
-    fn reason(&self) -> String {
-        let best = self.members.values().min_by_key(|member| member.fitness);
-        let is_damped = |best: &Member| self.damping.is_suppressed() || best.tracker.is_damped();
-
-        let reason = match (self.link.state, best) {
-            (LinkState::Up, _) => "",
-            (_, None) if self.addresses.is_empty() && self.settings.outbound_only => BOTH_DIAL_OUT,
-            (_, None) => self
-                .failure
-                .as_deref()
-                .unwrap_or(match self.addresses.is_empty() {
-                    true => "the cluster only dials out, and has not dialled yet",
-                    false => "not dialled yet",
-                }),
-            (LinkState::Suspect, Some(best)) if best.fitness != Fitness::Silent && is_damped(best) => {
-                "answers, but was lost several times; it gets full traffic again once it is stable"
-            }
-            (LinkState::Suspect, Some(_)) => "answers are overdue",
-            (_, Some(best)) if best.fitness == Fitness::Silent => "no answer to pings",
-            (_, Some(_)) => "waiting for the first answers",
-        };
-
-        reason.to_owned()
     }
 }

@@ -16,15 +16,15 @@ fn a_link_grows_with_its_flows_and_shrinks_when_idle() {
     let mut harness = serving(1, 80);
     assert_eq!(harness.tunnels().len(), 1);
 
-    harness.flows = 3;
+    harness.usage.flows = 3;
     harness.run_for(1_000);
     assert_eq!(harness.tunnels().len(), 4);
 
-    harness.flows = 500;
+    harness.usage.flows = 500;
     harness.run_for(100_000);
     assert_eq!(harness.tunnels().len(), 16);
 
-    harness.flows = 0;
+    harness.usage.flows = 0;
     harness.run_for(59_000);
     assert_eq!(harness.tunnels().len(), 16);
     harness.run_for(2_000);
@@ -37,12 +37,16 @@ fn a_link_in_use_finds_every_replica_with_few_dials() {
     let mut harness = serving(3, 0);
     assert_eq!(harness.dials(), 1, "an idle link does not search");
 
-    harness.flows = 1;
+    harness.usage.flows = 1;
     harness.run_for(5_000);
     assert_eq!(harness.tunnels().len(), 3);
     assert!(harness.dials() <= 30);
 
     harness.replicas = Some(4);
+    harness.run_for(180_000);
+    assert_eq!(harness.dials(), 0, "idle flows need no new replica");
+
+    harness.usage.has_new_flows = true;
     harness.run_for(180_000);
     assert_eq!(harness.tunnels().len(), 4);
     assert!(harness.dials() <= 60);
@@ -51,19 +55,20 @@ fn a_link_in_use_finds_every_replica_with_few_dials() {
 #[test]
 fn a_full_link_makes_room_for_a_new_replica() {
     let mut harness = serving(1, 80);
-    harness.flows = 500;
+    harness.usage.flows = 500;
     harness.run_for(5_000);
     for tunnel in harness.tunnels() {
-        harness.links.on_tunnel_flows(&harness.other, tunnel, 30);
+        harness.tunnel(tunnel).status.flows = 30;
     }
 
     harness.replicas = Some(2);
+    harness.usage.has_new_flows = true;
     harness.run_for(120_000);
 
     let replicas: BTreeSet<_> = harness
         .tunnels()
         .iter()
-        .map(|tunnel| harness.open[tunnel].replica)
+        .map(|tunnel| harness.open[tunnel].info.replica)
         .collect();
     assert_eq!((harness.tunnels().len(), replicas.len()), (16, 2));
 }
@@ -74,18 +79,28 @@ fn a_gateway_that_cannot_dial_asks_for_tunnels() {
     asking.rtt = Duration::from_millis(80);
     asking.inbound(9);
     asking.run_for(500);
-    asking.flows = 7;
+    asking.usage.flows = 7;
     asking.run_for(500);
     assert_eq!(
         asking.seen(),
         [Action::Demand {
             tunnel: 9,
-            tunnels: 8
+            demand: Demand {
+                tunnels: 8,
+                datagrams: false
+            }
         }]
     );
 
     let mut asked = serving(1, 80);
-    asked.links.on_demand(&asked.other, asked.tunnels()[0], 1_000);
+    asked.links.on_demand(
+        &asked.other,
+        asked.tunnels()[0],
+        Demand {
+            tunnels: 1_000,
+            datagrams: false,
+        },
+    );
     asked.run_for(500);
     assert_eq!(asked.tunnels().len(), 16);
 }
@@ -94,7 +109,7 @@ fn a_gateway_that_cannot_dial_asks_for_tunnels() {
 fn an_outdated_tunnel_is_retired_once_its_successor_is_confirmed() {
     let mut harness = serving(1, 5);
     harness.seen();
-    harness.links.on_outdated(&harness.other, 1);
+    harness.tunnel(1).status.is_outdated = true;
 
     harness.run_for(390);
     assert_eq!(harness.seen(), [harness.dial()]);
@@ -108,9 +123,11 @@ fn an_outdated_tunnel_is_retired_once_its_successor_is_confirmed() {
 #[test]
 fn an_outdated_tunnel_stays_while_its_successors_do_not_answer() {
     let mut harness = Harness::connected();
-    harness.links.on_outdated(&harness.other, 1);
+    harness.tunnel(1).status.is_outdated = true;
     harness.run_for(10);
+    harness.loss = 1.0;
     harness.dialled(2, GATEWAY);
+    harness.loss = 0.0;
     harness.answering.remove(&2);
 
     harness.run_for(4_000);

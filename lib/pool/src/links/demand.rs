@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// A link keeps its tunnels so long after it has last needed them.
-const HOLD: Duration = Duration::from_secs(60);
+pub(super) const HOLD: Duration = Duration::from_secs(60);
 
 /// How often a link in use looks for replicas that were added.
 const SEARCH_EVERY: Duration = Duration::from_secs(30);
@@ -14,11 +14,11 @@ const MISSES_PER_REPLICA: usize = 4;
 
 /// The tunnels that the flows of a link have needed lately.
 #[derive(Debug, Default)]
-pub(super) struct Demand {
+pub(super) struct PeakDemand {
     peak: Option<(usize, Instant)>,
 }
 
-impl Demand {
+impl PeakDemand {
     /// The flows need so many tunnels now.
     pub(super) fn on_use(&mut self, tunnels: usize, now: Instant) {
         if self.tunnels(now).is_none_or(|peak| tunnels >= peak) {
@@ -51,15 +51,20 @@ impl Search {
         }
     }
 
-    /// Whether to dial once more, with tunnels to `known` replicas.
-    pub(super) fn goes_on(&mut self, known: usize, now: Instant) -> bool {
-        if now >= *self.began.get_or_insert(now) + SEARCH_EVERY {
+    /// Begins a short search if the last one was long ago. Its handshakes cost more than an idle link.
+    pub(super) fn repeat_if_due(&mut self, now: Instant) {
+        if self.began.is_some_and(|began| now >= began + SEARCH_EVERY) {
             *self = Self {
                 misses: 0,
                 misses_per_replica: 1,
-                began: Some(now),
+                began: None,
             };
         }
+    }
+
+    /// Whether to dial once more, with tunnels to `known` replicas.
+    pub(super) fn goes_on(&mut self, known: usize, now: Instant) -> bool {
+        self.began.get_or_insert(now);
         self.misses < self.misses_per_replica * (known + 1)
     }
 

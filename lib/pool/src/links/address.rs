@@ -9,20 +9,22 @@ use super::{REDIAL_BASE, REDIAL_MAX};
 /// How often an address without a working tunnel is dialled while earlier dials still wait. They repeat their
 /// first packet at growing intervals (RFC 9002 §6.2), so a new one finds the end of a gap sooner. A slow path
 /// needs the earlier ones.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const REDIAL_EVERY: Duration = Duration::from_secs(1);
 
 /// Dials that may wait at once for such an address.
-const PROBES_MAX: usize = 6;
+const DIALS_MAX: usize = 6;
 
 #[derive(Debug)]
 pub(super) struct Address {
     running: usize,
-    probe_at: Instant,
+    redial_at: Instant,
     /// No dial begins before this time.
     paused_until: Instant,
     backoff: Backoff,
-    /// Whether the last dial has failed.
-    is_failing: bool,
+    /// Why the last dial has failed.
+    pub(super) failure: Option<String>,
+    /// Whether its gateway has asked to leave a tunnel since the last dial.
+    pub(super) is_leaving: bool,
     /// Since when the running dials have brought no tunnel.
     waits_since: Instant,
     /// Whether that is longer than a dial needs. As of the last poll.
@@ -33,10 +35,11 @@ impl Address {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             running: 0,
-            probe_at: now,
+            redial_at: now,
             paused_until: now,
             backoff: Backoff::decorrelated(REDIAL_BASE, REDIAL_MAX),
-            is_failing: false,
+            failure: None,
+            is_leaving: false,
             waits_since: now,
             is_overdue: false,
         }
@@ -51,23 +54,29 @@ impl Address {
         self.is_overdue = self.running > 0 && now >= self.waits_since + dial_time;
     }
 
+    /// The times at which the answers of this type can change.
+    pub(super) fn deadlines(&self, dial_time: Duration) -> impl Iterator<Item = Instant> {
+        let overdue_at = (self.running > 0).then(|| self.waits_since + dial_time);
+        self.redial_due().into_iter().chain(overdue_at)
+    }
+
     /// Whether a further tunnel can be expected soon.
     pub(super) fn is_promising(&self) -> bool {
-        !self.is_failing && !self.is_overdue
+        self.failure.is_none() && !self.is_overdue
     }
 
     /// When to dial if no tunnel to this address works. None: after one of the running dials has ended.
-    pub(super) fn probe_due(&self) -> Option<Instant> {
+    pub(super) fn redial_due(&self) -> Option<Instant> {
         match self.running {
             0 => Some(self.paused_until),
-            running if running < PROBES_MAX => Some(self.probe_at),
+            running if running < DIALS_MAX => Some(self.redial_at),
             _ => None,
         }
     }
 
     /// Whether a further tunnel may be dialled. After a failure, one dial at a time tries again.
     pub(super) fn may_grow(&self, now: Instant) -> bool {
-        now >= self.paused_until && !(self.is_failing && self.running > 0)
+        now >= self.paused_until && !(self.failure.is_some() && self.running > 0)
     }
 
     pub(super) fn on_dial_begun(&mut self, now: Instant) {
@@ -75,18 +84,19 @@ impl Address {
             self.waits_since = now;
         }
         self.running += 1;
-        self.probe_at = now + PROBE_EVERY;
+        self.redial_at = now + REDIAL_EVERY;
     }
 
     pub(super) fn on_dialled(&mut self, now: Instant) {
         self.waits_since = now;
         self.running = self.running.saturating_sub(1);
-        self.is_failing = false;
+        self.failure = None;
+        self.is_leaving = false;
     }
 
-    pub(super) fn on_dial_failed(&mut self, now: Instant, rng: &mut impl rand::Rng) {
+    pub(super) fn on_dial_failed(&mut self, reason: String, now: Instant, rng: &mut impl rand::Rng) {
         self.running = self.running.saturating_sub(1);
-        self.is_failing = true;
+        self.failure = Some(reason);
         self.pause(now, rng);
     }
 
@@ -97,7 +107,7 @@ impl Address {
         }
     }
 
-    /// A new tunnel has answered its first ping.
+    /// A new tunnel has stayed open.
     pub(super) fn on_confirmed(&mut self) {
         self.backoff.reset();
     }

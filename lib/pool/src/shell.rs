@@ -1,0 +1,5 @@
+//! Tunnels and tasks.
+
+pub(crate) mod dialler;
+pub(crate) mod pool;
+pub(crate) mod view;

@@ -1,0 +1,88 @@
+//! Runs an HTTP/2 connection to a backend.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tombolo_daemon::seam::net::Stream;
+use tombolo_tunnel::Gathered;
+
+use crate::codec::h2::growth::WindowGrowth;
+
+/// What only an HTTP/2 connection needs.
+#[derive(Debug, Default)]
+pub(crate) struct Http2Options {
+    /// Notified as soon as the server takes no further requests.
+    pub(crate) going_away: Option<Arc<Notify>>,
+    pub(crate) growth: Option<WindowGrowth>,
+}
+
+/// What the handles of a connection share with its task.
+#[derive(Debug)]
+pub(super) struct HandleState {
+    /// Lets the task see a GOAWAY.
+    pub(super) sender: Mutex<SendRequest<Bytes>>,
+    pub(super) has_grown: AtomicBool,
+}
+
+pub(super) struct Driver {
+    pub(super) connection: h2::client::Connection<Gathered<Stream>>,
+    pub(super) handles: Weak<HandleState>,
+    pub(super) options: Http2Options,
+}
+
+impl Driver {
+    pub(super) async fn run(mut self, stream: Gathered<Stream>) {
+        let mut next_window = None;
+
+        let ended = poll_fn(|cx| {
+            let ended = Pin::new(&mut self.connection).poll(cx);
+            self.report_going_away(ended.is_ready());
+
+            next_window = self.grow(&stream).or(next_window);
+            // It fails while the server has not acknowledged the last change.
+            if next_window
+                .take_if(|size| self.connection.set_initial_window_size(*size).is_ok())
+                .is_some()
+            {
+                cx.waker().wake_by_ref();
+            }
+            ended
+        });
+
+        if let Err(error) = stream.drive(ended).await {
+            tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
+        }
+    }
+
+    fn report_going_away(&mut self, has_ended: bool) {
+        let refuses =
+            || (self.handles.upgrade()).is_some_and(|handles| !takes_requests(&mut handles.sender.lock()));
+
+        if let Some(going_away) = self.options.going_away.take_if(|_| has_ended || refuses()) {
+            going_away.notify_one();
+        }
+    }
+
+    fn grow(&mut self, stream: &Gathered<Stream>) -> Option<u32> {
+        let growth = self.options.growth.as_mut()?;
+        // One handle is that of the pool.
+        let requests = self.handles.strong_count().saturating_sub(1);
+        let size = growth.on_received(stream.take_received(), requests, Instant::now())?;
+
+        self.handles.upgrade()?.has_grown.store(true, Ordering::Relaxed);
+        Some(size)
+    }
+}
+
+pub(super) fn takes_requests(sender: &mut SendRequest<Bytes>) -> bool {
+    let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+    !matches!(ready, Poll::Ready(Err(_)))
+}

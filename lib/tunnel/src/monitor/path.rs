@@ -1,0 +1,184 @@
+//! One tunnel, as its monitor sees it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::health::Health;
+use crate::liveness::{Liveness, Loss, ReceiveCounts, SILENCE_MAX, Signs, SilenceCheck, Timing};
+use crate::metrics::{Direction, Transport};
+
+/// An idle tunnel gets a ping so long before [`SILENCE_MAX`] ends it, because only the probes may be lost.
+const LAST_PING_BEFORE: Duration = Duration::from_secs(2);
+
+/// What never changes about a tunnel.
+#[derive(Debug, Clone, Copy)]
+pub struct TunnelTraits {
+    /// The peer's process. None for a release before 0.4.
+    pub replica: Option<u64>,
+    /// The transport.
+    pub transport: Transport,
+    /// Which side has dialled.
+    pub direction: Direction,
+    /// See [`crate::liveness::RESET_AFTER`].
+    pub reset_after: Duration,
+}
+
+/// A tunnel at one tick.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sample {
+    /// What it has received so far.
+    pub received: ReceiveCounts,
+    /// The round trip of a ping that was answered since the last tick.
+    pub pong: Option<Duration>,
+    /// The current round trip, with the time in queues.
+    pub rtt: Duration,
+    /// Whether the peer's host has refused a packet since the last tick.
+    pub is_refused: bool,
+    /// Whether this side has an unanswered open, or has sent for one of its flows since the last answer or
+    /// ping.
+    pub awaits_answer: bool,
+    /// Whether it has flows of either side.
+    pub has_flows: bool,
+    /// Whether it takes no new flows.
+    pub is_leaving: bool,
+}
+
+/// What to do with a tunnel after a tick.
+#[derive(Debug, Clone, Copy)]
+pub struct Verdict {
+    /// The tunnel.
+    pub tunnel: u64,
+    /// Whether to send a ping in it.
+    pub sends_ping: bool,
+    /// Its state, for new flows.
+    pub health: Health,
+    /// Its silence, for open flows.
+    pub silence: SilenceCheck,
+    /// Why to close it.
+    pub loss: Option<Loss>,
+}
+
+#[derive(Debug)]
+pub(super) struct Path {
+    pub(super) traits: TunnelTraits,
+    pub(super) sample: Sample,
+    /// Whether the last sample has a sign of life.
+    pub(super) is_heard: bool,
+    /// Whether that sign shows that the peer receives too.
+    pub(super) is_answered: bool,
+    /// Whether its replica was heard while this tunnel was stalled.
+    pub(super) is_bypassed: bool,
+    has_payload: bool,
+    pub(super) is_new: bool,
+    pub(super) heard_at: Instant,
+    /// Since when this side awaits an answer and hears nothing.
+    awaits_since: Option<Instant>,
+    /// When the oldest unanswered ping was sent.
+    pinged_at: Option<Instant>,
+    sends_ping: bool,
+    liveness: Liveness,
+}
+
+impl Path {
+    pub(super) fn new(traits: TunnelTraits, ping_every: Duration, now: Instant) -> Self {
+        let timing = Timing {
+            ping_every,
+            reset_after: traits.reset_after,
+            reports_breaks: traits.transport == Transport::H2,
+        };
+
+        Self {
+            traits,
+            sample: Sample::default(),
+            is_heard: true,
+            is_answered: true,
+            is_bypassed: false,
+            has_payload: false,
+            is_new: true,
+            heard_at: now,
+            awaits_since: None,
+            pinged_at: None,
+            sends_ping: false,
+            liveness: Liveness::new(timing, now),
+        }
+    }
+
+    pub(super) fn observe(&mut self, sample: Sample, now: Instant) {
+        let earlier = std::mem::replace(&mut self.sample, sample).received;
+        let is_new = std::mem::take(&mut self.is_new);
+        self.is_answered = is_new || sample.received.answers != earlier.answers;
+        self.is_heard = is_new || sample.received.has_sign_since(earlier);
+        self.has_payload = sample.received.payload != earlier.payload;
+
+        if self.is_heard {
+            self.heard_at = now;
+            self.is_bypassed = false;
+        }
+        if sample.pong.is_some() {
+            self.pinged_at = None;
+        }
+
+        let since = self.awaits_since.filter(|_| !self.is_heard);
+        self.awaits_since = sample.awaits_answer.then(|| since.unwrap_or(now));
+
+        if is_new || (sample.is_refused && !self.is_pinged()) {
+            self.ping(now);
+        }
+    }
+
+    /// TCP repeats an unanswered ping by itself.
+    pub(super) fn ping(&mut self, now: Instant) {
+        self.sends_ping |= !(self.is_tcp() && self.is_pinged());
+        self.pinged_at.get_or_insert(now);
+    }
+
+    pub(super) fn is_tcp(&self) -> bool {
+        self.traits.transport == Transport::H2
+    }
+
+    pub(super) fn is_pinged(&self) -> bool {
+        self.pinged_at.is_some()
+    }
+
+    /// How long a ping has been unanswered while nothing else arrived.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        now - self.pinged_at.unwrap_or(now).max(self.heard_at)
+    }
+
+    /// Whether a lost ping would delay flows.
+    pub(super) fn has_flows_at_risk(&self) -> bool {
+        self.is_tcp() && self.sample.has_flows
+    }
+
+    /// Whether the tunnel itself needs a ping. An answer takes at most `answer_time`.
+    pub(super) fn needs_ping(&self, answer_time: Duration, now: Instant) -> bool {
+        let is_overdue = |since: Option<Instant>| since.is_some_and(|since| now >= since + answer_time);
+        let is_ending = self.liveness.tunnel_silence() + LAST_PING_BEFORE >= SILENCE_MAX;
+
+        is_overdue(self.awaits_since) || is_overdue(self.pinged_at) || is_ending
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        !(self.is_pinged() || self.sample.awaits_answer || self.has_payload)
+    }
+
+    /// `around` has the signs of replica and cluster. A tunnel that was not asked is as alive as its replica.
+    pub(super) fn judge(&mut self, tunnel: u64, health: Health, around: Signs, now: Instant) -> Verdict {
+        let is_refused = self.sample.is_refused;
+        let signs = Signs {
+            tunnel: self.is_heard || (around.replica && self.silence(now).is_zero() && !is_refused),
+            refusal: is_refused,
+            ..around
+        };
+        let step = self.liveness.tick(signs, now);
+
+        Verdict {
+            tunnel,
+            sends_ping: std::mem::take(&mut self.sends_ping),
+            health,
+            silence: self.liveness.check(step),
+            loss: self.liveness.loss(self.sample.rtt),
+        }
+    }
+}
