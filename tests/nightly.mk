@@ -25,10 +25,11 @@ EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
 PREVIOUS := $(CACHE)/earlier-0db1b19a/tombolo
 RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(PREVIOUS)
 FUZZ_SECONDS ?= 3
+NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences vet-large sweep transparency egress-seeds stories network-seeds-0 network-seeds-50 discovery-seeds-0 \
-    discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd soak search integrations authorities kubernetes flat \
+NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_SEED_PARTS) discovery-seeds-0 \
+    discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd capacity liveness soak search integrations authorities kubernetes flat \
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
     scale drains real-verdicts platforms policies cilium balancers recovery production access shared-network flagger istio earlier \
     earlier-brokers macos dist-test bench-smoke
@@ -86,10 +87,10 @@ egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, 
 stories: build release ## All stories of failure but the soak
 	$(RELEASED) $(CHAOS) --share nightly
 
-.PHONY: network-seeds network-seeds-0 network-seeds-50
-network-seeds: network-seeds-0 network-seeds-50 ## 100 seeds of the same test as `network`
-network-seeds-0 network-seeds-50: network-seeds-%: build release
-	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 49)))
+.PHONY: network-seeds $(NETWORK_SEED_PARTS)
+network-seeds: $(NETWORK_SEED_PARTS) ## 100 seeds of the same test as `network`
+$(NETWORK_SEED_PARTS): network-seeds-%: build release
+	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 19)))
 
 .PHONY: discovery-seeds discovery-seeds-0 discovery-seeds-50
 discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## 100 seeds of the same test as `discovery`, and a new broker for a full clusterset
@@ -106,6 +107,14 @@ verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
 .PHONY: crowd
 crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others
 	$(RELEASED) $(NETWORK_TEST) crowd
+
+.PHONY: capacity
+capacity: build release ## One sidecar, and one ingress gateway, each hold 10,000 connections to another cluster, also after churn
+	$(RELEASED) $(NETWORK_TEST) full-sidecar full-edge
+
+.PHONY: liveness
+liveness: build release ## Calls leave a vanished cluster within a second, and a link with loss stays up
+	$(RELEASED) $(NETWORK_TEST) vanishing lossy
 
 .PHONY: soak
 soak: build release ## 18 minutes of churn: memory, file descriptors and disk stay flat
@@ -306,4 +315,4 @@ scale: programs ## The agent at real API servers: an export's way in three clust
 
 .PHONY: bench-smoke
 bench-smoke: bench-tools ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures
-	$(BENCH) run --smoke $(WORKS)
+	TOMBOLO_DIST_BIN=$(RELEASE)/tombolo $(BENCH) run --smoke $(WORKS)

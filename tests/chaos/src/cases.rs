@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::binaries::Binaries;
 use tombolo_chaos::discovery::{self, generated, operations};
-use tombolo_chaos::network::{self, crowd, differential};
+use tombolo_chaos::network::lab::Way;
+use tombolo_chaos::network::{self, capacity, crowd, differential, liveness};
 use tombolo_chaos::{report, sandbox, verdicts};
 use tombolo_test_support::repository;
 
@@ -104,22 +105,30 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
 }
 
 async fn network_case(case: &str, is_calm: bool, folder: &Path, binaries: &Binaries) -> Result<()> {
-    if case == "crowd" {
-        let lab = network::lab::Lab::new(folder, binaries, 0)?;
-        for transport in ["quic", "h2"] {
-            println!("{}", crowd::run(&lab, transport).await?);
-            lab.stop().await?;
+    let mut lab = network::lab::Lab::new(folder, binaries, case.parse().unwrap_or_default())?;
+
+    match case {
+        "crowd" => {
+            for transport in ["quic", "h2"] {
+                println!("{}", crowd::run(&lab, transport).await?);
+                lab.stop().await?;
+            }
         }
-        return Ok(());
+        "full-sidecar" => println!("{}", capacity::run(&mut lab, Way::CallerSidecar).await?),
+        "full-edge" => println!("{}", capacity::run(&mut lab, Way::Edge).await?),
+        "vanishing" => println!("{}", liveness::vanishing_cluster(&mut lab).await?),
+        "lossy" => println!("{}", liveness::lossy_link(&mut lab).await?),
+        _ => {
+            let plan = network::plan::Plan::of(seed(case)?);
+            let plan = if is_calm { plan.calm() } else { plan };
+
+            let result = differential::run(&lab, &plan).await;
+            for line in result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))? {
+                println!("  {line}");
+            }
+        }
     }
-
-    let seed = seed(case)?;
-    let plan = network::plan::Plan::of(seed);
-    let plan = if is_calm { plan.calm() } else { plan };
-    let lab = network::lab::Lab::new(folder, binaries, seed)?;
-
-    let result = differential::run(&lab, &plan).await;
-    result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))
+    Ok(())
 }
 
 async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {

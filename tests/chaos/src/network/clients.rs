@@ -9,7 +9,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::exchange::{RESET_KEY, call, connect, request};
+use super::exchange::{RESET_KEY, call, connect, request, timed};
 use super::plan::Client;
 
 const KB: u32 = 1_000;
@@ -26,12 +26,14 @@ const RESET_LIMIT: Duration = Duration::from_secs(20);
 /// Tells the clients whether to go on.
 pub(super) type Running = watch::Receiver<bool>;
 
-/// Runs one client until `running` is false, and then completes its work. `key` chooses its bytes.
+/// Runs one client until `running` is false, and then completes its work. `key` chooses its bytes. A chatty client
+/// adds the time of each call to `times`.
 pub(super) async fn run(
     client: Client,
     address: SocketAddr,
     key: u16,
     mut running: Running,
+    times: &mut Vec<Duration>,
 ) -> io::Result<()> {
     if client == Client::Udp {
         return datagrams(address, key, &running).await;
@@ -46,7 +48,8 @@ pub(super) async fn run(
         Client::Idle | Client::Udp => until_end(&mut running).await?,
         Client::Chatty => {
             repeat(&running, PAUSE, async || {
-                call(&mut stream, key, 100, 5 * KB).await
+                times.push(timed(call(&mut stream, key, 100, 5 * KB)).await?);
+                Ok(())
             })
             .await?
         }

@@ -1,5 +1,5 @@
 //! Runs the same clients through Tombolo and over plain TCP, at the same time on the same link. A client that succeeds
-//! without Tombolo must succeed with it.
+//! without Tombolo must succeed with it, and delay and bytes must stay within their [bounds](super::bounds).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,8 +9,10 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::bounds::{Bound, Twins};
 use super::clients::{self, Running};
 use super::lab::{CALLER, Lab, Way, as_client};
+use super::overhead;
 use super::plan::{Client, Disturbance, Plan};
 use crate::command;
 
@@ -20,22 +22,54 @@ const QUIET: Duration = Duration::from_secs(2);
 /// The longest life of a client. It leaves time for the backoff of TCP after a gap.
 const CLIENT_LIMIT: Duration = Duration::from_secs(120);
 
-/// The addresses of one kind of client: without Tombolo, and with it.
-type Twins = [SocketAddr; 2];
+/// With fewer calls of plain TCP, the disturbances decide about the median.
+const CALLS_MIN: usize = 20;
 
-/// Runs `plan` in `lab`, which is not started yet.
+/// Runs `plan` in `lab`, which is not started yet. Returns a line for each bound.
 ///
 /// # Errors
-/// Names the clients that failed only with Tombolo, and the resets that the gateways have counted.
-pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
+/// Names the clients that failed only with Tombolo and the resets that the gateways have counted, or the exceeded bounds.
+pub async fn run(lab: &Lab, plan: &Plan) -> Result<Vec<String>> {
     // With the packets of a pod's network, the kernel holds little for a reader that stops. With those of loopback, it holds megabytes.
     command::ip(Some(CALLER), "link set lo mtu 1500\n")?;
+
+    if !plan.has_bounds {
+        run_load(lab, plan).await?;
+        return Ok(Vec::new());
+    }
+
+    let mut bounds = overhead::measure(lab, plan).await?;
+
+    // The load meets new gateways, which have not dialled further tunnels yet.
+    lab.stop().await?;
+    let times = run_load(lab, plan).await?;
+    if times.plain.len() >= CALLS_MIN {
+        bounds.push(Bound::call_under_load(times.percentile(50)));
+    }
+
+    let exceeded: Vec<String> = bounds
+        .iter()
+        .filter(|bound| !bound.holds())
+        .map(Bound::to_string)
+        .collect();
+    ensure!(exceeded.is_empty(), "{}", exceeded.join("; "));
+    Ok(bounds.iter().map(Bound::to_string).collect())
+}
+
+/// Runs the clients and disturbances. Returns the times of the chatty clients' calls.
+async fn run_load(lab: &Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
     lab.set_link(plan.link, &[]);
     lab.start(plan.gateways).await?;
 
     let plain = lab.address(Way::Plain).await?;
-    let tcp = [plain, lab.address(plan.way).await?];
-    let udp = [plain, lab.address(Way::Gateways).await?];
+    let tcp = Twins {
+        plain,
+        tombolo: lab.address(plan.way).await?,
+    };
+    let udp = Twins {
+        plain,
+        tombolo: lab.address(Way::Gateways).await?,
+    };
     let (goes_on, running) = watch::channel(true);
     let kinds = plan.clients.clone();
 
@@ -72,7 +106,21 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
         compared.len(),
         &failures[..failures.len().min(5)],
     );
-    Ok(())
+
+    Ok(Twins {
+        plain: compared
+            .iter()
+            .flat_map(|outcome| &outcome.plain)
+            .flatten()
+            .copied()
+            .collect(),
+        tombolo: compared
+            .iter()
+            .flat_map(|outcome| &outcome.tombolo)
+            .flatten()
+            .copied()
+            .collect(),
+    })
 }
 
 async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
@@ -91,27 +139,36 @@ async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// For each way, the times of a client's calls, or its error.
 #[derive(Debug)]
 struct Outcome {
     client: Client,
-    plain: Result<(), String>,
-    tombolo: Result<(), String>,
+    plain: Result<Vec<Duration>, String>,
+    tombolo: Result<Vec<Duration>, String>,
 }
 
-async fn run_clients(kinds: &[(Client, usize)], tcp: Twins, udp: Twins, running: &Running) -> Vec<Outcome> {
+async fn run_clients(
+    kinds: &[(Client, usize)],
+    tcp: Twins<SocketAddr>,
+    udp: Twins<SocketAddr>,
+    running: &Running,
+) -> Vec<Outcome> {
     let clients = kinds
         .iter()
         .flat_map(|(client, count)| std::iter::repeat_n(*client, *count));
 
     let twins = clients.zip(0..).map(async |(client, key)| {
-        let run =
-            async |address| match timeout(CLIENT_LIMIT, clients::run(client, address, key, running.clone()))
-                .await
-            {
-                Ok(result) => result.map_err(|error| error.to_string()),
+        let run = async |address| {
+            let mut times = Vec::new();
+            let work = clients::run(client, address, key, running.clone(), &mut times);
+
+            match timeout(CLIENT_LIMIT, work).await {
+                Ok(result) => result.map(|()| times).map_err(|error| error.to_string()),
                 Err(_) => Err(format!("not done after {CLIENT_LIMIT:?}")),
-            };
-        let [plain, tombolo] = if client == Client::Udp { udp } else { tcp };
+            }
+        };
+
+        let Twins { plain, tombolo } = if client == Client::Udp { udp } else { tcp };
         let (plain, tombolo) = tokio::join!(run(plain), run(tombolo));
         Outcome {
             client,

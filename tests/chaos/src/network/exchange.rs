@@ -6,7 +6,9 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +22,9 @@ const PIECE: usize = 32 * 1024;
 
 /// After its answer to a request with this key, the server resets the connection.
 pub(super) const RESET_KEY: u16 = u16::MAX;
+
+/// To its answer to a request with this key, the server adds the number of its node.
+const NODE_KEY: u16 = u16::MAX - 1;
 
 static PATTERN: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut bytes = vec![0; PERIOD];
@@ -95,14 +100,38 @@ pub(super) async fn call(stream: &mut TcpStream, key: u16, upload: u32, download
     content.read(stream, download as usize).await
 }
 
+/// How long `work` takes.
+pub(super) async fn timed(work: impl Future<Output = io::Result<()>>) -> io::Result<Duration> {
+    let began = Instant::now();
+    work.await?;
+    Ok(began.elapsed())
+}
+
+/// Opens all connections at once, and uses each for one call.
+pub(super) async fn open_all(address: SocketAddr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
+    let one = async |_| {
+        let mut stream = connect(address).await?;
+        call(&mut stream, 0, 0, 1).await?;
+        stream.into_std()
+    };
+    try_join_all((0..count).map(one)).await
+}
+
+/// Calls on a new connection. Returns the number of the node that answers.
+pub(super) async fn serving_node(address: SocketAddr) -> io::Result<u8> {
+    let mut stream = connect(address).await?;
+    request(&mut stream, NODE_KEY, 0, 0).await?;
+    stream.read_u8().await
+}
+
 /// Answers requests over TCP, and returns datagrams as they came.
-pub(super) async fn serve(listener: TcpListener, socket: UdpSocket) -> io::Result<()> {
+pub(super) async fn serve(listener: TcpListener, socket: UdpSocket, node: u8) -> io::Result<()> {
     let mut datagram = [0; 2048];
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 // A failure closes the connection, which its client reports.
-                tokio::spawn(answer(accepted?.0));
+                tokio::spawn(answer(accepted?.0, node));
             }
             received = socket.recv_from(&mut datagram) => {
                 let (len, client) = received?;
@@ -112,7 +141,7 @@ pub(super) async fn serve(listener: TcpListener, socket: UdpSocket) -> io::Resul
     }
 }
 
-async fn answer(mut stream: TcpStream) -> io::Result<()> {
+async fn answer(mut stream: TcpStream, node: u8) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
         let mut head = [[0; 4]; 3];
@@ -123,6 +152,9 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
         content.read(&mut stream, upload).await?;
         content.write(&mut stream, download).await?;
 
+        if key == usize::from(NODE_KEY) {
+            stream.write_u8(node).await?;
+        }
         if key == usize::from(RESET_KEY) {
             return stream.set_zero_linger();
         }

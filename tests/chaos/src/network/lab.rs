@@ -1,7 +1,10 @@
-//! Two clusters and the link between them. Clients in one call the server in the other, which no other cluster exports.
+//! Two clusters and the link between them. Clients in one call the server in the other. Only a lab with a standby has a
+//! second cluster that exports it.
 
 mod files;
+mod wire;
 
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::mpsc;
@@ -21,14 +24,19 @@ use crate::binaries::Binaries;
 use crate::fleet::{Fleet, Id, Role, Spec};
 use crate::layout::{Layout, Profile, broker_toml, put};
 use crate::wide_area::{
-    AKS, BROKERS, Delays, GKE, Latency, Node, OBSERVER, Shape, WideArea, join_thread, thread_within,
+    AKS, BROKERS, Delays, EKS, Fault, Faults, GKE, Latency, Node, OBSERVER, Shape, WideArea, join_thread,
+    thread_within,
 };
 use crate::{command, http};
+
+pub(super) use self::wire::WireBytes;
 
 /// The cluster of the clients.
 pub const CALLER: Node = GKE;
 /// The cluster of the server.
 pub const SERVER: Node = AKS;
+/// A further cluster with the same services.
+pub(super) const STANDBY: Node = EKS;
 /// The second gateway of [`SERVER`]. It runs in the same namespace.
 const REPLICA: Node = Node { number: 99, ..AKS };
 
@@ -59,6 +67,10 @@ pub enum Way {
     Gateways,
     /// Two sidecars and the gateways.
     Sidecars,
+    /// The caller's sidecar and the gateways.
+    CallerSidecar,
+    /// The ingress gateway of the caller's cluster, and the gateways.
+    Edge,
 }
 
 /// The gateways of a lab.
@@ -72,6 +84,15 @@ pub struct Gateways {
     pub is_reversed: bool,
 }
 
+impl Gateways {
+    /// One in each cluster, with the default transport.
+    pub const DEFAULT: Self = Self {
+        transport: "auto",
+        has_replicas: false,
+        is_reversed: false,
+    };
+}
+
 /// The link between the clusters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Link {
@@ -81,6 +102,24 @@ pub struct Link {
     pub shape: Shape,
 }
 
+impl Link {
+    /// A link without loss and without a limit.
+    #[must_use]
+    pub const fn clean(rtt_ms: u64) -> Self {
+        let shape = Shape {
+            loss: 0.0,
+            megabits: None,
+            queue: Duration::ZERO,
+        };
+        Self { rtt_ms, shape }
+    }
+
+    pub(super) const fn with_loss(mut self, loss: f64) -> Self {
+        self.shape.loss = loss;
+        self
+    }
+}
+
 /// The running clusters. Dropping the lab ends no process of Tombolo: call [`Lab::stop`].
 #[derive(Debug)]
 pub struct Lab {
@@ -88,8 +127,9 @@ pub struct Lab {
     fleet: Fleet,
     layout: Layout,
     binaries: Binaries,
-    /// They are killed when they are dropped.
-    haproxies: Vec<Child>,
+    clusters: Vec<Node>,
+    /// HAProxy and the ingress gateway. They are killed when they are dropped.
+    proxies: Vec<Child>,
 }
 
 impl Lab {
@@ -110,10 +150,8 @@ impl Lab {
 
         let balancer = files::balancer();
         command::with_input("ip", &["netns", "exec", SERVER.name, "nft", "-f", "-"], &balancer)?;
-        // The server copies all descriptors. A copy of the pipe to a later command would never close.
-        let (ready, is_ready) = mpsc::channel();
-        thread_within(SERVER, "server", move || serve(ready))?;
-        is_ready.recv().context("the server has not started")?;
+        wire::start_counters()?;
+        start_server(SERVER)?;
 
         Ok(Self {
             network,
@@ -122,8 +160,16 @@ impl Lab {
                 root: root.to_owned(),
             },
             binaries: binaries.clone(),
-            haproxies: Vec::new(),
+            clusters: vec![SERVER, CALLER],
+            proxies: Vec::new(),
         })
+    }
+
+    /// Adds [`STANDBY`] to the clustersets that start from now on.
+    pub(super) fn add_standby(&mut self) -> Result<()> {
+        self.network.add_address(STANDBY, SIDECAR_HOST)?;
+        self.clusters.push(STANDBY);
+        start_server(STANDBY)
     }
 
     /// Starts a new clusterset, and waits until calls pass the gateways and the sidecars.
@@ -131,9 +177,9 @@ impl Lab {
     /// # Errors
     /// Names what did not start.
     pub async fn start(&self, gateways: Gateways) -> Result<()> {
-        for folder in [BROKER, CALLER, SERVER]
+        for folder in self
+            .nodes()
             .map(|node| self.layout.node(node))
-            .into_iter()
             .chain([self.layout.logs()])
         {
             std::fs::create_dir_all(&folder)
@@ -146,7 +192,7 @@ impl Lab {
         })
         .await?;
 
-        for node in [SERVER, CALLER] {
+        for &node in &self.clusters {
             files::write_cluster(&self.layout, node, gateways)?;
             self.join(node)?;
             for role in [Role::Agent, Role::Gateway, Role::Sidecar] {
@@ -176,7 +222,7 @@ impl Lab {
             command
                 .args(["netns", "exec", node.name, "haproxy", "-q", "-db", "-f"])
                 .arg(config);
-            self.haproxies.push(
+            self.proxies.push(
                 command
                     .kill_on_drop(true)
                     .spawn()
@@ -186,13 +232,48 @@ impl Lab {
         self.until_served(Way::Haproxy).await
     }
 
+    /// Starts the ingress gateway of [`CALLER`], which runs until the lab is dropped.
+    pub(super) async fn start_edge(&mut self) -> Result<()> {
+        let log = File::create(self.layout.logs().join("edge.log"))?;
+        files::write_edge(&self.layout)?;
+
+        // The agent reads its configuration only at its start.
+        self.fleet.kill((CALLER, Role::Agent)).await?;
+        self.fleet.start((CALLER, Role::Agent), None)?;
+
+        let edge = Command::new("ip")
+            .args(["netns", "exec", CALLER.name])
+            .arg(self.binaries.of(CALLER))
+            .args(["edge", "--config"])
+            .arg(self.layout.config(CALLER))
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .kill_on_drop(true)
+            .spawn()
+            .context("cannot start the ingress gateway")?;
+        self.proxies.push(edge);
+
+        self.until_served(Way::Edge).await
+    }
+
+    /// Ends the sidecars, and with them the flow that they keep between them.
+    ///
+    /// # Errors
+    /// A process does not end.
+    pub async fn stop_sidecars(&self) -> Result<()> {
+        for &node in &self.clusters {
+            self.fleet.remove((node, Role::Sidecar)).await?;
+        }
+        Ok(())
+    }
+
     /// Ends all processes of Tombolo, and removes their data.
     ///
     /// # Errors
     /// A process does not end.
     pub async fn stop(&self) -> Result<()> {
         self.fleet.remove_all().await?;
-        for node in [BROKER, CALLER, SERVER] {
+        for node in self.nodes() {
             std::fs::remove_dir_all(self.layout.node(node)).context("cannot remove the files of a node")?;
         }
         Ok(())
@@ -211,6 +292,18 @@ impl Lab {
                 delays.shape(from, to, Shape { loss, ..link.shape });
             }
         });
+    }
+
+    /// Changes the round trip between [`CALLER`] and [`STANDBY`].
+    pub(super) fn set_standby_rtt(&self, rtt_ms: u64) {
+        self.network
+            .change_paths(|delays| delays.set(CALLER, STANDBY, Latency::of_rtt_ms(rtt_ms, 0)));
+    }
+
+    /// Drops all packets from and to `node`. None ends that.
+    pub(super) fn isolate(&self, node: Option<Node>) -> Result<()> {
+        self.network
+            .impose(&Faults::none().and(node.map(Fault::Isolated)))
     }
 
     /// The id of a process.
@@ -256,6 +349,8 @@ impl Lab {
         let (admin_port, service) = match way {
             Way::Plain => return Ok(SERVER.at(SERVER_PORT)),
             Way::Haproxy => return Ok((Ipv4Addr::LOCALHOST, HAPROXY_PORT).into()),
+            Way::Edge => return Ok((files::EDGE_ADDRESS, SERVER_PORT).into()),
+            Way::CallerSidecar => (files::SIDECAR_ADMIN_PORT, "shop/bare"),
             Way::Gateways => (files::GATEWAY_ADMIN_PORT, "shop/bare"),
             Way::Sidecars => (files::SIDECAR_ADMIN_PORT, "shop/meshed"),
         };
@@ -285,6 +380,23 @@ impl Lab {
             resets.extend(lines.map(|line| format!("{}: {line}", node.name)));
         }
         Ok(resets)
+    }
+
+    /// The metric `tombolo_gateway_link_NAME` that the gateway of `node` has for `peer`.
+    pub(super) async fn link_metric(&self, node: Node, peer: Node, name: &str) -> Result<u64> {
+        let metrics = http::get(node.at(files::GATEWAY_ADMIN_PORT), "/metrics")
+            .await?
+            .body;
+        let series = format!("tombolo_gateway_link_{name}{{cluster=\"{}\"}} ", peer.name);
+
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
+        Ok(value
+            .with_context(|| format!("{} has no {series}", node.name))?
+            .parse()?)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Node> {
+        self.clusters.iter().copied().chain([BROKER])
     }
 
     async fn until_served(&self, way: Way) -> Result<()> {
@@ -353,11 +465,18 @@ where
     join_thread(thread_within(CALLER, "clients", work)?).await
 }
 
-async fn serve(ready: mpsc::Sender<()>) -> Result<()> {
+fn start_server(node: Node) -> Result<()> {
+    // The server copies all descriptors. A copy of the pipe to a later command would never close.
+    let (ready, is_ready) = mpsc::channel();
+    thread_within(node, "server", move || serve(node, ready))?;
+    is_ready.recv().context("the server has not started")
+}
+
+async fn serve(node: Node, ready: mpsc::Sender<()>) -> Result<()> {
     // With its own table of descriptors, the server has as many as the clients.
     unshare(CloneFlags::CLONE_FILES)?;
 
-    let address = SERVER.at(SERVER_PORT);
+    let address = node.at(SERVER_PORT);
     let listener = TcpSocket::new_v4()?;
     listener.bind(address)?;
 
@@ -365,11 +484,11 @@ async fn serve(ready: mpsc::Sender<()>) -> Result<()> {
     let socket = UdpSocket::bind(address).await?;
     ready.send(())?;
 
-    let served = exchange::serve(listener, socket).await;
+    let served = exchange::serve(listener, socket, node.number).await;
     Ok(served.inspect_err(|error| eprintln!("the server has failed: {error}"))?)
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
+pub(super) async fn until(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + START_LIMIT;
     let mut ticks = interval(Duration::from_millis(50));
     loop {

@@ -29,6 +29,10 @@ pub struct Plan {
     pub disturbances: Vec<(Disturbance, Duration)>,
     /// Each kind of client, and how many of it.
     pub clients: Vec<(Client, usize)>,
+    /// The gap that connections sit out while the whole link is idle.
+    pub idle_gap: Duration,
+    /// Whether delay and bytes are checked.
+    pub has_bounds: bool,
 }
 
 /// What goes wrong for a while.
@@ -111,12 +115,16 @@ impl Plan {
             link,
             disturbances,
             clients,
+            idle_gap: Duration::from_secs(one_of(rng, &[2, 2, 5, 9, 9, 21])),
+            has_bounds: true,
         }
     }
 
-    /// The same with only what earlier releases survive: no disturbance, no loss, no reset, and few readers that stop.
+    /// The same with only what earlier releases survive: no disturbance, no loss, no reset, no bounds, and few readers
+    /// that stop.
     #[must_use]
     pub fn calm(mut self) -> Self {
+        self.has_bounds = false;
         self.disturbances.clear();
         self.link.shape = Shape::default();
         self.gateways.has_replicas = false;

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -11,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::clients::ENDLESS;
-use super::exchange::{call, connect, request};
+use super::exchange::{call, open_all, request};
 use super::lab::{Lab, Link, Way, as_client};
 use crate::wide_area::Shape;
 
@@ -48,7 +47,7 @@ pub async fn measure(lab: &Lab, way: Way, link: Link, load: Load, time: Duration
         Load::Download => 1,
         Load::CallsBesideDownloads => 17,
     };
-    let streams = as_client(move || open(address, count)).await?;
+    let streams = as_client(move || async move { Ok(open_all(address, count).await?) }).await?;
     lab.set_link(link, &[]);
 
     as_client(move || async move {
@@ -99,16 +98,6 @@ impl Period {
         }
         Ok(())
     }
-}
-
-/// Opens all connections at once, and uses each for one call.
-async fn open(address: SocketAddr, count: usize) -> Result<Vec<std::net::TcpStream>> {
-    let one = async |_| {
-        let mut stream = connect(address).await?;
-        call(&mut stream, 0, 0, 1).await?;
-        stream.into_std()
-    };
-    Ok(try_join_all((0..count).map(one)).await?)
 }
 
 /// The time of each call that ends within the period.

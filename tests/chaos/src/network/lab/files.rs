@@ -1,6 +1,7 @@
 //! The configuration of the lab's processes.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -13,6 +14,11 @@ use crate::wide_area::Node;
 
 pub(super) const GATEWAY_ADMIN_PORT: u16 = 7422;
 pub(super) const SIDECAR_ADMIN_PORT: u16 = 7442;
+
+const EDGE_RANGE: &str = "127.1.48.0/24";
+
+/// The only Gateway gets the first address of that range.
+pub(super) const EDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 48, 1);
 
 /// Rules for nftables that send each tunnel to one of the two gateways, by its source port.
 pub(super) fn balancer() -> String {
@@ -34,11 +40,11 @@ pub(super) fn write_cluster(layout: &Layout, node: Node, gateways: Gateways) -> 
         "client",
         json!({ "spec": { "ports": [{ "port": 1 }] } }),
     )];
-    if node == SERVER {
-        items.extend(export("bare", 1, json!({})));
+    if node != CALLER {
+        items.extend(export("bare", node.address(1), json!({})));
         items.extend(export(
             "meshed",
-            SIDECAR_HOST,
+            node.address(SIDECAR_HOST),
             json!({ "tombolo.io/mtls": "required" }),
         ));
     }
@@ -46,6 +52,30 @@ pub(super) fn write_cluster(layout: &Layout, node: Node, gateways: Gateways) -> 
 
     put(&manifests.join("all.json"), &list.to_string())?;
     put(&layout.config(node), &cluster_toml(node, 1, gateways))
+}
+
+/// Gives the caller's cluster a Gateway that passes TCP connections to the server.
+pub(super) fn write_edge(layout: &Layout) -> Result<()> {
+    let listener = json!({ "name": "tcp", "protocol": "TCP", "port": SERVER_PORT });
+    let gateway = json!({ "spec": { "gatewayClassName": "tombolo", "listeners": [listener] } });
+
+    let backend = json!({ "group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": "bare", "port": SERVER_PORT });
+    let route =
+        json!({ "spec": { "parentRefs": [{ "name": "public" }], "rules": [{ "backendRefs": [backend] }] } });
+
+    let items = [
+        object("gateway.networking.k8s.io/v1", "Gateway", "public", gateway),
+        object("gateway.networking.k8s.io/v1", "TCPRoute", "public", route),
+    ];
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+    put(&layout.manifests(CALLER).join("edge.json"), &list.to_string())?;
+
+    let config = fs::read_to_string(layout.config(CALLER))?;
+    let admin = CALLER.at(7462);
+    put(
+        &layout.config(CALLER),
+        &format!("{config}\n[edge]\nrange = '{EDGE_RANGE}'\nadmin = '{admin}'\n"),
+    )
 }
 
 /// The second gateway shares the agent of the first. Returns the path of its configuration.
@@ -111,11 +141,11 @@ fn cluster_toml(node: Node, host: u8, gateways: Gateways) -> String {
     } else {
         host
     });
-    let inbound = match node == SERVER {
+    let inbound = match node != CALLER {
         true => format!(
             "[[sidecar.inbound]]\nlisten = \"{}:{SERVER_PORT}\"\ntarget = \"{}\"\n",
-            SERVER.address(SIDECAR_HOST),
-            SERVER.at(SERVER_PORT)
+            node.address(SIDECAR_HOST),
+            node.at(SERVER_PORT)
         ),
         false => String::new(),
     };
@@ -146,13 +176,13 @@ admin = "{address}:{SIDECAR_ADMIN_PORT}"
     )
 }
 
-/// An exported Service with one endpoint at `host`.
-fn export(name: &str, host: u8, annotations: Value) -> [Value; 3] {
+/// An exported Service with one endpoint at `address`.
+fn export(name: &str, address: Ipv4Addr, annotations: Value) -> [Value; 3] {
     let ports = json!([
         { "name": "tcp", "port": SERVER_PORT },
         { "name": "udp", "port": SERVER_PORT, "protocol": "UDP" },
     ]);
-    let slice = json!({ "addressType": "IPv4", "ports": ports, "endpoints": [{ "addresses": [SERVER.address(host)] }] });
+    let slice = json!({ "addressType": "IPv4", "ports": ports, "endpoints": [{ "addresses": [address] }] });
     let exported = json!({ "spec": { "exportedAnnotations": annotations } });
 
     [

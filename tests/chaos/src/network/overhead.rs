@@ -1,0 +1,168 @@
+//! The first part of the differential test: the delay and bytes that Tombolo adds on a link without other load.
+//!
+//! Both ways do the same work at the same time, so a pause of the machine delays both.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::bounds::{Bound, Twins};
+use super::exchange::{call, connect, timed};
+use super::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb, open_pool};
+use super::lab::{CALLER, Lab, SERVER, Way, WireBytes, as_client};
+use super::plan::Plan;
+
+/// After this time without loss, the last bytes are acknowledged.
+const SETTLING: Duration = Duration::from_secs(1);
+
+/// Only a step that hangs takes so long.
+const STEP_LIMIT: Duration = Duration::from_secs(60);
+
+/// Calls on some connections of a pool.
+#[derive(Debug, Clone, Copy)]
+struct Calls {
+    connections: usize,
+    repeats: usize,
+    size: u32,
+}
+
+const SMALL_CALLS: Calls = Calls {
+    connections: 4,
+    repeats: 15,
+    size: 1_000,
+};
+const DOWNLOADS: Calls = Calls {
+    connections: 4,
+    repeats: 1,
+    size: 200_000,
+};
+const FIRST_CALLS: Calls = Calls {
+    connections: POOL_SIZE,
+    repeats: 1,
+    size: 1,
+};
+
+/// With 3 % of loss, every seventh new connection loses a packet. Of so many, enough lose none.
+const NEW_CONNECTIONS: usize = 15;
+
+/// What [`Calls`] have cost.
+struct Cost {
+    times: Twins<Vec<Duration>>,
+    bytes: WireBytes,
+    took: Duration,
+}
+
+/// Measures in `lab`, which is not started yet.
+pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
+    let lossless = plan.link.with_loss(0.0);
+    lab.set_link(lossless, &[]);
+    lab.start(plan.gateways).await?;
+
+    let mut pools = Twins {
+        plain: open_pool(lab, Way::Plain, POOL_SIZE).await?,
+        tombolo: open_pool(lab, plan.way, POOL_SIZE).await?,
+    };
+    let idle = idle_bytes().await?;
+
+    lab.set_link(plan.link, &[]);
+    let small = SMALL_CALLS.cost(&mut pools).await.context("small calls")?;
+    let downloads = DOWNLOADS.cost(&mut pools).await.context("downloads")?;
+    let new = new_connections(lab, plan.way).await.context("new connections")?;
+
+    // Without loss around the gap, even the slowest answer has a bound.
+    lab.set_link(lossless, &[]);
+    sleep(SETTLING).await;
+    lab.set_link(lossless, &[CALLER, SERVER]);
+    sleep(plan.idle_gap).await;
+
+    lab.set_link(lossless, &[]);
+    let first = FIRST_CALLS
+        .cost(&mut pools)
+        .await
+        .context("idle connections after a gap")?;
+
+    Ok(vec![
+        idle,
+        Bound::small_call_bytes(small.bytes, small.took),
+        Bound::download_bytes(downloads.bytes, downloads.took),
+        Bound::small_call(small.times.percentile(25)),
+        Bound::new_connection(new.percentile(25)),
+        Bound::answer_after_gap(first.times.percentile(100)),
+    ])
+}
+
+async fn idle_bytes() -> Result<Bound> {
+    sleep(SETTLING).await;
+
+    let first = Bound::idle_bytes(monthly_gb(KEEPALIVE_PERIOD).await?);
+    if first.holds() {
+        return Ok(first);
+    }
+
+    // The first period may have had the handshakes of further tunnels.
+    Ok(Bound::idle_bytes(monthly_gb(KEEPALIVE_PERIOD).await?))
+}
+
+impl Calls {
+    async fn cost(self, pools: &mut Twins<Vec<TcpStream>>) -> Result<Cost> {
+        let began = Instant::now();
+        WireBytes::take()?;
+
+        let times = both(self.times(&mut pools.plain), self.times(&mut pools.tombolo)).await?;
+
+        let bytes = WireBytes::take()?;
+        let payload = (self.connections * self.repeats) as u64 * u64::from(self.size);
+        ensure!(
+            bytes.plain.min(bytes.tombolo) >= payload,
+            "the counters have missed packets: {bytes:?}"
+        );
+
+        Ok(Cost {
+            times,
+            bytes,
+            took: began.elapsed(),
+        })
+    }
+
+    async fn times(self, pool: &mut [TcpStream]) -> io::Result<Vec<Duration>> {
+        let client = async |stream: &mut TcpStream| {
+            let mut times = Vec::new();
+            for _ in 0..self.repeats {
+                times.push(timed(call(stream, 0, 0, self.size)).await?);
+            }
+            io::Result::Ok(times)
+        };
+
+        let clients = pool.iter_mut().take(self.connections).map(client);
+        Ok(try_join_all(clients).await?.concat())
+    }
+}
+
+async fn new_connections(lab: &Lab, way: Way) -> Result<Twins<Vec<Duration>>> {
+    let plain = lab.address(Way::Plain).await?;
+    let tombolo = lab.address(way).await?;
+
+    as_client(move || both(connect_in_turn(plain), connect_in_turn(tombolo))).await
+}
+
+async fn connect_in_turn(address: SocketAddr) -> io::Result<Vec<Duration>> {
+    let mut times = Vec::new();
+    for _ in 0..NEW_CONNECTIONS {
+        times.push(timed(async { call(&mut connect(address).await?, 0, 0, 1).await }).await?);
+    }
+    Ok(times)
+}
+
+async fn both<T, Step: Future<Output = io::Result<T>>>(plain: Step, tombolo: Step) -> Result<Twins<T>> {
+    let (plain, tombolo) = tokio::join!(timeout(STEP_LIMIT, plain), timeout(STEP_LIMIT, tombolo));
+
+    Ok(Twins {
+        plain: plain.context("plain TCP hangs")?.context("over plain TCP")?,
+        tombolo: tombolo.context("Tombolo hangs")?.context("through Tombolo")?,
+    })
+}
