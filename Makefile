@@ -106,8 +106,8 @@ dist: ## The files of a release, in target/dist; ARCH=amd64|arm64
 	clusters/image/dist $(ARCH) $(TARGET)
 
 .PHONY: bench
-bench: bench-tools ## Tombolo beside its peers; WORKS=dns selects a part
-	$(BENCH) run $(WORKS)
+bench: bench-tools $(if $(filter size,$(or $(WORKS),size)),dist) ## Tombolo beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
+	TOMBOLO_DIST_BIN=$(TARGET)/dist-build/dist/tombolo $(BENCH) run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
 
 .PHONY: profile
 profile: release ## The most expensive functions; LOAD=bulk; needs perf and root

@@ -1,12 +1,13 @@
-//! The environment of all measurements: cores, folders, the binary and the duration.
+//! The environment of all measurements: cores, network, folders, the binary and the duration.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nix::sched::{CpuSet, sched_setaffinity};
-use nix::unistd::Pid;
+use nix::sched::{CloneFlags, CpuSet, sched_setaffinity, unshare};
+use nix::unistd::{Pid, getegid, geteuid};
 use tempfile::TempDir;
 use tombolo_test_support::binary;
 
@@ -15,6 +16,9 @@ pub(crate) const SERVER_CORE: usize = 0;
 
 /// The core of this process and of all load generators.
 pub(crate) const LOAD_CORE: usize = 1;
+
+/// The MTU of an ordinary network. That of loopback is 65,536, which hides the cost of each packet.
+const MTU: &str = "1500";
 
 /// How long and how often to measure.
 #[derive(Debug, Clone, Copy)]
@@ -60,8 +64,8 @@ pub(crate) struct Bed {
 }
 
 impl Bed {
-    /// Removes the logs and data of the previous run, and moves this process to [`LOAD_CORE`]. Call it before any
-    /// thread is started.
+    /// Removes the logs and data of the previous run, and moves this process to [`LOAD_CORE`] and into its own
+    /// network. Call it before any thread is started.
     pub(crate) fn prepare(out: &Path) -> Result<Bed> {
         let cores = std::thread::available_parallelism()?.get();
         ensure!(
@@ -75,6 +79,10 @@ impl Bed {
             }
             fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         }
+
+        enter_own_network()
+            .context("cannot make a network namespace; run as root, or allow user namespaces")?;
+
         let mut own = CpuSet::new();
         own.set(LOAD_CORE)?;
         sched_setaffinity(Pid::from_raw(0), &own).context("cannot pin this process to one core")?;
@@ -96,6 +104,27 @@ impl Bed {
     pub(crate) fn disk_folder(&self, name: &str) -> Result<PathBuf> {
         create(name, &self.data)
     }
+}
+
+/// Moves this process into a new network namespace, whose loopback has the [`MTU`].
+fn enter_own_network() -> Result<()> {
+    let user = geteuid();
+    let group = getegid();
+
+    if !user.is_root() {
+        unshare(CloneFlags::CLONE_NEWUSER)?;
+        fs::write("/proc/self/setgroups", "deny")?;
+        fs::write("/proc/self/uid_map", format!("0 {user} 1"))?;
+        fs::write("/proc/self/gid_map", format!("0 {group} 1"))?;
+    }
+    unshare(CloneFlags::CLONE_NEWNET)?;
+
+    let status = Command::new("ip")
+        .args(["link", "set", "lo", "up", "mtu", MTU])
+        .status()
+        .context("cannot start `ip`; `make tools` installs it")?;
+    ensure!(status.success(), "`ip link set` failed: {status}");
+    Ok(())
 }
 
 /// Creates a folder with a unique name.

@@ -70,8 +70,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             "µs",
             Goal::at_most(0.8, "etcd"),
             |turn| turn.alone_p50_us,
-        )
-        .because("the cause has not been measured"),
+        ),
         row(
             "64 writers: writes a second",
             "",
@@ -89,8 +88,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             "ms",
             Goal::at_most(0.5, "etcd"),
             |turn| turn.watch_p99_ms,
-        )
-        .because("the write itself takes longer than etcd's, and events to watchers are encrypted, which etcd's are not here"),
+        ),
         row(
             "leader killed: until the next write",
             "ms",
@@ -102,8 +100,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
             "MiB",
             Goal::at_most(0.3, "etcd"),
             |turn| turn.memory_mib,
-        )
-        .because("Tombolo's is the same in every run, and etcd's varies by a sixth"),
+        ),
     ])
 }
 

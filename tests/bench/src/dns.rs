@@ -156,28 +156,22 @@ impl Site {
         Ok(vec![
             row("CPU per query", "µs", Goal::at_most(0.87, "Knot"), |turn| {
                 turn.cpu_us
-            })
-            .because("runs differ by more than the gap; the goal is NSD's figure, so see the ratio to NSD"),
+            }),
             row("queries a second", "", Goal::at_least(0.95, "echo"), |turn| {
                 turn.saturated.per_second()
-            })
-            .because("an echo server looks nothing up; see CPU per query"),
+            }),
             row(
                 "queries a second compared with CoreDNS",
                 "",
                 Goal::at_least(10.0, "CoreDNS"),
                 |turn| turn.saturated.per_second(),
-            )
-            .because(
-                "even an echo server only does 9 to 14 times as many; CPU per query is a tenth of CoreDNS's",
             ),
             row(
                 "p99 at 10,000 a second",
                 "µs",
                 Goal::at_most(1.0, "Knot"),
                 |turn| turn.at_low_rate.p99_us(),
-            )
-            .because("a pause of the machine of more than one percent of the time determines it"),
+            ),
             row("lost at 10,000 a second", "", Goal::no_more_than(0.0), |turn| {
                 turn.at_low_rate.lost as f64
             }),

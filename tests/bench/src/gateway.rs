@@ -39,7 +39,7 @@ pub(crate) use self::peers::HAPROXY;
 pub(crate) use self::policies::run as run_policies;
 pub(crate) use self::profile::{Load, profile};
 pub(crate) use self::relay::relay;
-pub(crate) use self::requests::run as run_sidecar;
+pub(crate) use self::requests::{run as run_sidecar, run_clusters};
 pub(crate) use self::tombolo::Clusterset;
 pub(crate) use self::workers::run as run_workers;
 
@@ -90,14 +90,14 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     // Their addresses are needed again.
     drop(pairs);
     rows.push(second_core(&clusterset, bed, &runtime, effort)?);
-    rows.extend(over_tcp(&clusterset, bed, &runtime, effort)?);
+    rows.extend(over_quic(&clusterset, bed, &runtime, effort)?);
     Ok(rows)
 }
 
-/// Requests and new connections with tunnels over TCP.
-fn over_tcp(clusterset: &Clusterset, bed: &Bed, runtime: &Runtime, effort: &Effort) -> Result<[Row; 2]> {
+/// Requests and new connections with tunnels over QUIC.
+fn over_quic(clusterset: &Clusterset, bed: &Bed, runtime: &Runtime, effort: &Effort) -> Result<[Row; 2]> {
     let mut pairs = [
-        clusterset.gateways_over_tcp(bed, SERVER_CORE)?,
+        clusterset.gateways_over_quic(bed, SERVER_CORE)?,
         peers::haproxy(bed, clusterset)?,
     ];
     let mut field = Field::new(&mut pairs, runtime, effort);
@@ -117,8 +117,8 @@ fn over_tcp(clusterset: &Clusterset, bed: &Bed, runtime: &Runtime, effort: &Effo
         )
     };
     Ok([
-        row("TCP: requests a second, 64 clients", &calls),
-        row("TCP: new connections a second", &connections),
+        row("QUIC: requests a second, 64 clients", &calls),
+        row("QUIC: new connections a second", &connections),
     ])
 }
 
@@ -251,8 +251,7 @@ impl<'a> Field<'a> {
                 Goal::at_most(0.15, "Envoy"),
                 &idle,
                 |mib| *mib,
-            )
-            .because("half of it are pages of the program, which holds all roles"),
+            ),
             self.row("memory, 1,000 idle flows", "MiB", None, &held, |mib| *mib),
             self.row(
                 "memory per idle flow",
@@ -276,27 +275,28 @@ impl<'a> Field<'a> {
                 Goal::at_least(1.6, "Envoy"),
                 &busy,
                 |turn| turn.seen.per_second(),
-            )
-            .because("relays that neither encrypt nor choose reach 1.5 times Envoy's"),
+            ),
             self.row(
                 "p99, 64 clients",
                 "µs",
                 Goal::at_most(0.15, "Envoy"),
                 &busy,
                 |turn| turn.seen.wait_us(0.99),
-            )
-            .because("relays that neither encrypt nor choose take half of Envoy's or more"),
-            self.row("CPU per request, 64 clients", "µs", None, &busy, |turn| {
-                turn.cpu_us
-            }),
+            ),
+            self.row(
+                "CPU per request, 64 clients",
+                "µs",
+                Goal::at_most(0.45, "HAProxy"),
+                &busy,
+                |turn| turn.cpu_us,
+            ),
             self.row(
                 "p50, one client",
                 "µs",
                 Goal::at_most(1.4, "relays"),
                 &alone,
                 |turn| turn.seen.wait_us(0.5),
-            )
-            .because("half of the time is the kernel's, as it is for relays"),
+            ),
         ])
     }
 
@@ -330,9 +330,7 @@ impl<'a> Field<'a> {
         })?;
         let goal = Goal::at_least(6.0, "Envoy");
         let row = self.row("new connections a second", "", goal, &taken, Seen::per_second);
-        Ok(vec![row.because(
-            "relays that neither encrypt nor choose reach twice Envoy's",
-        )])
+        Ok(vec![row])
     }
 
     /// Long answers.
@@ -349,8 +347,7 @@ impl<'a> Field<'a> {
                 Goal::at_least(factor, "Envoy"),
                 &taken,
                 |gbits| *gbits,
-            )
-            .because("a quarter of the time is AES-GCM of AWS-LC, a fifth copies of rustls; see docs/reference/figures.md"))
+            ))
         });
         rows.into_iter().collect()
     }

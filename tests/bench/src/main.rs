@@ -1,18 +1,21 @@
 //! Benchmarks: measures Tombolo and comparable programs with the same work in the same run.
 //!
 //! ```text
-//! main ─▶ work (dns, …) ─▶ rows ─▶ report (a table, report.json)
+//! main ─▶ work (dns, …) ─▶ rows ─▶ baseline (the stored values) ─▶ report (a table, report.json)
 //!             └─ process, samples, tools: start programs on a core, measure in turns, find installed programs
 //! ```
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod admin;
 mod agent;
+mod baseline;
 mod bed;
 mod broker;
 mod curve;
 mod dns;
 mod gateway;
+mod lab;
+mod link;
 mod mesh;
 mod network;
 mod process;
@@ -22,16 +25,18 @@ mod samples;
 mod scale;
 mod services;
 mod signer;
+mod size;
 mod start;
 mod tools;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use tombolo_test_support::repository;
 
+use crate::baseline::Baseline;
 use crate::bed::{Bed, Effort};
 use crate::report::Report;
 use crate::row::Row;
@@ -61,6 +66,12 @@ const WORKS: &[Work] = &[
         run: gateway::run,
     },
     Work {
+        name: "link",
+        about: "bytes and CPU of an idle link",
+        tools: &[],
+        run: link::run,
+    },
+    Work {
         name: "network",
         about: "calls and downloads between clusters with delay and loss, compared with HAProxy",
         tools: network::TOOLS,
@@ -71,6 +82,12 @@ const WORKS: &[Work] = &[
         about: "HTTP and gRPC requests through sidecars on one core, compared with Envoy and HAProxy",
         tools: gateway::TOOLS,
         run: gateway::run_sidecar,
+    },
+    Work {
+        name: "clusters",
+        about: "requests through sidecars in two clusters on one core, compared with HAProxy",
+        tools: gateway::TOOLS,
+        run: gateway::run_clusters,
     },
     Work {
         name: "edge",
@@ -110,9 +127,15 @@ const WORKS: &[Work] = &[
     },
     Work {
         name: "start",
-        about: "start time of each role, and size of the program",
-        tools: start::TOOLS,
+        about: "start time of each role",
+        tools: &[],
         run: start::run,
+    },
+    Work {
+        name: "size",
+        about: "size of the program that `make dist` builds",
+        tools: &[],
+        run: size::run,
     },
 ];
 
@@ -127,17 +150,8 @@ struct Args {
 enum Command {
     /// List the benchmarks
     List,
-    /// Measure, print the table and write `report.json`
-    Run {
-        /// Names of the benchmarks; default: all
-        works: Vec<String>,
-        /// Only check that everything can be measured; the figures are not meaningful
-        #[arg(long)]
-        smoke: bool,
-        /// Folder for the report and the programs' logs
-        #[arg(long, default_value = "target/bench")]
-        out: PathBuf,
-    },
+    /// Measure, print the table and write `report.json`; fails if a row is worse than its stored value
+    Run(RunArgs),
     /// Print the most expensive functions under a load; needs perf
     Profile { load: gateway::Load },
     /// Install missing programs
@@ -147,14 +161,28 @@ enum Command {
     Echo { listen: SocketAddr },
     /// Measure in the namespaces of the benchmark `network`
     #[command(hide = true)]
-    NetworkLab {
-        folder: PathBuf,
-        rounds: usize,
-        millis: u64,
-    },
+    NetworkLab(lab::Args),
+    /// The same for `link`
+    #[command(hide = true)]
+    LinkLab(lab::Args),
     /// Run a plain relay, the lower limit for any gateway
     #[command(hide = true)]
     Relay { listen: SocketAddr, target: SocketAddr },
+}
+
+#[derive(Debug, clap::Args)]
+struct RunArgs {
+    /// Names of the benchmarks; default: all
+    works: Vec<String>,
+    /// Only check that everything can be measured; the figures are not meaningful
+    #[arg(long)]
+    smoke: bool,
+    /// Store the measured rows in tests/bench/baseline.json, even if they are worse
+    #[arg(long, conflicts_with = "smoke")]
+    record: bool,
+    /// Folder for the report and the programs' logs
+    #[arg(long, default_value = "target/bench")]
+    out: PathBuf,
 }
 
 fn main() -> Result<()> {
@@ -165,41 +193,64 @@ fn main() -> Result<()> {
             }
             Ok(())
         }
-        Command::Run { works, smoke, out } => run(&chosen(&works)?, smoke, &repository().join(out)),
+        Command::Run(args) => run(&args),
         Command::Profile { load } => {
             gateway::profile(&Bed::prepare(&repository().join("target/profile"))?, load)
         }
         Command::Install { works } => tools::install(&needed(&chosen(&works)?)),
-        Command::NetworkLab {
-            folder,
-            rounds,
-            millis,
-        } => network::measure(&folder, rounds, std::time::Duration::from_millis(millis)),
+        Command::NetworkLab(args) => lab::as_child(&args, network::measure),
+        Command::LinkLab(args) => lab::as_child(&args, link::measure),
         Command::Echo { listen } => dns::echo(listen),
         Command::Relay { listen, target } => gateway::relay(listen, target),
     }
 }
 
-fn run(works: &[&'static Work], smoke: bool, out: &std::path::Path) -> Result<()> {
-    tools::check(&needed(works))?;
-    let effort = if smoke { Effort::SMOKE } else { Effort::FULL };
-    let bed = Bed::prepare(out)?;
-    let mut report = Report::begin(smoke)?;
+fn run(args: &RunArgs) -> Result<()> {
+    let works = chosen(&args.works)?;
+    tools::check(&needed(&works))?;
+
+    let baseline_path = repository().join(baseline::PATH);
+    let mut baseline = Baseline::read(&baseline_path)?;
+
+    let effort = if args.smoke { Effort::SMOKE } else { Effort::FULL };
+    let out = repository().join(&args.out);
+    let bed = Bed::prepare(&out)?;
+    let mut report = Report::begin(args.smoke)?;
+
+    let mut measure = |work: &Work| {
+        let rows = (work.run)(&bed, &effort)?;
+        report.add(work.name, &rows, &baseline);
+
+        if args.record {
+            baseline.record(work.name, &rows)?;
+            baseline.write(&baseline_path)?;
+        }
+        anyhow::Ok(())
+    };
+
     let mut failed = Ok(());
     for work in works {
         eprintln!("measuring {}: {}", work.name, work.about);
-        match (work.run)(&bed, &effort) {
-            Ok(rows) => report.add(work.name, rows),
-            // The other benchmarks still run.
-            Err(error) => {
-                eprintln!("{}: {error:#}", work.name);
-                failed = failed.and(Err(error.context(format!("measuring {}", work.name))));
-            }
+
+        // The other benchmarks still run.
+        if let Err(error) = measure(work) {
+            eprintln!("{}: {error:#}", work.name);
+            failed = failed.and(Err(error.context(format!("measuring {}", work.name))));
         }
     }
+
     println!("{}", report.table());
-    report.write(out)?;
-    failed
+    report.write(&out)?;
+    failed?;
+
+    let regressions = report.regressions();
+    ensure!(
+        args.record || regressions.is_empty(),
+        "these rows are worse than in {}:\n  {}",
+        baseline::PATH,
+        regressions.join("\n  ")
+    );
+    Ok(())
 }
 
 fn chosen(names: &[String]) -> Result<Vec<&'static Work>> {

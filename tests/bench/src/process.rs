@@ -87,17 +87,7 @@ impl Process {
 
     /// CPU time of each thread until now. The precision is 1 ns, but threads that have ended are missing.
     pub(crate) fn thread_times(&self) -> Result<ThreadTimes> {
-        let mut times = BTreeMap::new();
-        for thread in fs::read_dir(format!("/proc/{}/task", self.id()))? {
-            let thread = thread?.path();
-            // Ignore threads that end meanwhile.
-            if let Ok(text) = fs::read_to_string(thread.join("schedstat")) {
-                let nanos = text.split_whitespace().next().unwrap_or_default().parse()?;
-                times.insert(thread, Duration::from_nanos(nanos));
-            }
-        }
-        ensure!(!times.is_empty(), "the kernel has no /proc/PID/schedstat");
-        Ok(times)
+        thread_times(self.id())
     }
 
     /// Memory of the program and its descendants, MiB. Shared pages count once (`Pss`).
@@ -193,6 +183,21 @@ impl Process {
 
 /// The CPU time of threads, by their folders.
 pub(crate) type ThreadTimes = BTreeMap<PathBuf, Duration>;
+
+/// The CPU time of each thread of the process `pid` until now.
+pub(crate) fn thread_times(pid: u32) -> Result<ThreadTimes> {
+    let mut times = BTreeMap::new();
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        let thread = thread?.path();
+        // Ignore threads that end meanwhile.
+        if let Ok(text) = fs::read_to_string(thread.join("schedstat")) {
+            let nanos = text.split_whitespace().next().unwrap_or_default().parse()?;
+            times.insert(thread, Duration::from_nanos(nanos));
+        }
+    }
+    ensure!(!times.is_empty(), "the kernel has no /proc/PID/schedstat");
+    Ok(times)
+}
 
 /// The time between two readings. A thread that has ended in between does not lower it.
 pub(crate) fn spent(before: &ThreadTimes, after: &ThreadTimes) -> Duration {

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tombolo_test_support::commit;
 
+use crate::baseline::{Baseline, Comparison};
 use crate::row::{Row, Verdict};
 
 /// `report.json`.
@@ -43,13 +44,14 @@ struct Judged {
     verdict: Verdict,
     /// The value that is compared with the goal: a ratio, or Tombolo's figure.
     judged: Option<f64>,
+    baseline: Comparison,
 }
 
 impl Report {
     /// Starts a report.
     pub(crate) fn begin(smoke: bool) -> Result<Report> {
         Ok(Report {
-            version: 1,
+            version: 2,
             at: Timestamp::from_second(Timestamp::now().as_second())?.to_string(),
             commit: commit()?,
             machine: machine()?,
@@ -59,14 +61,29 @@ impl Report {
     }
 
     /// Adds the results of one benchmark.
-    pub(crate) fn add(&mut self, name: &'static str, rows: Vec<Row>) {
-        let judged = |row: Row| Judged {
+    pub(crate) fn add(&mut self, name: &'static str, rows: &[Row], baseline: &Baseline) {
+        let judged = |row: &Row| Judged {
             verdict: row.verdict(),
             judged: row.judged(),
-            row,
+            baseline: match self.smoke {
+                true => Comparison::NotCompared,
+                false => baseline.compare(name, row),
+            },
+            row: row.clone(),
         };
-        let rows = rows.into_iter().map(judged).collect();
+        let rows = rows.iter().map(judged).collect();
         self.works.push(Measured { name, rows });
+    }
+
+    /// The names of the rows that are worse than their stored values.
+    pub(crate) fn regressions(&self) -> Vec<String> {
+        let names = self.works.iter().flat_map(|work| {
+            work.rows
+                .iter()
+                .filter(|judged| matches!(judged.baseline, Comparison::Worse { .. }))
+                .map(|judged| format!("{}: {}", work.name, judged.row.figure))
+        });
+        names.collect()
     }
 
     /// The table.
@@ -125,30 +142,32 @@ mod tests {
     /// A row for each verdict, with text that needs escaping.
     pub(super) fn report() -> Report {
         let samples = |figures: [f64; 3]| figures.into_iter().collect();
-        let row = |goal, why_not| Row {
+        let row = |goal| Row {
             peers: vec![Peer {
                 name: "Knot",
                 samples: samples([2.0, 4.0, 8.0]),
             }],
             goal,
-            why_not,
             ..Row::new("CPU <per> query", "µs", samples([1.0, 2.0, 4.0]))
         };
         let mut report = Report {
-            version: 1,
+            version: 2,
             at: "2026-01-01T00:00:00Z".to_owned(),
             commit: "0123456789ab".to_owned(),
             machine: "2 × \"CPU\"".to_owned(),
             smoke: false,
             works: Vec::new(),
         };
-        let rows = vec![
-            row(Goal::at_most(0.87, "Knot"), None),
-            row(Goal::at_most(0.25, "Knot"), Some("half is the kernel's & stays")),
-            row(Goal::no_more_than(0.0), None),
-            row(None, None),
+        let rows = [
+            row(Goal::at_most(0.87, "Knot")),
+            row(Goal::no_more_than(0.0)),
+            row(None),
         ];
-        report.add("dns", rows);
+        let stored = r#"{ "dns": { "CPU <per> query": { "value": 0.25, "noise": 0.1 } } }"#;
+        let baseline = serde_json::from_str(stored).unwrap();
+
+        report.add("dns", &rows, &baseline);
+        report.add("edge", &rows[..1], &baseline);
         report
     }
 
@@ -172,11 +191,16 @@ mod tests {
     }
 
     #[test]
+    fn only_a_worse_row_is_a_regression() {
+        assert_eq!(report().regressions(), ["dns: CPU <per> query"]);
+    }
+
+    #[test]
     fn the_document_has_a_verdict_for_each_row() {
         let document = serde_json::to_value(report()).unwrap();
         let rows = &document["works"][0]["rows"];
-        let verdicts: Vec<_> = (0..4).map(|at| rows[at]["verdict"].as_str().unwrap()).collect();
-        assert_eq!(verdicts, ["met", "explained", "missed", "no_goal"]);
+        let verdicts: Vec<_> = (0..3).map(|at| rows[at]["verdict"].as_str().unwrap()).collect();
+        assert_eq!(verdicts, ["met", "missed", "no_goal"]);
         assert_eq!(rows[0]["judged"], 0.5);
         assert_eq!(rows[0]["peers"][0]["samples"][2], 8.0);
         assert_eq!(rows[0]["goal"]["bound"]["at_most"], 0.87);

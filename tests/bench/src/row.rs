@@ -18,8 +18,6 @@ pub(crate) struct Row {
     pub(crate) peers: Vec<Peer>,
     /// The goal for Tombolo's figure.
     pub(crate) goal: Option<Goal>,
-    /// Why the goal is not met, according to a profile. Only shown if the goal is missed.
-    pub(crate) why_not: Option<&'static str>,
     /// The curve whose exponent is the figure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) curve: Option<Curve>,
@@ -59,8 +57,6 @@ pub(crate) enum Bound {
 pub(crate) enum Verdict {
     /// The goal is met.
     Met,
-    /// The goal is missed, and the row has the reason.
-    Explained,
     /// The goal is missed.
     Missed,
     /// A figure without a goal.
@@ -94,7 +90,7 @@ impl Goal {
 }
 
 impl Bound {
-    fn holds(self, figure: f64) -> bool {
+    pub(crate) fn holds(self, figure: f64) -> bool {
         match self {
             Bound::AtMost(most) => figure <= most,
             Bound::AtLeast(least) => figure >= least,
@@ -111,7 +107,6 @@ impl Row {
             ours,
             peers: Vec::new(),
             goal: None,
-            why_not: None,
             curve: None,
         }
     }
@@ -124,18 +119,15 @@ impl Row {
         }
     }
 
-    /// Adds the reason for a missed goal.
-    pub(crate) fn because(self, why: &'static str) -> Row {
-        Row {
-            why_not: Some(why),
-            ..self
-        }
-    }
-
     /// The ratio to the figure of `peer`, as the median over all rounds. None if it was not measured.
     pub(crate) fn ratio(&self, peer: &str) -> Option<f64> {
+        Some(self.ratios(peer)?.median())
+    }
+
+    /// The same for each round.
+    pub(crate) fn ratios(&self, peer: &str) -> Option<Samples> {
         let peer = self.peers.iter().find(|measured| measured.name == peer)?;
-        Some(self.ours.over(&peer.samples).median())
+        Some(self.ours.over(&peer.samples))
     }
 
     /// The value that is compared with the goal: a ratio, or Tombolo's figure.
@@ -153,7 +145,6 @@ impl Row {
         };
         match self.judged().is_some_and(|figure| goal.bound.holds(figure)) {
             true => Verdict::Met,
-            false if self.why_not.is_some() => Verdict::Explained,
             false => Verdict::Missed,
         }
     }
@@ -190,14 +181,5 @@ mod tests {
         for (goal, expected) in table {
             assert_eq!(row(goal).verdict(), expected, "{goal:?}");
         }
-    }
-
-    #[test]
-    fn a_reason_only_matters_if_the_goal_is_missed() {
-        let mut row = row(Goal::at_most(0.1, "Knot"));
-        row.why_not = Some("the kernel");
-        assert_eq!(row.verdict(), Verdict::Explained);
-        row.goal = Goal::at_most(1.0, "Knot");
-        assert_eq!(row.verdict(), Verdict::Met);
     }
 }

@@ -63,8 +63,7 @@ pub(super) fn row(site: &mut Site, effort: &Effort, runtime: &Runtime) -> Result
             "",
             samples.next().unwrap_or_default(),
         )
-    }
-    .because("measurements of one server differ by more than the gap"))
+    })
 }
 
 /// Changes services until it is aborted. Returns only errors.

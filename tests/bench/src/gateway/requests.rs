@@ -19,7 +19,7 @@ pub(super) const DOWNLOADERS: usize = 8;
 /// With their pauses, so many clients send about 1,000 requests a second.
 const PACED_CLIENTS: usize = 16;
 
-/// Measures the sidecars.
+/// Measures sidecars in one cluster.
 pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     let runtime = serving()?;
     let clusterset = Clusterset::start(bed)?;
@@ -40,12 +40,6 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     ];
     rows.extend(two_proxies(Field::new(&mut two, &runtime, effort))?);
     drop(two);
-    let mut far = [
-        clusterset.sidecars_in_two_clusters(bed)?,
-        proxies::haproxies_in_two_clusters(bed, &clusterset)?,
-    ];
-    rows.extend(two_clusters(Field::new(&mut far, &runtime, effort))?);
-    drop(far);
     let mut calls = [
         clusterset.sidecar(bed, "grpc")?,
         proxies::envoy_for_grpc(bed)?,
@@ -59,7 +53,21 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
         CLIENTS,
         grpc::calls,
     )?);
-    drop((calls, clusterset));
+    Ok(rows)
+}
+
+/// Measures sidecars in two clusters.
+pub(crate) fn run_clusters(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
+    let runtime = serving()?;
+
+    let clusterset = Clusterset::start(bed)?;
+    let mut far = [
+        clusterset.sidecars_in_two_clusters(bed)?,
+        proxies::haproxies_in_two_clusters(bed, &clusterset)?,
+    ];
+    let mut rows = two_clusters(Field::new(&mut far, &runtime, effort))?;
+    drop((far, clusterset));
+
     let clusterset = Clusterset::start_on_shared_network(bed)?;
     let mut direct = [
         clusterset.sidecars_in_two_clusters(bed)?,
@@ -104,24 +112,20 @@ fn one_proxy(mut field: Field<'_>) -> Result<Vec<Row>> {
         load::calls,
     )?;
     Ok(vec![
-        field
-            .row(
-                "memory with 100 services",
-                "MiB",
-                Goal::no_more_than(8.0),
-                &memory.idle,
-                |mib| *mib,
-            )
-            .because("half of it are pages of the program, which holds all roles"),
-        field
-            .row(
-                "memory of an idle connection",
-                "KiB",
-                Goal::no_more_than(6.0),
-                &memory.per_flow,
-                |kib| *kib,
-            )
-            .because("each one has a connection to the backend that waits, too"),
+        field.row(
+            "memory with 100 services",
+            "MiB",
+            Goal::no_more_than(8.0),
+            &memory.idle,
+            |mib| *mib,
+        ),
+        field.row(
+            "memory of an idle connection",
+            "KiB",
+            Goal::no_more_than(6.0),
+            &memory.per_flow,
+            |kib| *kib,
+        ),
         cpu,
     ])
 }

@@ -114,33 +114,36 @@ impl Clusterset {
         Ok(took)
     }
 
-    /// Starts the pair of gateways on `cores`, with QUIC between them.
+    /// Starts the pair of gateways on `cores`, with the default transport.
     pub(super) fn gateways(&self, bed: &Bed, cores: impl ToString) -> Result<Contender> {
-        self.gateways_over(bed, cores, "quic")
+        self.gateways_over(bed, cores, None)
     }
 
-    /// The same with TCP, which all later gateways use too.
-    pub(super) fn gateways_over_tcp(&self, bed: &Bed, cores: impl ToString) -> Result<Contender> {
+    /// The same with QUIC, which all later gateways use too.
+    pub(super) fn gateways_over_quic(&self, bed: &Bed, cores: impl ToString) -> Result<Contender> {
         for cluster in [NEAR, FAR] {
             let file = self.folder.join(cluster.name).join("cluster.toml");
             let config = fs::read_to_string(&file)?;
             fs::write(
                 file,
-                config.replace("[gateway]\n", "[gateway]\ntransport = 'h2'\n"),
+                config.replace("[gateway]\n", "[gateway]\ntransport = 'quic'\n"),
             )?;
         }
 
-        self.gateways_over(bed, cores, "h2")
+        self.gateways_over(bed, cores, Some("quic"))
     }
 
-    fn gateways_over(&self, bed: &Bed, cores: impl ToString, transport: &str) -> Result<Contender> {
+    fn gateways_over(&self, bed: &Bed, cores: impl ToString, transport: Option<&str>) -> Result<Contender> {
         let start = |cluster| self.start_measured(bed, cores.to_string(), "gateway", cluster);
         let far = start(FAR)?;
         let mut near = start(NEAR)?;
         let entry = near.until("it has a link and an address for shop/backend", || {
             let state: Value = serde_json::from_str(&get(NEAR.admin("gateway"), "/state")?)?;
             let link = &state["links"][0];
-            ensure!(link["state"] == "up" && link["transport"] == transport, "{link}");
+            ensure!(
+                link["state"] == "up" && transport.is_none_or(|name| link["transport"] == name),
+                "{link}"
+            );
             listener(&state)
         })?;
         Ok(Contender {

@@ -3,13 +3,24 @@
 use std::fmt::Write as _;
 
 use super::{Judged, Report, figure};
+use crate::baseline::Comparison;
 use crate::row::{Bound, Goal, Verdict};
 
-/// The table, followed by the reasons for missed goals.
+/// The table.
 pub(super) fn text(report: &Report) -> String {
-    let mut lines =
-        vec![["work", "figure", "Tombolo", "goal", "is", "", "ours over theirs"].map(str::to_owned)];
-    let mut reasons = String::new();
+    let mut lines = vec![
+        [
+            "work",
+            "figure",
+            "Tombolo",
+            "goal",
+            "is",
+            "",
+            "stored",
+            "ours over theirs",
+        ]
+        .map(str::to_owned),
+    ];
     for work in &report.works {
         for judged in &work.rows {
             lines.push([
@@ -19,11 +30,9 @@ pub(super) fn text(report: &Report) -> String {
                 judged.row.goal.map_or_else(String::new, goal),
                 judged.judged.map_or_else(String::new, figure),
                 word(judged.verdict).to_owned(),
+                stored(judged.baseline),
                 ratios(judged),
             ]);
-            if let (Verdict::Explained, Some(why)) = (judged.verdict, judged.row.why_not) {
-                let _ = writeln!(reasons, "{}, {}: {why}", work.name, judged.row.figure);
-            }
         }
     }
     let mut text = String::new();
@@ -31,7 +40,9 @@ pub(super) fn text(report: &Report) -> String {
         text.push_str("This was a smoke run. The figures are not meaningful.\n");
     }
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
-    let widths: Vec<usize> = (0..7).map(|column| width(column).unwrap_or_default()).collect();
+    let widths: Vec<usize> = (0..lines[0].len())
+        .map(|column| width(column).unwrap_or_default())
+        .collect();
     for line in &lines {
         let cells = line
             .iter()
@@ -39,7 +50,7 @@ pub(super) fn text(report: &Report) -> String {
             .map(|(cell, width)| format!("{cell:<width$}"));
         let _ = writeln!(text, "{}", cells.collect::<Vec<_>>().join("  ").trim_end());
     }
-    text + &reasons
+    text
 }
 
 /// The median, and the range of all rounds.
@@ -67,9 +78,18 @@ fn goal(Goal { over, bound }: Goal) -> String {
 fn word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Met => "met",
-        Verdict::Explained => "explained",
         Verdict::Missed => "missed",
         Verdict::NoGoal => "",
+    }
+}
+
+/// The stored value, and the worst one that passes.
+fn stored(comparison: Comparison) -> String {
+    match comparison {
+        Comparison::Holds { stored, limit } => format!("{}, limit {}", figure(stored), figure(limit)),
+        Comparison::Worse { stored, limit } => format!("{}, limit {}: WORSE", figure(stored), figure(limit)),
+        Comparison::NotStored => "no stored value".to_owned(),
+        Comparison::NotCompared => "not compared".to_owned(),
     }
 }
 
@@ -89,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_for_each_row_and_one_for_each_reason() {
+    fn one_line_for_each_row() {
         let text = text(&report());
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines.len(), 6, "{text}");
+        assert_eq!(lines.len(), 5, "{text}");
         let words: Vec<&str> = lines[1]
             .split("  ")
             .map(str::trim)
@@ -105,9 +125,10 @@ mod tests {
             "≤ 0.87 × Knot",
             "0.50",
             "met",
+            "0.25, limit 0.30: WORSE",
             "0.50 Knot",
         ];
         assert_eq!(words, expected);
-        assert_eq!(lines[5], "dns, CPU <per> query: half is the kernel's & stays");
+        assert!(lines[4].contains("no stored value"), "{text}");
     }
 }
