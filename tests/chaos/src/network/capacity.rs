@@ -62,7 +62,7 @@ pub async fn run(lab: &mut Lab, way: Way) -> Result<String> {
     lab.check_processes()?;
 
     let p99 = percentile(&times, 99);
-    let figures = format!("the gateway has {flows} flows, and 99 of 100 connections opened within {p99:.0?}");
+    let figures = format!("the gateway has {flows} flows, and 99 of 100 connections opened within {p99:.2?}");
     ensure!(p99 < OPEN_MAX, "{figures}; the limit is {OPEN_MAX:?}");
     Ok(figures)
 }

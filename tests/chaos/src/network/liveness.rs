@@ -87,9 +87,9 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
 
             is_in_time &= 100 * in_time >= 99 * JUDGED_CALLS;
             lines.push(format!(
-                "{name}: {in_time} of {JUDGED_CALLS} calls within {FAILOVER_MAX:?}, {} failed, the slowest took {:.0?}",
+                "{name}: {in_time} of {JUDGED_CALLS} calls within {FAILOVER_MAX:?}, {} failed, the slowest answer took {} ms",
                 calls.len() - times.len(),
-                percentile(&times, 100),
+                percentile(&times, 100).as_millis(),
             ));
         }
     }
