@@ -3,7 +3,7 @@
 //!
 //! - Each replica gets *probes* in one tunnel. They are fast only while this side waits for an answer.
 //! - A lost packet stalls a whole TCP tunnel, so probes take one without flows.
-//! - Any other tunnel gets a ping only if there is a doubt about it, or about the probes.
+//! - Any other tunnel gets a ping if there is a doubt about it or about the probes, and rarely while it is idle.
 //! - Silence counts only while a ping is unanswered.
 //!
 //! The tests are those of `tombolo_pool::links`, because probes and dials work together.

@@ -14,6 +14,10 @@ const REDIAL_EVERY: Duration = Duration::from_secs(1);
 /// Dials that may wait at once for such an address.
 const DIALS_MAX: usize = 6;
 
+/// After so many failures beside a link that works, an address is dialled only every [`RARE_REDIAL_EVERY`].
+const FAILURES_BEFORE_RARE: u32 = 30;
+const RARE_REDIAL_EVERY: Duration = Duration::from_secs(30);
+
 #[derive(Debug)]
 pub(super) struct Address {
     running: usize,
@@ -23,6 +27,8 @@ pub(super) struct Address {
     backoff: Backoff,
     /// Why the last dial has failed.
     pub(super) failure: Option<String>,
+    /// The failures in a row while the link was up.
+    harmless_failures: u32,
     /// Whether its gateway has asked to leave a tunnel since the last dial.
     pub(super) is_leaving: bool,
     /// Since when the running dials have brought no tunnel.
@@ -39,6 +45,7 @@ impl Address {
             paused_until: now,
             backoff: Backoff::decorrelated(REDIAL_BASE, REDIAL_MAX),
             failure: None,
+            harmless_failures: 0,
             is_leaving: false,
             waits_since: now,
             is_overdue: false,
@@ -68,6 +75,9 @@ impl Address {
     /// When to dial if no tunnel to this address works. None: after one of the running dials has ended.
     pub(super) fn redial_due(&self) -> Option<Instant> {
         match self.running {
+            _ if self.harmless_failures >= FAILURES_BEFORE_RARE => {
+                Some(self.redial_at + (RARE_REDIAL_EVERY - REDIAL_EVERY))
+            }
             0 => Some(self.paused_until),
             running if running < DIALS_MAX => Some(self.redial_at),
             _ => None,
@@ -91,12 +101,14 @@ impl Address {
         self.waits_since = now;
         self.running = self.running.saturating_sub(1);
         self.failure = None;
+        self.harmless_failures = 0;
         self.is_leaving = false;
     }
 
     pub(super) fn on_dial_failed(&mut self, reason: String, now: Instant, rng: &mut impl rand::Rng) {
         self.running = self.running.saturating_sub(1);
         self.failure = Some(reason);
+        self.harmless_failures = self.harmless_failures.saturating_add(1);
         self.pause(now, rng);
     }
 
@@ -105,6 +117,11 @@ impl Address {
         if now >= self.paused_until {
             self.paused_until = now + self.backoff.next(rng);
         }
+    }
+
+    /// The link is not up, so every address is urgent.
+    pub(super) fn on_link_missing(&mut self) {
+        self.harmless_failures = 0;
     }
 
     /// A new tunnel has stayed open.

@@ -341,6 +341,10 @@ impl Peer {
             link.state = LinkState::Suspect;
         }
 
+        if link.state != LinkState::Up {
+            self.addresses.values_mut().for_each(Address::on_link_missing);
+        }
+
         link.both_lost_for = self.both_lost.update(self.lease, link.state, now);
         self.link = link;
     }

@@ -111,11 +111,11 @@ async fn dial_auto(inner: &Arc<Inner>, address: SocketAddr, expect: &ClusterId) 
     let mut quic = pin!(dial_over(inner, address, expect, Transport::Quic));
 
     let delayed = async {
-        if !inner.fallbacks.contains(address) {
+        if !inner.fallbacks.contains(address) && hears_tcp(inner, address).is_none() {
             sleep(HEAD_START).await;
         }
         // While other tunnels show that TCP passes, this handshake has only lost a packet.
-        while hears_tcp(inner, address) {
+        while hears_tcp(inner, address) == Some(true) {
             sleep(inner.profile.ping_interval).await;
         }
         quic.as_mut().await
@@ -144,8 +144,8 @@ async fn dial_auto(inner: &Arc<Inner>, address: SocketAddr, expect: &ClusterId) 
     Ok(fallback)
 }
 
-/// Whether there are TCP tunnels to `address`, and none is silent. An idle one shows nothing by itself.
-fn hears_tcp(inner: &Inner, address: SocketAddr) -> bool {
+/// Whether no TCP tunnel to `address` is silent. An idle one shows nothing by itself. None without such tunnels.
+fn hears_tcp(inner: &Inner, address: SocketAddr) -> Option<bool> {
     let is_alike = |tunnel: &&Tunnel| {
         (tunnel.transport(), tunnel.direction()) == (Transport::H2, Direction::Outbound)
             && canonical(tunnel.remote_addr()) == canonical(address)
@@ -154,7 +154,8 @@ fn hears_tcp(inner: &Inner, address: SocketAddr) -> bool {
     let tunnels = inner.tunnels.lock();
 
     let mut alike = tunnels.values().filter(is_alike).peekable();
-    alike.peek().is_some() && alike.all(|tunnel| !tunnel.is_silent())
+    alike.peek()?;
+    Some(alike.all(|tunnel| !tunnel.is_silent()))
 }
 
 /// Dials over one transport, with a timeout.

@@ -11,6 +11,10 @@ use crate::metrics::{Direction, Transport};
 /// An idle tunnel gets a ping so long before [`SILENCE_MAX`] ends it, because only the probes may be lost.
 const LAST_PING_BEFORE: Duration = Duration::from_secs(2);
 
+/// An idle tunnel gets a ping so often. A load balancer that ends TCP itself ignores keepalives, and a flow
+/// that only receives would never notice the loss of its tunnel.
+const IDLE_PING_EVERY: Duration = Duration::from_secs(15);
+
 /// What never changes about a tunnel.
 #[derive(Debug, Clone, Copy)]
 pub struct TunnelTraits {
@@ -157,6 +161,15 @@ impl Path {
         let is_ending = self.liveness.tunnel_silence() + LAST_PING_BEFORE >= SILENCE_MAX;
 
         is_overdue(self.awaits_since) || is_overdue(self.pinged_at) || is_ending
+    }
+
+    /// The dialler's pings usually spare the listener its own.
+    pub(super) fn is_due_for_idle_ping(&self, now: Instant) -> bool {
+        let interval = match self.traits.direction {
+            Direction::Outbound => IDLE_PING_EVERY,
+            Direction::Inbound => 2 * IDLE_PING_EVERY,
+        };
+        now >= self.heard_at + interval
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -83,6 +83,15 @@ impl Replica {
         }
         if has_handshake || self.any(|path| path.sample.pong.is_some()) {
             self.bypass_stalled_tunnels();
+
+            // Right after an answer, a ping hardly falls into a gap.
+            for path in self
+                .paths
+                .values_mut()
+                .filter(|path| path.is_due_for_idle_ping(now))
+            {
+                path.ping(now);
+            }
         }
     }
 

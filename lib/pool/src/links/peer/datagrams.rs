@@ -1,5 +1,7 @@
 //! The QUIC tunnel for the UDP flows of a link whose other flows take TCP. It exists only on demand.
+//! Each replica that cannot dial asks for its own.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,10 @@ use tombolo_tunnel::{Transport, TransportChoice};
 use super::Peer;
 use crate::links::demand::HOLD;
 use crate::links::member::Member;
-use crate::links::{Action, Dial};
+use crate::links::{Action, Dial, TunnelInfo};
+
+/// So many successful dials follow each other at once, because a load balancer chooses their replica.
+const DIALS_WITHOUT_PAUSE: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct DatagramTunnel {
@@ -20,6 +25,8 @@ pub(super) struct DatagramTunnel {
     is_overdue: bool,
     is_dialling: bool,
     dials: usize,
+    /// The dials since the link last had all that it needs.
+    attempts: usize,
     pause: Duration,
     paused_until: Option<Instant>,
 }
@@ -33,16 +40,15 @@ impl DatagramTunnel {
         self.wanted_until.is_some_and(|until| now < until)
     }
 
-    /// Also a success begins a pause, because a peer at its limit closes new tunnels at once.
     pub(super) fn on_dial_ended(&mut self, is_success: bool, now: Instant) {
-        let (first, longest) = TRANSPORT_RETRY_PAUSES;
-        self.pause = if is_success {
-            first
-        } else {
-            (2 * self.pause).clamp(first, longest)
-        };
-        self.paused_until = Some(now + self.pause);
         self.is_dialling = false;
+        self.attempts += 1;
+
+        if !is_success || self.attempts >= DIALS_WITHOUT_PAUSE {
+            let (first, longest) = TRANSPORT_RETRY_PAUSES;
+            self.pause = (2 * self.pause).clamp(first, longest);
+            self.paused_until = Some(now + self.pause);
+        }
     }
 }
 
@@ -54,16 +60,21 @@ impl Peer {
     }
 
     pub(super) fn keep_datagram_tunnel(&mut self, now: Instant) -> Vec<Action> {
-        let is_demanded = self.current().any(|member| member.demanded.datagrams);
+        let asking = self.current().filter(|member| member.demanded.datagrams);
+        let asking: BTreeSet<Option<u64>> = asking.map(|member| member.info.replica).collect();
         let is_wanted = self.settings.transport == TransportChoice::Auto
-            && (is_demanded || self.datagrams.is_wanted(now));
+            && (!asking.is_empty() || self.datagrams.is_wanted(now));
 
-        let own = self
-            .quic_tunnels()
-            .filter(|member| member.dialled.is_some() && !member.is_outdated);
-        let newest = own.map(|member| member.info.id).max();
+        let own: Vec<TunnelInfo> = self
+            .own_quic_tunnels()
+            .map(|member| member.info.clone())
+            .collect();
         let is_useless = |member: &Member| {
-            newest.is_some_and(|newest| newest > member.info.id) || (!is_wanted && member.flows == 0)
+            let TunnelInfo { id, replica, .. } = member.info;
+            let replaces = |other: &TunnelInfo| {
+                other.id > id && (other.replica == replica || !asking.contains(&replica))
+            };
+            own.iter().any(replaces) || (!is_wanted && member.flows == 0)
         };
         let mut actions = self.retire_where(
             |member| member.is_for_datagrams && is_useless(member),
@@ -71,8 +82,12 @@ impl Peer {
         );
 
         self.measure_absence(is_wanted, now);
-        if is_wanted && newest.is_none() {
+        let reached: BTreeSet<Option<u64>> = own.iter().map(|info| info.replica).collect();
+        if is_wanted && (reached.is_empty() || !asking.is_subset(&reached)) {
             actions.extend(self.dial_for_datagrams(now));
+        } else if self.own_quic_tunnels().all(Member::is_confirmed) {
+            self.datagrams.attempts = 0;
+            self.datagrams.pause = Duration::ZERO;
         }
         actions
     }
@@ -105,6 +120,11 @@ impl Peer {
             transport: TransportChoice::Quic,
             is_for_datagrams: true,
         }))
+    }
+
+    fn own_quic_tunnels(&self) -> impl Iterator<Item = &Member> {
+        self.quic_tunnels()
+            .filter(|member| member.dialled.is_some() && !member.is_outdated)
     }
 
     fn quic_tunnels(&self) -> impl Iterator<Item = &Member> {

@@ -21,20 +21,16 @@ fn with_idle_flows(replicas: u64, rtt_ms: u64) -> Harness {
 fn an_idle_link_is_probed_as_its_use_requires() {
     // (cadence, tunnels, pings in a minute)
     let table = [
-        (Cadence::Fast, 2, 600),
-        (Cadence::Usual, 2, 60),
-        (Cadence::Rare, 1, 4),
+        (Cadence::Fast, 2, vec![600, 4]),
+        (Cadence::Usual, 2, vec![60, 4]),
+        (Cadence::Rare, 1, vec![4]),
     ];
 
     for (cadence, tunnels, pings) in table {
         let mut harness = Harness::over_tcp(3, 40, cadence);
         let counts: Vec<usize> = harness.pings_in(60_000).into_values().collect();
 
-        assert_eq!(
-            (harness.tunnels().len(), counts),
-            (tunnels, vec![pings]),
-            "{cadence:?}"
-        );
+        assert_eq!((harness.tunnels().len(), counts), (tunnels, pings), "{cadence:?}");
         assert_eq!(harness.seen(), []);
     }
 }
@@ -56,7 +52,9 @@ fn a_peer_that_probes_is_not_probed() {
 fn each_replica_is_probed_once_and_beside_the_flows() {
     let mut harness = with_idle_flows(3, 40);
 
-    let pings = harness.pings_in(20_000);
+    let mut pings = harness.pings_in(20_000);
+    // An idle tunnel gets up to two.
+    pings.retain(|_, count| *count > 2);
 
     assert_eq!(pings.len(), 3, "{pings:?}");
     for (tunnel, count) in pings {
@@ -138,7 +136,11 @@ fn a_silent_probe_tunnel_is_replaced_and_harms_no_flow() {
         assert!(!harness.tunnels().contains(&probe));
         assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
         assert_eq!(harness.losses, []);
-        for tunnel in harness.pings_in(2_000).into_keys() {
+        for (tunnel, _) in harness
+            .pings_in(5_000)
+            .into_iter()
+            .filter(|(_, pings)| *pings > 1)
+        {
             assert_eq!(harness.tunnel(tunnel).status.flows, 0, "{replicas} replicas");
         }
     }
@@ -172,6 +174,37 @@ fn udp_flows_get_one_quic_tunnel_on_demand() {
     harness.usage.has_datagrams = false;
     harness.run_for(61_000);
     assert_eq!(harness.tunnels(), [2, 1]);
+}
+
+#[test]
+fn each_replica_that_asks_gets_a_quic_tunnel() {
+    let mut harness = with_idle_flows(3, 40);
+    let demand = tombolo_tunnel::control::Demand {
+        tunnels: 1,
+        datagrams: true,
+    };
+    for tunnel in harness.tunnels() {
+        harness.links.on_demand(&harness.other, tunnel, demand);
+    }
+
+    harness.run_for(10_000);
+
+    let all = harness.open.values().map(|tunnel| &tunnel.info);
+    let quic = all.filter(|info| info.transport == tombolo_tunnel::Transport::Quic);
+    let mut replicas: Vec<_> = quic.filter_map(|info| info.replica).collect();
+    replicas.sort_unstable();
+    assert_eq!(replicas, [0, 1, 2]);
+}
+
+#[test]
+fn a_lost_tunnel_ends_although_its_flow_only_receives() {
+    let mut harness = with_idle_flows(1, 40);
+    harness.answering.remove(&harness.preferred()[0]);
+
+    harness.run_for(137_000);
+
+    assert_eq!(harness.losses, [Loss::PathLost]);
+    assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
 }
 
 #[test]

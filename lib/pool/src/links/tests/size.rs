@@ -135,3 +135,22 @@ fn an_outdated_tunnel_stays_while_its_successors_do_not_answer() {
     assert_eq!(harness.tunnels()[0], 1);
     assert_eq!(harness.states, [LinkState::Unknown, LinkState::Up]);
 }
+
+#[test]
+fn a_closed_address_is_dialled_rarely_while_the_link_works() {
+    let mut harness = Harness::new(&[GATEWAY], false);
+    harness.inbound(9);
+    let dials_in = |harness: &mut Harness, seconds| {
+        for _ in 0..seconds {
+            harness.fail_dials();
+            harness.run_for(1_000);
+        }
+        harness.dials()
+    };
+
+    dials_in(&mut harness, 90);
+    assert_eq!(dials_in(&mut harness, 120), 4);
+
+    harness.close(9);
+    assert!(dials_in(&mut harness, 10) >= 4);
+}
