@@ -110,7 +110,7 @@ impl Dispatch {
         self.remote.insert(number);
     }
 
-    /// Attempt `number` has waited for a further tunnel. That says nothing about its backend, so the next one starts later.
+    /// Attempt `number` has waited for a further tunnel. Its backend is not at fault, so the next attempt starts later.
     pub fn on_delayed(&mut self, number: usize, rtt: Option<Duration>) {
         if let Some(due) = self.pending.get_mut(&number) {
             *due += tunnel_wait(rtt);

@@ -67,7 +67,7 @@ pub struct Application {
     pub is_strict: bool,
     /// Whether the rules of the pod can give a connection to the application the address of its caller.
     pub keeps_caller_address: bool,
-    /// The kubelet's probes, which get their status whatever the policies say.
+    /// The kubelet's probes. They get their status under every policy.
     pub probes: Vec<Probe>,
 }
 

@@ -14,7 +14,7 @@ use super::lab::{CALLER, Gateways, Lab, Link, SERVER, Way, as_client};
 
 const HELD: usize = 10_000;
 
-/// Connections that come and go first. They are few, because QUIC announces free streams only in batches.
+/// Connections that open and close first. They are few, because QUIC announces free streams only in batches.
 const EARLY: usize = 100;
 
 /// Each round of churn replaces every n-th connection, and so leaves holes in all tunnels.
@@ -37,7 +37,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(5);
 /// # Errors
 /// Names what did not hold.
 pub async fn run(lab: &mut Lab, way: Way) -> Result<String> {
-    // Nobody can dial the server's cluster, so the only way leads through the caller's gateway, as in Kubernetes.
+    // The server's cluster only dials out, so the only way leads through the caller's gateway, as in Kubernetes.
     lab.set_link(Link::clean(10), &[]);
     lab.start(Gateways {
         is_reversed: true,

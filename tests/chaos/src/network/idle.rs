@@ -1,4 +1,4 @@
-//! What a link costs while nobody calls.
+//! What an idle link costs.
 
 use std::time::Duration;
 
