@@ -121,8 +121,10 @@ async fn a_request_is_cancelled_if_its_client_gives_up_before_there_is_a_connect
     assert!(in_time(impatient.read_u8()).await.is_err(), "it gets no answer");
 
     gke.endpoint.set_cut([].into(), false);
-    assert_eq!(
-        in_time(gke.headers.recv()).await.unwrap().client,
-        patient.local_addr().unwrap()
-    );
+    let mut header = in_time(gke.headers.recv()).await.unwrap();
+    if !header.is_http1 {
+        // The connection with which `publish` checks the listener has waited for the tunnel too.
+        header = in_time(gke.headers.recv()).await.unwrap();
+    }
+    assert_eq!(header.client, patient.local_addr().unwrap());
 }
