@@ -27,6 +27,7 @@ use crate::limits::UNANNOUNCED_AGE_MAX;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
 use crate::shell::halves::{RecvHalf, SendHalf};
+use crate::turns::Burst;
 use crate::when_woken::when_woken;
 
 /// How often a flow whose reader is behind checks that the peer keeps to its credit. The check copies the
@@ -235,6 +236,7 @@ fn split<'f>(
         guard,
         peer_ended,
         blame,
+        burst: Burst::default(),
     };
 
     let receiver = Receiver {
@@ -253,6 +255,7 @@ struct Sender<'f> {
     guard: &'f FlowGuard,
     peer_ended: &'f SetOnce<()>,
     blame: fn(String) -> ForwardEnd,
+    burst: Burst,
 }
 
 impl Sender<'_> {
@@ -261,19 +264,36 @@ impl Sender<'_> {
         let failed = move |error: io::Error| blame(error.to_string());
         let state = self.guard.state();
 
+        let tunnel = self.guard.tunnel();
+        let is_slow = tunnel.carrier.turns().is_some();
+        let is_call = is_slow
+            && !self
+                .burst
+                .is_transfer(piece.len(), tunnel.rtt_min(), Instant::now());
+
         while !piece.is_empty() {
             let allowed = poll_fn(|cx| self.guard.poll_allowed(cx, piece.len()))
                 .await
                 .map_err(failed)?;
 
+            let written = async {
+                let frame = match tunnel.carrier.turns().filter(|_| !is_call) {
+                    Some(turns) => Box::pin(turns.wait(piece.split_to(allowed))).await,
+                    None => piece.split_to(allowed),
+                };
+                self.send.write(frame).await
+            };
             tokio::select! {
                 biased;
-                written = self.send.write(piece.split_to(allowed)) => written.map_err(failed)?,
+                written = written => written.map_err(failed)?,
                 error = poll_fn(|cx| state.poll_reset(Side::Writer, cx)) => return Err(failed(error)),
             }
             self.guard.on_sent(allowed);
         }
 
+        if is_slow {
+            self.burst.on_written(Instant::now());
+        }
         Ok(())
     }
 

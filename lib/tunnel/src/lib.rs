@@ -69,6 +69,7 @@ mod shell;
 mod signals;
 pub mod tunnel;
 mod tunnel_state;
+mod turns;
 pub mod udp;
 mod udp_idle;
 mod when_woken;

@@ -15,6 +15,7 @@ use super::halves::{RecvHalf, SendHalf};
 use super::quic::{QuicSocket, acknowledged};
 use crate::limits::FlowControl;
 use crate::metrics::Transport;
+use crate::turns::Turns;
 
 /// The QUIC close code of a normal end. The reason is sent as text.
 const CLOSED: VarInt = VarInt::from_u32(0);
@@ -112,6 +113,14 @@ impl Carrier {
         match self {
             Self::Quic { .. } => usize::MAX,
             Self::H2(connection) => connection.batch_bytes(),
+        }
+    }
+
+    /// The queue in which transfers must wait now, if any.
+    pub(crate) fn turns(&self) -> Option<&Turns> {
+        match self {
+            Self::Quic { .. } => None,
+            Self::H2(connection) => connection.turns(),
         }
     }
 

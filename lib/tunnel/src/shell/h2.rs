@@ -36,7 +36,8 @@ use super::paced::BatchSize;
 use super::read_ahead::ReadAhead;
 use crate::compat;
 use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER};
-use crate::pace::BATCH_MAX;
+use crate::pace::{BATCH_MAX, BATCH_USUAL};
+use crate::turns::Turns;
 use crate::when_woken::when_woken;
 
 /// The protocol of the TLS handshake (RFC 7301).
@@ -110,6 +111,7 @@ pub(crate) struct H2Carrier {
     flow_control: FlowControl,
     reads: Arc<AtomicU64>,
     batch: BatchSize,
+    turns: Turns,
     opener: Opener,
     incoming: Mutex<mpsc::Receiver<Stream>>,
     pings: parking_lot::Mutex<Option<PingPong>>,
@@ -179,6 +181,7 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
+            turns: Turns::default(),
             opener: Opener::Client(requests),
             incoming: Mutex::new(incoming),
             pings,
@@ -217,6 +220,7 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
+            turns: Turns::default(),
             opener,
             incoming: Mutex::new(incoming),
             pings,
@@ -240,6 +244,12 @@ impl H2Carrier {
 
     pub(crate) fn batch_bytes(&self) -> usize {
         self.batch.bytes()
+    }
+
+    /// None while the connection is fast. With fixed windows, a reader that stops would keep its turn.
+    pub(crate) fn turns(&self) -> Option<&Turns> {
+        let is_slow = self.batch.bytes() < BATCH_USUAL;
+        (is_slow && self.flow_control == FlowControl::Credit).then_some(&self.turns)
     }
 
     /// The handle for PING frames. Only the first caller gets it.

@@ -4,13 +4,13 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tombolo_daemon::seam::net::Stream;
 
-use crate::pace::{BATCH_USUAL, Pace};
+use crate::pace::{BATCH_MIN, BATCH_USUAL, Pace};
 
 /// The current size of batches, for the layers that write to the connection.
 #[derive(Debug, Clone)]
@@ -32,6 +32,8 @@ pub(crate) struct PacedStream {
     inner: Stream,
     pace: Pace,
     batch: BatchSize,
+    /// The bytes since the kernel last had room.
+    unchecked: usize,
 }
 
 impl PacedStream {
@@ -40,8 +42,9 @@ impl PacedStream {
             inner,
             pace: Pace::new(Instant::now()),
             batch: BatchSize(Arc::default()),
+            unchecked: 0,
         };
-        stream.set_batch(BATCH_USUAL)?;
+        stream.set_batch(BATCH_MIN)?;
         Ok(stream)
     }
 
@@ -49,10 +52,25 @@ impl PacedStream {
         self.batch.clone()
     }
 
+    /// Asks the kernel once for each small batch. It keeps the limit of large ones by itself.
+    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let batch = self.batch.bytes();
+        if self.unchecked < batch {
+            return Poll::Ready(Ok(()));
+        }
+
+        if batch < BATCH_USUAL {
+            ready!(self.inner.poll_few_unsent(cx))?;
+        }
+        self.unchecked = 0;
+        Poll::Ready(Ok(()))
+    }
+
     fn set_batch(&self, bytes: usize) -> io::Result<()> {
-        if self.batch.0.swap(bytes, Ordering::Relaxed) == bytes {
+        if self.batch.bytes() == bytes {
             return Ok(());
         }
+        self.batch.0.store(bytes, Ordering::Relaxed);
 
         // The kernel wakes a writer at half of the limit.
         self.inner
@@ -80,8 +98,7 @@ impl AsyncWrite for PacedStream {
         cx: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let has_room = self.batch.bytes() >= BATCH_USUAL || self.inner.poll_few_unsent(cx)?.is_ready();
-        let written = match has_room {
+        let written = match self.poll_room(cx)?.is_ready() {
             true => Pin::new(&mut self.inner).poll_write_vectored(cx, bytes)?,
             false => Poll::Pending,
         };
@@ -90,9 +107,9 @@ impl AsyncWrite for PacedStream {
             return Poll::Pending;
         };
 
-        if let Some(batch) = self.pace.on_written(written, Instant::now()) {
-            self.set_batch(batch)?;
-        }
+        self.unchecked += written;
+        let batch = self.pace.on_written(written, Instant::now());
+        self.set_batch(batch)?;
         Poll::Ready(Ok(written))
     }
 
