@@ -382,6 +382,18 @@ impl Lab {
         Ok(resets)
     }
 
+    /// The tunnels that the caller's gateway has ever had.
+    pub(super) async fn tunnels_opened(&self) -> Result<u64> {
+        let metrics = http::get(CALLER.at(files::GATEWAY_ADMIN_PORT), "/metrics").await?;
+        let series = metrics
+            .body
+            .lines()
+            .filter_map(|line| line.strip_prefix("tombolo_gateway_tunnel_tunnels_total"));
+
+        let values = series.filter_map(|line| line.rsplit(' ').next());
+        Ok(values.map(str::parse::<u64>).sum::<Result<_, _>>()?)
+    }
+
     /// The metric `tombolo_gateway_link_NAME` that the gateway of `node` has for `peer`.
     pub(super) async fn link_metric(&self, node: Node, peer: Node, name: &str) -> Result<u64> {
         let metrics = http::get(node.at(files::GATEWAY_ADMIN_PORT), "/metrics")

@@ -17,8 +17,11 @@ use super::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb, open_pool};
 use super::lab::{CALLER, Lab, SERVER, Way, WireBytes, as_client};
 use super::plan::Plan;
 
-/// After this time without loss, the last bytes are acknowledged.
-const SETTLING: Duration = Duration::from_secs(1);
+/// Connections count as idle after this time without calls and without loss.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+
+/// A gateway that cannot be dialled searches for replicas once in this time, also on an idle link.
+const SEARCH_PERIOD: Duration = Duration::from_secs(30);
 
 /// Only a step that hangs takes so long.
 const STEP_LIMIT: Duration = Duration::from_secs(60);
@@ -67,7 +70,9 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
         plain: open_pool(lab, Way::Plain, POOL_SIZE).await?,
         tombolo: open_pool(lab, plan.way, POOL_SIZE).await?,
     };
-    let idle = idle_bytes().await?;
+    let idle = timeout(STEP_LIMIT, idle_bytes(lab, plan))
+        .await
+        .context("an idle link keeps dialling")??;
 
     lab.set_link(plan.link, &[]);
     let small = SMALL_CALLS.cost(&mut pools).await.context("small calls")?;
@@ -76,7 +81,7 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
 
     // Without loss around the gap, even the slowest answer has a bound.
     lab.set_link(lossless, &[]);
-    sleep(SETTLING).await;
+    sleep(IDLE_AFTER).await;
     lab.set_link(lossless, &[CALLER, SERVER]);
     sleep(plan.idle_gap).await;
 
@@ -96,16 +101,22 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
     ])
 }
 
-async fn idle_bytes() -> Result<Bound> {
-    sleep(SETTLING).await;
+/// Measures once the gateways have dialled the tunnels for the pool.
+async fn idle_bytes(lab: &Lab, plan: &Plan) -> Result<Bound> {
+    sleep(IDLE_AFTER).await;
 
-    let first = Bound::idle_bytes(monthly_gb(KEEPALIVE_PERIOD).await?);
-    if first.holds() {
-        return Ok(first);
-    }
+    let without_dials = loop {
+        let before = lab.tunnels_opened().await?;
+        let gb = monthly_gb(KEEPALIVE_PERIOD).await?;
+        if lab.tunnels_opened().await? == before {
+            break gb;
+        }
+    };
 
-    // The first period may have had the handshakes of further tunnels.
-    Ok(Bound::idle_bytes(monthly_gb(KEEPALIVE_PERIOD).await?))
+    Ok(Bound::idle_bytes(match plan.gateways.is_reversed {
+        true => monthly_gb(SEARCH_PERIOD).await?,
+        false => without_dials,
+    }))
 }
 
 impl Calls {
