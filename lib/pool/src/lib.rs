@@ -13,6 +13,7 @@
 
 pub mod choice;
 pub mod links;
+mod replicas;
 mod shell;
 
 pub use shell::dialler::{Dialler, Notice};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -119,6 +119,64 @@ impl Pool {
         }
     }
 
+    /// A tunnel for a flow that the replicas in `asked` have not connected. None if `cluster` has no other.
+    #[must_use]
+    pub fn other_replica(&self, cluster: &ClusterId, asked: &BTreeSet<u64>) -> Option<Tunnel> {
+        let view = self.view();
+        let link = view.clusters.get(cluster)?;
+
+        let others = link.tunnels.iter().take(link.offer.preferred).filter(|tunnel| {
+            tunnel.replica().is_some_and(|replica| !asked.contains(&replica)) && !tunnel.is_full()
+        });
+        let others = self.without_failing(link, others.collect());
+        others
+            .into_iter()
+            .min_by_key(|tunnel| tunnel.own_flows())
+            .cloned()
+    }
+
+    /// Whether one of these replicas of `cluster` has connected a flow `since` then.
+    #[must_use]
+    pub fn has_connected(&self, cluster: &ClusterId, replicas: &BTreeSet<u64>, since: Instant) -> bool {
+        self.view().clusters.get(cluster).is_some_and(|link| {
+            let results = link.arrivals.replicas.lock();
+            replicas
+                .iter()
+                .any(|replica| results.has_connected(*replica, since))
+        })
+    }
+
+    /// The peer of `tunnel` has connected a flow, which the replicas in `failed` had got before.
+    pub fn on_connected(&self, tunnel: &Tunnel, failed: &BTreeSet<u64>) {
+        let view = self.view();
+        let Some((link, replica)) = view.clusters.get(tunnel.cluster()).zip(tunnel.replica()) else {
+            return;
+        };
+
+        let now = self.seams.clock.now().into_std();
+        let mut results = link.arrivals.replicas.lock();
+        for other in failed {
+            results.on_failure(*other, now);
+        }
+        results.on_success(replica, now);
+    }
+
+    /// Leaves out the tunnels to replicas that do not reach the pods, unless no other remains.
+    fn without_failing<'t>(&self, link: &LinkTunnels, mut tunnels: Vec<&'t Tunnel>) -> Vec<&'t Tunnel> {
+        let now = self.seams.clock.now().into_std();
+        let results = link.arrivals.replicas.lock();
+        let works = |tunnel: &&Tunnel| {
+            !tunnel
+                .replica()
+                .is_some_and(|replica| results.is_avoided(replica, now))
+        };
+
+        if tunnels.iter().any(works) {
+            tunnels.retain(works);
+        }
+        tunnels
+    }
+
     fn choose<'v>(
         &self,
         view: &View,
@@ -154,6 +212,7 @@ impl Pool {
             .filter(is_new)
             .filter(|tunnel| !tunnel.is_full())
             .collect();
+        let with_room = self.without_failing(link, with_room);
         let candidates: Vec<Candidate> = with_room.iter().map(|tunnel| candidate(tunnel)).collect();
         let turn = link.arrivals.count.fetch_add(1, Ordering::Relaxed);
         let Some(best) = choice::choose(&candidates, turn) else {

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use tombolo_clusterset::{ClusterId, Link};
 use tombolo_tunnel::Tunnel;
 use tombolo_wire::convert::LinkReport;
 
 use crate::links::{AddressReport, Offer, Usage};
+use crate::replicas::ReplicaResults;
 
 /// The links at one moment, and the tunnels behind them. They are published together, so that they always
 /// agree.
@@ -43,6 +45,7 @@ pub(super) struct Arrivals {
     pub(super) peak: AtomicUsize,
     pub(super) has_datagrams: AtomicBool,
     pub(super) is_refused: AtomicBool,
+    pub(super) replicas: Mutex<ReplicaResults>,
 }
 
 impl Arrivals {

@@ -10,6 +10,7 @@ mod endpoint;
 mod error;
 mod multiplexed;
 mod own;
+mod replicas;
 mod silence;
 mod tunnel;
 

@@ -29,6 +29,10 @@ pub(super) struct Gateways {
 }
 
 impl Tunnels for Gateways {
+    fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
     fn next<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Tunnel, NoTunnel>> {
         Box::pin(async move {
             let through = |cluster, wait| {

@@ -17,6 +17,7 @@ use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, OpenError, Refusal, Tunnel
 use super::delay::Delay;
 use super::error::ConnectError;
 use super::multiplexed::{Key, MultiplexedStream, NewConnection};
+use super::replicas;
 use super::silence::alternative;
 use super::{Backend, DatagramBackend, Success, link};
 use crate::callee::PortId;
@@ -37,11 +38,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Supplies tunnels that lead to other clusters. Those of a sidecar may end at a gateway of its own cluster.
 pub trait Tunnels: Send + Sync + Debug {
+    /// The pool that has them.
+    fn pool(&self) -> &Pool;
+
     /// The best tunnel for a new flow.
     fn next<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Tunnel, NoTunnel>>;
 }
 
 impl Tunnels for Pool {
+    fn pool(&self) -> &Pool {
+        self
+    }
+
     fn next<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Tunnel, NoTunnel>> {
         Box::pin(Pool::next(self, request))
     }
@@ -276,7 +284,7 @@ async fn open_in_best_tunnel(
         // No payload has been sent, so the flow can still move.
         let opened = tokio::select! {
             biased;
-            opened = open_in_tunnel(&tunnel, &header, destination.delay) => opened,
+            opened = open_at_peer(upstream, &tunnel, &header, destination.delay) => opened,
             other = wait_for_other_tunnel(tunnels, Request { tried: &tried, ..first }, &tunnel) => {
                 // The silent tunnel may be the only one again later.
                 tried.remove(&tunnel.id());
@@ -309,8 +317,23 @@ async fn open_in_best_tunnel(
     }
 }
 
-async fn open_in_tunnel(
+/// The last gateway connects a TCP flow to its pod, so only there another replica may do better.
+async fn open_at_peer(
+    upstream: &Upstream,
     tunnel: &Tunnel,
+    header: &FlowHeader,
+    delay: &Delay,
+) -> Result<AcceptedFlow, OpenError> {
+    let open = |tunnel| open_in_tunnel(tunnel, header, delay);
+
+    match header.cluster.is_none() && header.protocol == Protocol::Tcp {
+        true => replicas::open_at_any(upstream, tunnel, open).await,
+        false => open(tunnel.clone()).await,
+    }
+}
+
+async fn open_in_tunnel(
+    tunnel: Tunnel,
     header: &FlowHeader,
     delay: &Delay,
 ) -> Result<AcceptedFlow, OpenError> {
