@@ -34,16 +34,50 @@ thread_local! {
     static READ_BUFFER: RefCell<Box<[MaybeUninit<u8>]>> = RefCell::new(Box::new_uninit_slice(READ_SIZE));
 }
 
-/// Forwards until both directions have ended. `on_read` is called after each read with the bytes from `a` and from `b`.
+/// One of the two connections, in the order of the arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Party {
+    /// The first one.
+    Client,
+    /// The second one.
+    Server,
+}
+
+/// What a party has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event<'a> {
+    /// It has sent these bytes.
+    Data(&'a [u8]),
+    /// It has ended its direction.
+    End,
+    /// Its connection has failed. This can be reported more than once.
+    Reset,
+}
+
+impl Party {
+    /// The party at the other end.
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::Client => Self::Server,
+            Self::Server => Self::Client,
+        }
+    }
+}
+
+/// Forwards until both directions have ended. `observe` learns of each event before the other party does.
 ///
 /// # Errors
 /// The error that ended it early. The caller must reset both connections, so that truncated data does not look
 /// complete.
-pub async fn relay(a: &mut Stream, b: &mut Stream, on_read: impl Fn(u64, u64)) -> io::Result<()> {
+pub async fn relay(a: &mut Stream, b: &mut Stream, observe: impl Fn(Party, Event<'_>)) -> io::Result<()> {
     let mut both = Directions::default();
     let mut next_check = None;
-    let relayed = poll_fn(|cx| match both.poll_forward(cx, a, b, &on_read) {
-        Poll::Pending => both.poll_reset(cx, &mut next_check, a, b).map(Err),
+    let relayed = poll_fn(|cx| match both.poll_forward(cx, a, b, &observe) {
+        Poll::Pending => both.poll_reset(cx, &mut next_check, a, b).map(|party| {
+            observe(party, Event::Reset);
+            Err(io::ErrorKind::ConnectionReset.into())
+        }),
         ended => ended,
     });
     let Err(error) = relayed.await else {
@@ -53,13 +87,24 @@ pub async fn relay(a: &mut Stream, b: &mut Stream, on_read: impl Fn(u64, u64)) -
     // A write can notice a reset before the reads have reached it.
     let last_bytes = poll_fn(
         |cx| match (both.forth.has_failed_write, both.back.has_failed_write) {
-            (true, _) => both.back.poll_last_bytes(cx, b, a, &|bytes| on_read(0, bytes)),
-            (_, true) => both.forth.poll_last_bytes(cx, a, b, &|bytes| on_read(bytes, 0)),
+            (true, _) => both
+                .back
+                .poll_last_bytes(cx, b, a, &|event| observe(Party::Server, event)),
+            (_, true) => both
+                .forth
+                .poll_last_bytes(cx, a, b, &|event| observe(Party::Client, event)),
             _ => Poll::Ready(()),
         },
     );
     if Box::pin(timeout(LAST_BYTES_WAIT, last_bytes)).await.is_err() {
         tracing::trace!("the last bytes before a reset were not taken");
+    }
+
+    if both.forth.has_failed_write {
+        observe(Party::Server, Event::Reset);
+    }
+    if both.back.has_failed_write {
+        observe(Party::Client, Event::Reset);
     }
     Err(error)
 }
@@ -79,7 +124,7 @@ impl Directions {
         cx: &mut Context<'_>,
         a: &mut (impl AsyncRead + AsyncWrite + Unpin),
         b: &mut (impl AsyncRead + AsyncWrite + Unpin),
-        on_read: &impl Fn(u64, u64),
+        observe: &impl Fn(Party, Event<'_>),
     ) -> Poll<io::Result<()>> {
         // Alternate the order, because a direction that never waits could use up the task's budget.
         self.is_back_first = !self.is_back_first;
@@ -87,8 +132,12 @@ impl Directions {
 
         for is_back in [self.is_back_first, !self.is_back_first] {
             let forwarded = match is_back {
-                true => self.back.poll_forward(cx, b, a, &|bytes| on_read(0, bytes))?,
-                false => self.forth.poll_forward(cx, a, b, &|bytes| on_read(bytes, 0))?,
+                true => self
+                    .back
+                    .poll_forward(cx, b, a, &|event| observe(Party::Server, event))?,
+                false => self
+                    .forth
+                    .poll_forward(cx, a, b, &|event| observe(Party::Client, event))?,
             };
             ended &= forwarded.is_ready();
         }
@@ -106,14 +155,17 @@ impl Directions {
         next_check: &mut Option<Pin<Box<Sleep>>>,
         a: &Stream,
         b: &Stream,
-    ) -> Poll<io::Error> {
+    ) -> Poll<Party> {
         while !(self.forth.is_reading() && self.back.is_reading()) {
             let check = next_check.get_or_insert_with(|| Box::pin(sleep(RESET_CHECK_EVERY)));
             ready!(check.as_mut().poll(cx));
             *next_check = None;
 
-            if (!self.forth.is_reading() && a.has_failed()) || (!self.back.is_reading() && b.has_failed()) {
-                return Poll::Ready(io::ErrorKind::ConnectionReset.into());
+            if !self.forth.is_reading() && a.has_failed() {
+                return Poll::Ready(Party::Client);
+            }
+            if !self.back.is_reading() && b.has_failed() {
+                return Poll::Ready(Party::Server);
             }
         }
 
@@ -153,9 +205,9 @@ impl Direction {
         cx: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        on_read: &impl Fn(u64),
+        observe: &impl Fn(Event<'_>),
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_data(cx, from, to, on_read))?;
+        ready!(self.poll_data(cx, from, to, observe))?;
 
         if self.state == State::Ending {
             ready!(self.note(Pin::new(to).poll_shutdown(cx)))?;
@@ -170,9 +222,9 @@ impl Direction {
         cx: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        on_read: &impl Fn(u64),
+        observe: &impl Fn(Event<'_>),
     ) -> Poll<()> {
-        self.poll_data(cx, from, to, on_read).map(drop)
+        self.poll_data(cx, from, to, observe).map(drop)
     }
 
     /// Forwards the available data. Ready once the end was read.
@@ -181,7 +233,7 @@ impl Direction {
         cx: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        on_read: &impl Fn(u64),
+        observe: &impl Fn(Event<'_>),
     ) -> Poll<io::Result<()>> {
         loop {
             while !self.rest.is_empty() {
@@ -204,7 +256,7 @@ impl Direction {
                 ready!(self.note(Pin::new(&mut *to).poll_flush(cx)))?;
                 self.is_unflushed = false;
             }
-            ready!(self.poll_read(cx, from, to, on_read))?;
+            ready!(self.poll_read(cx, from, to, observe))?;
         }
     }
 
@@ -214,17 +266,18 @@ impl Direction {
         cx: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        on_read: &impl Fn(u64),
+        observe: &impl Fn(Event<'_>),
     ) -> Poll<io::Result<()>> {
         READ_BUFFER.with_borrow_mut(|buffer| {
             let mut buffer = ReadBuf::uninit(buffer);
-            ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
+            ready!(Pin::new(from).poll_read(cx, &mut buffer)).inspect_err(|_| observe(Event::Reset))?;
             let piece = buffer.filled();
             if piece.is_empty() {
+                observe(Event::End);
                 self.state = State::Ending;
                 return Poll::Ready(Ok(()));
             }
-            on_read(piece.len() as u64);
+            observe(Event::Data(piece));
             let taken = match self.note(Pin::new(to).poll_write(cx, piece))? {
                 Poll::Ready(taken) => taken,
                 Poll::Pending => 0,
@@ -279,8 +332,12 @@ mod tests {
     async fn a_busy_direction_does_not_block_the_other() {
         let (mut client, mut near) = duplex(READ_SIZE);
         let (mut far, mut backend) = duplex(READ_SIZE);
-        let received = std::cell::Cell::new((0, 0));
-        let count = |forth, back| received.set((received.get().0 + forth, received.get().1 + back));
+        let received = RefCell::new([0, 0]);
+        let count = |party: Party, event: Event<'_>| {
+            if let Event::Data(data) = event {
+                received.borrow_mut()[party as usize] += data.len();
+            }
+        };
         let mut both = Directions::default();
         let mut answer = [0; 4];
         for _ in 0..10 {
@@ -294,7 +351,7 @@ mod tests {
             client.read_exact(&mut answer).await.unwrap();
             backend.read_exact(&mut vec![0; READ_SIZE]).await.unwrap();
         }
-        assert_eq!(received.get(), (10 * READ_SIZE as u64, 40));
+        assert_eq!(received.take(), [10 * READ_SIZE, 40]);
     }
 
     async fn connected() -> (TcpStream, Stream) {

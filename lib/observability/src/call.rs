@@ -73,7 +73,7 @@ pub enum Cause {
     Injected,
     /// An external authorizer denied the call, or did not answer.
     Authorizer,
-    /// The client went away.
+    /// The client left before the answer began, or before its declared length was complete.
     ClientGone,
 }
 
@@ -133,8 +133,8 @@ impl Labels {
     pub fn is_failure(&self) -> bool {
         // OpenTelemetry's conventions blame the server for these: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED to DATA_LOSS.
         let grpc = matches!(self.grpc_status, Some(2 | 4 | 12..=15));
-        let is_cut_off =
-            self.cause == Some(Cause::Lost) || (!self.protocol.is_request() && self.cause.is_some());
+        let is_cut_off = matches!(self.cause, Some(Cause::Lost | Cause::TimedOut))
+            || (!self.protocol.is_request() && self.cause.is_some());
         self.status >= 500 || grpc || is_cut_off
     }
 

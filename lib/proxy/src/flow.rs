@@ -14,6 +14,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
+use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
 use tombolo_tunnel::{ForwardEnd, forward_counting, when_woken};
@@ -154,22 +155,22 @@ fn reset_on_drop(backend: &Backend) {
 
 /// The future is boxed, so that each flow takes only the memory that its kind needs.
 fn copy<'r>(client: Channel, backend: Backend, record: &'r FlowRecord<'_>) -> BoxFuture<'r, End> {
-    let count = |out, back| record.count(out, back);
+    let observe = |party: Party, event: Event<'_>| record.observe(party, event);
 
     match (client, backend) {
         (Channel::Connection(client), Backend::Connection(backend, own)) => Box::pin(async move {
             let _while_open = own;
-            copy_between_connections(client, backend, count).await
+            copy_between_connections(client, backend, observe).await
         }),
         (Channel::Connection(client), Backend::Flow(flow)) => {
-            Box::pin(forward_counting(client, flow, count).map(end_of))
+            Box::pin(forward_counting(client, flow, observe).map(end_of))
         }
-        (Channel::Flow(flow), Backend::Connection(backend, _)) => {
-            Box::pin(forward_counting(backend, flow, move |back, out| count(out, back)).map(end_of))
-        }
+        (Channel::Flow(flow), Backend::Connection(backend, _)) => Box::pin(
+            forward_counting(backend, flow, move |party, event| observe(party.other(), event)).map(end_of),
+        ),
         // A gateway forwards a sidecar's flow to another cluster.
         (Channel::Flow(client), Backend::Flow(flow)) => {
-            Box::pin(tombolo_tunnel::relay(client, flow, count).map(end_of))
+            Box::pin(tombolo_tunnel::relay(client, flow, observe).map(end_of))
         }
         (Channel::Datagrams(_), _) | (_, Backend::Datagrams(_)) => {
             Box::pin(async { End::ResetByLocal("a route cannot change the protocol".to_owned()) })
@@ -177,8 +178,12 @@ fn copy<'r>(client: Channel, backend: Backend, record: &'r FlowRecord<'_>) -> Bo
     }
 }
 
-async fn copy_between_connections(mut client: Stream, mut backend: Stream, count: impl Fn(u64, u64)) -> End {
-    if let Err(error) = tombolo_daemon::relay::relay(&mut client, &mut backend, count).await {
+async fn copy_between_connections(
+    mut client: Stream,
+    mut backend: Stream,
+    observe: impl Fn(Party, Event<'_>),
+) -> End {
+    if let Err(error) = tombolo_daemon::relay::relay(&mut client, &mut backend, observe).await {
         return End::ResetByLocal(error.to_string());
     }
 

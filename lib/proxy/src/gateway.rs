@@ -17,6 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::ConnectionLimit;
@@ -31,6 +32,7 @@ use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
+use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::{self, Side};
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
@@ -173,6 +175,7 @@ impl Gateway {
             Callee::Service(id.clone()),
             address,
         );
+        record.has_exchanges = direction == Direction::Outbound && self.is_http(&id);
         let mut caller = self.identify_caller(&client, address);
 
         // Subscribed before the rules are asked, so that no change is missed.
@@ -252,6 +255,16 @@ impl Gateway {
     #[must_use]
     pub fn refusing_ports(&self) -> Vec<RefusingPort> {
         self.refusing.lock().current(self.upstream.process.now())
+    }
+
+    fn is_http(&self, id: &PortId) -> bool {
+        let snapshot = self.upstream.process.snapshots.current();
+        let service = snapshot
+            .as_ref()
+            .and_then(|snapshot| snapshot.service(id.scope, &id.service));
+        let port = service.and_then(|service| service.port(id.protocol, id.port));
+
+        id.protocol == Protocol::Tcp && port.is_some_and(|port| app_protocol(port) == AppProtocol::Http)
     }
 
     fn identify_caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {

@@ -3,10 +3,12 @@
 mod arrivals;
 mod end;
 mod evidence;
+mod exchanges;
 mod export;
 mod flow;
 mod ledger;
 mod metrics;
+mod outcome;
 mod record;
 mod successors;
 
@@ -25,6 +27,8 @@ pub(crate) use self::flow::FlowRecord;
 use self::ledger::Ledger;
 pub(crate) use self::ledger::{DrainedCluster, JudgedCall, JudgedService};
 pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics};
+pub use self::outcome::CallOutcome;
+pub(crate) use self::outcome::is_half_close;
 pub(crate) use self::record::{Admission, EndpointLabels, Record};
 use crate::faults::Faults;
 use crate::process::Process;

@@ -16,6 +16,7 @@ use futures_util::future::OptionFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, sleep_until};
+use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 
 use self::local::LocalConnection;
@@ -54,20 +55,25 @@ pub async fn forward(local: Stream, flow: Flow) -> ForwardEnd {
     forward_counting(local, Box::new(flow), |_, _| ()).await
 }
 
-/// Like [`forward`], and calls `on_read` after each read with the bytes from the local side and from the
-/// tunnel.
+/// Like [`forward`], and tells `observe` what both sides do. The local side counts as the client.
 pub async fn forward_counting(
     local: Stream,
     mut flow: Box<Flow>,
-    on_read: impl Fn(u64, u64) + Send + Sync,
+    observe: impl Fn(Party, Event<'_>) + Send + Sync,
 ) -> ForwardEnd {
     let local = LocalConnection::new(local);
 
     let ended = SetOnce::new();
     let (mut sender, mut receiver) = split(&mut flow, &ended, ForwardEnd::ByFlow);
     let both = tokio::try_join!(
-        when_woken(copy_to_tunnel(&local, &mut sender, |bytes| on_read(bytes, 0))),
-        when_woken(copy_from_tunnel(&mut receiver, &local, |bytes| on_read(0, bytes))),
+        when_woken(copy_to_tunnel(&local, &mut sender, |event| observe(
+            Party::Client,
+            event
+        ))),
+        when_woken(copy_from_tunnel(&mut receiver, &local, |event| observe(
+            Party::Server,
+            event
+        ))),
     );
 
     match both {
@@ -76,6 +82,7 @@ pub async fn forward_counting(
             ForwardEnd::Normally
         }
         Err(end) => {
+            observe(failed_party(&end), Event::Reset);
             flow.abort();
             Box::pin(local.abort()).await;
             end
@@ -88,7 +95,7 @@ pub async fn forward_counting(
 pub async fn relay(
     mut client: Box<Flow>,
     mut flow: Box<Flow>,
-    on_read: impl Fn(u64, u64) + Send + Sync,
+    observe: impl Fn(Party, Event<'_>) + Send + Sync,
 ) -> ForwardEnd {
     flow.guard.report_path_to(&client.guard);
     let aging = (!flow.path().announces_leaving()).then(|| Box::pin(retire_by_age(client.path())));
@@ -101,8 +108,8 @@ pub async fn relay(
         biased;
         both = async {
             tokio::try_join!(
-                when_woken(copy_between_tunnels(&mut from_client, &mut to_flow, |bytes| on_read(bytes, 0))),
-                when_woken(copy_between_tunnels(&mut from_flow, &mut to_client, |bytes| on_read(0, bytes))),
+                when_woken(copy_between_tunnels(&mut from_client, &mut to_flow, |event| observe(Party::Client, event))),
+                when_woken(copy_between_tunnels(&mut from_flow, &mut to_client, |event| observe(Party::Server, event))),
             )
         } => both,
         Some(never) = OptionFuture::from(aging) => match never {},
@@ -111,6 +118,7 @@ pub async fn relay(
     match both {
         Ok(_) => ForwardEnd::Normally,
         Err(end) => {
+            observe(failed_party(&end), Event::Reset);
             client.abort();
             flow.abort();
             end
@@ -129,7 +137,7 @@ async fn retire_by_age(client: FlowPath) -> Infallible {
 async fn copy_to_tunnel(
     mut from: &LocalConnection,
     to: &mut Sender<'_>,
-    count: impl Fn(u64),
+    observe: impl Fn(Event<'_>),
 ) -> Result<(), ForwardEnd> {
     let mut pieces = Pieces::default();
 
@@ -144,7 +152,7 @@ async fn copy_to_tunnel(
             break;
         }
 
-        count(piece.len() as u64);
+        observe(Event::Data(&piece));
         tokio::select! {
             biased;
             written = to.write(piece) => written?,
@@ -153,6 +161,7 @@ async fn copy_to_tunnel(
     }
 
     from.on_end().map_err(blame_local)?;
+    observe(Event::End);
     to.finish()?;
     tokio::select! {
         biased;
@@ -165,13 +174,14 @@ async fn copy_to_tunnel(
 async fn copy_from_tunnel(
     from: &mut Receiver<'_>,
     mut to: &LocalConnection,
-    count: impl Fn(u64),
+    observe: impl Fn(Event<'_>),
 ) -> Result<(), ForwardEnd> {
     let written = loop {
         let Some(piece) = from.next().await? else {
+            observe(Event::End);
             break to.shutdown().await;
         };
-        count(piece.len() as u64);
+        observe(Event::Data(&piece));
 
         // A TLS stream may have buffered bytes that its socket could not take yet.
         let written = async {
@@ -200,7 +210,7 @@ async fn copy_from_tunnel(
 async fn copy_between_tunnels(
     from: &mut Receiver<'_>,
     to: &mut Sender<'_>,
-    count: impl Fn(u64),
+    observe: impl Fn(Event<'_>),
 ) -> Result<(), ForwardEnd> {
     loop {
         let piece = tokio::select! {
@@ -209,11 +219,12 @@ async fn copy_between_tunnels(
             end = to.stopped() => return Err(end),
         };
         let Some(piece) = piece else {
+            observe(Event::End);
             return to.finish();
         };
 
         let len = piece.len();
-        count(len as u64);
+        observe(Event::Data(&piece));
         tokio::select! {
             biased;
             written = to.write(piece) => written?,
@@ -374,6 +385,13 @@ impl Receiver<'_> {
             Ok(()) => pending().await,
             Err(error) => error,
         }
+    }
+}
+
+fn failed_party(end: &ForwardEnd) -> Party {
+    match end {
+        ForwardEnd::ByLocal(_) => Party::Client,
+        ForwardEnd::ByFlow(_) | ForwardEnd::Normally => Party::Server,
     }
 }
 

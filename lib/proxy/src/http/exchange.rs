@@ -5,6 +5,7 @@ mod connection;
 mod failure;
 mod fault;
 mod feedback;
+mod progress;
 mod upload;
 
 use std::future::pending;

@@ -5,17 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::evidence::Outcome;
+use tombolo_daemon::relay::{Event, Party};
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 
 use super::end::{End, ErrorKind, FlowError};
+use super::exchanges::{Exchange, Exchanges};
 use super::ledger::Ticket;
 use super::metrics::{Bytes, Direction, FlowInfo};
+use super::outcome::CallOutcome;
 use super::record::{EndpointLabels, Record};
 use super::{JudgedCall, Telemetry};
 use crate::callee::Callee;
@@ -32,6 +36,8 @@ pub(crate) struct FlowRecord<'t> {
     judged: Option<Ticket>,
     /// For a flow to the edge: the settings of its Gateway.
     pub(crate) settings: Option<Arc<Settings>>,
+    /// Whether the client expects an answer to all that it sends. Set it before the flow is connected.
+    pub(crate) has_exchanges: bool,
     is_over: bool,
 }
 
@@ -43,6 +49,7 @@ struct Call<'t> {
     bytes: [AtomicU64; 2],
     /// Whether the last bytes came from the client.
     awaits_answer: AtomicBool,
+    exchanges: Mutex<Exchanges>,
 }
 
 impl<'t> FlowRecord<'t> {
@@ -70,6 +77,7 @@ impl<'t> FlowRecord<'t> {
             call: None,
             judged: None,
             settings: None,
+            has_exchanges: false,
             is_over: false,
         }
     }
@@ -144,6 +152,10 @@ impl<'t> FlowRecord<'t> {
                 ..endpoint
             });
             self.is_call(record);
+
+            if !self.has_exchanges {
+                self.telemetry.metrics.called(&self.info, CallOutcome::Served);
+            }
         }
     }
 
@@ -162,7 +174,39 @@ impl<'t> FlowRecord<'t> {
             record,
             bytes: Default::default(),
             awaits_answer: AtomicBool::new(false),
+            exchanges: Mutex::default(),
         }));
+    }
+
+    /// Notes what one end of a TCP flow has done.
+    pub(crate) fn observe(&self, party: Party, event: Event<'_>) {
+        if let Some(call) = self.call.as_ref().filter(|_| self.has_exchanges) {
+            let ended = call
+                .exchanges
+                .lock()
+                .on_event(party, event, || self.telemetry.process.now());
+            if let Some(exchange) = ended {
+                self.exchange_ended(call, exchange);
+            }
+        }
+
+        match (party, event) {
+            (Party::Client, Event::Data(data)) => self.count(data.len() as u64, 0),
+            (Party::Server, Event::Data(data)) => self.count(0, data.len() as u64),
+            (_, Event::End | Event::Reset) => {}
+        }
+    }
+
+    fn exchange_ended(&self, call: &Call<'_>, exchange: Exchange) {
+        let Exchange { outcome, waited } = exchange;
+        let cluster = &call.record.labels.cluster;
+        tracing::trace!(flow = %self.info.callee, ?cluster, ?outcome, ?waited, "exchange ended");
+        self.telemetry.metrics.called(&self.info, outcome);
+
+        if let (Some(ticket), CallOutcome::Abandoned) = (self.judged, outcome) {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = Outcome::Silence);
+        }
     }
 
     /// Counts payload.
@@ -237,6 +281,7 @@ impl<'t> FlowRecord<'t> {
                 ErrorKind::NoRoute => Cause::NoEndpoint,
                 _ => Cause::NotConnected,
             });
+            self.telemetry.metrics.called(&self.info, CallOutcome::Failed);
             self.is_call(record);
         }
 

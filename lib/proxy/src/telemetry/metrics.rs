@@ -10,6 +10,7 @@ use tombolo_clusterset::edges::Security;
 use tombolo_traffic::access::Denial;
 
 use super::end::{End, FlowError};
+use super::outcome::CallOutcome;
 use crate::callee::Callee;
 
 /// Turns what happens to flows into the metrics of a role. [`Metrics::began`] and [`Metrics::ended`] are
@@ -27,6 +28,10 @@ pub trait Metrics: Send + Sync + Debug {
 
     /// The flow is over, `after` its arrival.
     fn ended(&self, flow: &FlowInfo, end: &Result<End, FlowError>, after: Duration);
+
+    /// A call in an outbound flow has its outcome. It is an exchange on a port known as HTTP, or else the
+    /// flow itself.
+    fn called(&self, _flow: &FlowInfo, _outcome: CallOutcome) {}
 
     /// A datagram was dropped: a queue or a table was full, or the datagram was too long for the path.
     fn datagram_dropped(&self);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
@@ -29,13 +29,10 @@ const METHODS: [&str; 9] = [
     "GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE",
 ];
 
-/// A client that only half-closes does so at once. A later end means that it has given up.
-const HALF_CLOSE_MAX: Duration = Duration::from_millis(100);
-
 /// A longer body may take its time, also from a healthy server.
 const SHORT_BODY_MAX: u64 = 1 << 20;
 
-/// One call. The record of a request is complete when it is dropped.
+/// One call. The record of a request is complete when it is abandoned or dropped.
 #[derive(Debug)]
 pub(crate) struct Record<'t> {
     telemetry: &'t Telemetry,
@@ -185,34 +182,34 @@ impl<'t> Record<'t> {
         }
     }
 
-    /// The client has ended its side of the connection `at` this time, before the response.
-    pub(crate) fn client_ended(&mut self, at: Instant) {
-        let has_given_up = at >= self.began + HALF_CLOSE_MAX;
-
-        if let Some(ticket) = self.judged.take_if(|_| has_given_up) {
-            self.telemetry
-                .end_judged(ticket, |call| call.outcome = Outcome::Silence);
-        }
+    /// The client has given up. The request counts now, because its server may never answer.
+    pub(crate) fn abandon(&mut self) {
+        self.labels.cause = Some(Cause::ClientGone);
+        "the client gave up".clone_into(&mut self.reason);
+        self.complete();
     }
 
     fn outcome(&self) -> Outcome {
         let labels = &self.labels;
         match labels.status {
-            CLIENT_GONE => Outcome::Failure,
             _ if labels.is_failure() => Outcome::Failure,
-            _ if self.lacks_answer() && labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
+            CLIENT_GONE => Outcome::Silence,
+            _ if labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
             status => Outcome::of_response(status, labels.grpc_status),
         }
     }
 
-    fn lacks_answer(&self) -> bool {
+    /// Whether the response needs more of its body to be an answer.
+    pub(crate) fn lacks_answer(&self) -> bool {
         self.measured.response_bytes < self.answer_bytes
     }
 
     /// Notes what the request counts as if its time ends now.
     fn note_outcome(&self, ticket: Ticket) {
         let outcome = match self.outcome() {
-            Outcome::Success if self.lacks_answer() => Outcome::Silence,
+            Outcome::Success if self.lacks_answer() && self.answer_bytes <= SHORT_BODY_MAX => {
+                Outcome::Silence
+            }
             outcome => outcome,
         };
 
@@ -310,13 +307,13 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
 
+        self.answer_bytes = match head.length {
+            Length::Known(bytes) => bytes,
+            // Servers of gRPC often send their head before they begin to work.
+            Length::Unknown => u64::from(self.labels.protocol == Protocol::Grpc),
+            Length::Empty => 0,
+        };
         if let Some(ticket) = self.judged {
-            self.answer_bytes = match head.length {
-                Length::Known(bytes @ ..=SHORT_BODY_MAX) => bytes,
-                // Servers of gRPC often send their head before they begin to work.
-                Length::Unknown => u64::from(self.labels.protocol == Protocol::Grpc),
-                Length::Known(_) | Length::Empty => 0,
-            };
             self.note_outcome(ticket);
         }
 
@@ -345,7 +342,9 @@ impl<'t> Record<'t> {
         self.labels.cause = Some(match error {
             CopyError::From(error) if error.kind() == std::io::ErrorKind::TimedOut => Cause::TimedOut,
             CopyError::From(_) => Cause::Lost,
-            CopyError::To(_) => Cause::ClientGone,
+            CopyError::To(_) if self.lacks_answer() => Cause::ClientGone,
+            // So ends a stream that its client no longer needs.
+            CopyError::To(_) => return,
         });
     }
 
@@ -394,17 +393,16 @@ impl<'t> Record<'t> {
             .observer
             .show(&self.labels, &self.measured, details, sample.log, sample.span);
     }
-}
 
-impl Drop for Record<'_> {
-    fn drop(&mut self) {
-        if let Some(ticket) = self.judged {
+    /// Counts the request, unless it is counted already.
+    fn complete(&mut self) {
+        if let Some(ticket) = self.judged.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());
         }
 
         // Probes of the kubelet would make a failing service look better.
-        if !self.is_counted || (self.is_inbound() && self.admission.is_none()) {
+        if !std::mem::take(&mut self.is_counted) || (self.is_inbound() && self.admission.is_none()) {
             return;
         }
 
@@ -449,5 +447,11 @@ impl Drop for Record<'_> {
 
         telemetry.observer.request(labels, &self.measured);
         self.show();
+    }
+}
+
+impl Drop for Record<'_> {
+    fn drop(&mut self) {
+        self.complete();
     }
 }

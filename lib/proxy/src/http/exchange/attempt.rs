@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
@@ -15,6 +16,7 @@ use tombolo_traffic::retry::Outcome;
 use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
+use super::progress::Progress;
 use super::upload::Upload;
 use super::{Exchange, NextStep, Retries, earlier, fault, gone_before_connection};
 use crate::codec::body::{CopyError, Sink, copy_encoded};
@@ -23,7 +25,7 @@ use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
 use crate::http::target::Target;
-use crate::telemetry::Record;
+use crate::telemetry::{CallOutcome, Record};
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
 use crate::upstream::endpoints::Endpoint;
@@ -172,12 +174,16 @@ impl<'t> Try<'t> {
         let Exchange { head, body, reply } = exchange;
         let endpoint = &lease.endpoint;
         let is_reused = lease.is_reused;
-        let mut feedback = Feedback::begin(self.session, self.target, endpoint);
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
         let is_retry = record.tries > 1;
+        let progress = Mutex::new(Progress::new(
+            record,
+            Feedback::begin(self.session, self.target, endpoint),
+        ));
 
-        let lost = |feedback: &mut Feedback<'_>, error: SendError| {
-            if upload.client_end().is_some() {
+        let lost = |error: SendError| {
+            if upload.has_client_ended() {
+                progress.lock().tell(Feedback::dismiss);
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
             // The server has probably moved or restarted. Its other idle connections would use up the tries.
@@ -188,18 +194,20 @@ impl<'t> Try<'t> {
             }
 
             let outcome = error.outcome(is_reused);
-            feedback.report(outcome);
+            progress.lock().tell(|feedback| feedback.report(outcome));
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
 
         let sent = lease.connection.send(head).await;
-        let (sink, mut answer) = sent.map_err(|error| lost(&mut feedback, error))?;
+        let (sink, mut answer) = sent.map_err(lost)?;
         let now = || self.session.upstream.process.now();
-        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now));
+        let on_give_up = || progress.lock().on_give_up();
+        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now, on_give_up));
         let mut closure = pin!(
             self.session
                 .upstream
                 .until_closure(|| self.placement(endpoint), || None)
+                .inspect(|_| progress.lock().tell(Feedback::dismiss))
         );
 
         let mut response = loop {
@@ -209,28 +217,25 @@ impl<'t> Try<'t> {
                 answered = answer.head(head) => match answered {
                     Ok(early) if early.is_informational() => reply.inform(&early).await.map_err(TryError::Client)?,
                     Ok(response) => break response,
-                    Err(error) => return Err(lost(&mut feedback, error)),
+                    Err(error) => return Err(lost(error)),
                 },
                 closure = &mut closure => {
                     if closure == Closure::Drill {
-                        record.ends_for_drill();
+                        progress.lock().record.ends_for_drill();
                     }
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
                 () = at(self.until.map(Into::into)) => {
-                    feedback.report(Outcome::TimedOut);
+                    progress.lock().tell(|feedback| feedback.report(Outcome::TimedOut));
                     return Err(self.timed_out(retries));
                 }
             }
         };
 
-        check_response(&mut response, endpoint, &mut feedback, retries)?;
-        if let Some(at) = upload.client_end() {
-            record.client_ended(at);
-        }
+        check_response(&mut response, endpoint, &mut progress.lock(), retries)?;
+        progress.lock().on_head(&mut response);
 
-        record.answered(&mut response);
         self.adapt_response(head, &mut response, ends_client);
         if upload.is_refused() || (!answer.keeps_alive() && (ends_client || upload.runs())) {
             reply.close();
@@ -245,7 +250,12 @@ impl<'t> Try<'t> {
         let downloading = async {
             match response.length {
                 Length::Empty => client.flush().await.map_err(CopyError::To),
-                _ => copy_encoded(&mut download, &mut client, gzip, |frame| record.passes(frame)).await,
+                _ => {
+                    copy_encoded(&mut download, &mut client, gzip, |frame| {
+                        progress.lock().on_frame(frame)
+                    })
+                    .await
+                }
             }
         };
         let body_until = self.body_deadline();
@@ -255,8 +265,8 @@ impl<'t> Try<'t> {
             closure = &mut closure => Err(CopyError::From(aborted(closure))),
             () = at(body_until.map(Into::into)) => Err(CopyError::From(io::ErrorKind::TimedOut.into())),
         };
+        progress.lock().on_end(copied.as_ref().err());
         if let Err(error) = copied {
-            record.cut_off(&error);
             return abort_response(&mut client, error, head, shows_truncation);
         }
 
@@ -268,9 +278,8 @@ impl<'t> Try<'t> {
         if upload.runs() && shows_truncation {
             // The server has answered early. It may still want the rest, and the client may send the next
             // request after it.
-            record.finish();
+            progress.lock().record.finish();
             retries.running.end();
-            drop(feedback);
 
             tokio::select! {
                 sent = upload.finished(uploading) => sent.map_err(TryError::Client)?,
@@ -325,17 +334,18 @@ impl<'t> Try<'t> {
 fn check_response(
     response: &mut ResponseHead,
     endpoint: &Arc<Endpoint>,
-    feedback: &mut Feedback<'_>,
+    progress: &mut Progress<'_, '_>,
     retries: &Retries<'_>,
 ) -> Result<(), TryError> {
     let outcome = outcome(response);
-    feedback.report(outcome);
+    progress.tell(|feedback| feedback.report(outcome));
 
     let outcome = match is_unprocessed(endpoint, response) {
         true => Outcome::NotProcessed,
         false => outcome,
     };
     if let Some(again) = retries.again(outcome) {
+        progress.tell(|feedback| feedback.conclude(CallOutcome::Served));
         return Err(Failure::answered(response.status).retried(Some(again)));
     }
 

@@ -7,6 +7,7 @@ use tombolo_traffic::retry::Outcome;
 
 use crate::http::downstream::Session;
 use crate::http::target::Target;
+use crate::telemetry::CallOutcome;
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::load::Sample;
 
@@ -24,6 +25,8 @@ pub(super) struct Feedback<'f> {
     endpoint: &'f Endpoint,
     /// None after the report.
     began: Option<Instant>,
+    /// When the try began. None once it has its outcome.
+    waits_since: Option<Instant>,
 }
 
 impl<'f> Feedback<'f> {
@@ -39,12 +42,36 @@ impl<'f> Feedback<'f> {
             target,
             endpoint,
             began: Some(now),
+            waits_since: Some(now),
         }
     }
 
+    /// The try has its outcome. An answer with any status is served. Only the first outcome counts.
+    pub(super) fn conclude(&mut self, outcome: CallOutcome) {
+        let Some(since) = self.waits_since.take() else {
+            return;
+        };
+
+        let waited = self
+            .session
+            .upstream
+            .process
+            .now()
+            .saturating_duration_since(since);
+        tracing::trace!(cluster = %self.endpoint.labels.cluster, ?outcome, ?waited, "try ended");
+    }
+
+    /// The try ends for a reason that says nothing about its endpoint.
+    pub(super) fn dismiss(&mut self) {
+        self.waits_since = None;
+    }
+
+    /// Reports the head of the response, or why there is none.
     pub(super) fn report(&mut self, outcome: Outcome) {
-        if matches!(outcome, Outcome::Answered { .. }) {
-            self.endpoint.pool.signs.on_response();
+        match outcome {
+            Outcome::Answered { .. } => self.endpoint.pool.signs.on_response(),
+            Outcome::NotProcessed | Outcome::LostReused => self.dismiss(),
+            _ => self.conclude(CallOutcome::Failed),
         }
 
         let (Some(began), Some(observation)) = (self.began.take(), observation(outcome)) else {
@@ -71,6 +98,9 @@ impl<'f> Feedback<'f> {
 
 impl Drop for Feedback<'_> {
     fn drop(&mut self) {
+        // Every other end has its outcome by now.
+        self.conclude(CallOutcome::Abandoned);
+
         self.endpoint.load.end();
         if let Some(began) = self.began {
             let now = self.session.upstream.process.now();

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::codec::Version;
 use crate::codec::body::{Body, CopyError, Sink};
 use crate::http::replay::Replay;
+use crate::telemetry::is_half_close;
 use crate::upstream::counts::RequestPermit;
 
 /// How far the request has come. It can be asked while [`Upload::run`] runs.
@@ -27,8 +28,8 @@ enum State {
     Whole,
     /// The backend reads no further. It may answer all the same.
     Refused,
-    /// The request is whole, and the client has ended its side of the connection at this time.
-    ClientEnded(Instant),
+    /// The request is whole, and the client has ended its side of the connection.
+    ClientEnded,
 }
 
 impl Upload {
@@ -50,7 +51,8 @@ impl Upload {
         body: &mut Body<'_>,
         mut sink: Sink<'_>,
         running: &RequestPermit<'_>,
-        now: impl FnOnce() -> Instant,
+        now: impl Fn() -> Instant,
+        on_give_up: impl FnOnce(),
     ) -> io::Error {
         if self.runs() {
             let state = match replay.send(body, &mut sink).await {
@@ -62,6 +64,7 @@ impl Upload {
         }
 
         if self.is_whole() {
+            let sent = now();
             if let Err(error) = body.peer_ended().await {
                 return error;
             }
@@ -69,7 +72,11 @@ impl Upload {
                 return io::ErrorKind::ConnectionAborted.into();
             }
 
-            *self.state.lock() = State::ClientEnded(now());
+            *self.state.lock() = State::ClientEnded;
+            if !is_half_close(sent, now()) {
+                on_give_up();
+            }
+
             running.end();
             if let Err(error) = sink.end_connection().await {
                 tracing::trace!(%error, "the backend has closed the connection already");
@@ -104,11 +111,8 @@ impl Upload {
         *self.state.lock() == State::Refused
     }
 
-    /// When the client has ended its side of the connection.
-    pub(super) fn client_end(&self) -> Option<Instant> {
-        match *self.state.lock() {
-            State::ClientEnded(at) => Some(at),
-            State::Running | State::Whole | State::Refused => None,
-        }
+    /// Whether the client has ended its side of the connection.
+    pub(super) fn has_client_ended(&self) -> bool {
+        *self.state.lock() == State::ClientEnded
     }
 }

@@ -114,7 +114,7 @@ impl<'w> Watch<'w> {
 
         let approving = approve_all(self.outside, &self.state, path, self.version);
         let goes_on = tokio::select! {
-            relayed = relay(&mut self.client, &mut server, |out, back| record.count(out, back)) => match relayed {
+            relayed = relay(&mut self.client, &mut server, |party, event| record.observe(party, event)) => match relayed {
                 Ok(()) => false,
                 Err(error) => return failed(error),
             },

@@ -1,0 +1,73 @@
+//! Follows one try to its outcome, and tells both the record and the endpoint's feedback.
+
+use super::feedback::Feedback;
+use crate::codec::body::CopyError;
+use crate::codec::message::{Frame, ResponseHead};
+use crate::telemetry::{CallOutcome, Record};
+
+/// How far the answer has come. Upload and download share it.
+pub(super) struct Progress<'p, 't> {
+    pub(super) record: &'p mut Record<'t>,
+    /// None once the response has ended.
+    feedback: Option<Feedback<'p>>,
+    is_served: bool,
+}
+
+impl<'p, 't> Progress<'p, 't> {
+    pub(super) fn new(record: &'p mut Record<'t>, feedback: Feedback<'p>) -> Self {
+        Self {
+            record,
+            feedback: Some(feedback),
+            is_served: false,
+        }
+    }
+
+    /// Tells the endpoint's feedback something, unless the response has ended.
+    pub(super) fn tell(&mut self, tell: impl FnOnce(&mut Feedback<'p>)) {
+        if let Some(feedback) = &mut self.feedback {
+            tell(feedback);
+        }
+    }
+
+    pub(super) fn on_head(&mut self, response: &mut ResponseHead) {
+        self.record.answered(response);
+        self.check_answer();
+    }
+
+    pub(super) fn on_frame(&mut self, frame: &Frame) {
+        self.record.passes(frame);
+        self.check_answer();
+    }
+
+    /// The client has ended its side long after its request. A later answer is still passed on.
+    pub(super) fn on_give_up(&mut self) {
+        if !self.is_served {
+            self.record.abandon();
+            self.tell(|feedback| feedback.conclude(CallOutcome::Abandoned));
+        }
+    }
+
+    /// The response is complete, or `error` has cut it off.
+    pub(super) fn on_end(&mut self, error: Option<&CopyError>) {
+        let outcome = match error {
+            None => CallOutcome::Served,
+            Some(CopyError::From(_)) => CallOutcome::Failed,
+            Some(CopyError::To(_)) => CallOutcome::Abandoned,
+        };
+        self.is_served |= outcome == CallOutcome::Served;
+
+        if let Some(error) = error {
+            self.record.cut_off(error);
+        }
+        if let Some(mut feedback) = self.feedback.take() {
+            feedback.conclude(outcome);
+        }
+    }
+
+    fn check_answer(&mut self) {
+        if !self.is_served && !self.record.lacks_answer() {
+            self.is_served = true;
+            self.tell(|feedback| feedback.conclude(CallOutcome::Served));
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Finds the calls in a flow that is not parsed: the client sends, and then the server answers. Pure.
+
+use std::time::{Duration, Instant};
+
+use tombolo_daemon::relay::{Event, Party};
+
+use super::outcome::{CallOutcome, is_half_close};
+
+/// How HTTP/2 and TLS begin. Their clients also send bytes that need no answer.
+const FRAMED_OPENINGS: [&[u8]; 2] = [b"PRI * HTTP/2", b"\x16\x03"];
+
+/// Another protocol follows this response.
+const UPGRADE: &[u8] = b"HTTP/1.1 101";
+
+/// Bytes of the client, and what became of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Exchange {
+    pub(super) outcome: CallOutcome,
+    /// From the client's last bytes to the outcome.
+    pub(super) waited: Duration,
+}
+
+/// The exchanges of one flow.
+#[derive(Debug, Default)]
+pub(super) struct Exchanges {
+    /// When the client last sent bytes. None if they have their outcome.
+    sent: Option<Instant>,
+    has_begun: bool,
+    is_half_closed: bool,
+    /// Whether no further exchange can begin.
+    is_last: bool,
+}
+
+impl Exchanges {
+    /// Returns the exchange that `event` ends. A download does not read the clock.
+    pub(super) fn on_event(
+        &mut self,
+        party: Party,
+        event: Event<'_>,
+        now: impl Fn() -> Instant,
+    ) -> Option<Exchange> {
+        let outcome = match (party, event) {
+            (Party::Client, Event::Data(data)) => {
+                self.on_request(data, now);
+                return None;
+            }
+            (Party::Client, Event::End) if is_half_close(self.sent?, now()) => {
+                self.is_half_closed = true;
+                return None;
+            }
+            (Party::Client, Event::End | Event::Reset) => CallOutcome::Abandoned,
+            (Party::Server, Event::Data(data)) => {
+                self.is_last |= self.sent.is_some() && data.starts_with(UPGRADE);
+                CallOutcome::Served
+            }
+            // So ends a one-way message.
+            (Party::Server, Event::End) if self.is_half_closed => return None,
+            (Party::Server, Event::End | Event::Reset) => {
+                self.is_last = true;
+                CallOutcome::Failed
+            }
+        };
+
+        let sent = self.sent.take()?;
+        let waited = now().saturating_duration_since(sent);
+        Some(Exchange { outcome, waited })
+    }
+
+    fn on_request(&mut self, data: &[u8], now: impl Fn() -> Instant) {
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        self.is_last |= is_first && FRAMED_OPENINGS.iter().any(|opening| data.starts_with(opening));
+
+        if !self.is_last {
+            self.sent = Some(now());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CallOutcome::{Abandoned, Failed, Served};
+    use super::Event::{Data, End, Reset};
+    use super::Party::{Client, Server};
+    use super::*;
+
+    const GET: Event<'_> = Data(b"GET / HTTP/1.1");
+    const OK: Event<'_> = Data(b"HTTP/1.1 200 OK");
+
+    /// Times are in milliseconds.
+    #[track_caller]
+    fn check(events: &[(u64, Party, Event<'_>)], expected: &[(CallOutcome, u128)]) {
+        let begin = Instant::now();
+        let mut exchanges = Exchanges::default();
+
+        let found: Vec<_> = events
+            .iter()
+            .filter_map(|(at, party, event)| {
+                exchanges.on_event(*party, *event, || begin + Duration::from_millis(*at))
+            })
+            .map(|exchange| (exchange.outcome, exchange.waited.as_millis()))
+            .collect();
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn each_request_has_one_outcome() {
+        check(
+            &[(0, Client, GET), (5, Server, OK), (900, Client, End)],
+            &[(Served, 5)],
+        );
+        check(
+            &[(0, Client, GET), (900, Client, End), (950, Server, OK)],
+            &[(Abandoned, 900)],
+        );
+        check(&[(0, Client, GET), (5, Server, End)], &[(Failed, 5)]);
+        check(
+            &[
+                (0, Client, GET),
+                (5, Server, OK),
+                (6, Server, OK),
+                (10, Client, GET),
+                (30, Client, Reset),
+            ],
+            &[(Served, 5), (Abandoned, 20)],
+        );
+    }
+
+    #[test]
+    fn a_half_close_is_no_abandonment() {
+        check(
+            &[(0, Client, GET), (1, Client, End), (900, Server, OK)],
+            &[(Served, 900)],
+        );
+        check(&[(0, Client, GET), (1, Client, End), (900, Server, End)], &[]);
+    }
+
+    #[test]
+    fn frames_need_no_answer() {
+        for opening in FRAMED_OPENINGS {
+            check(&[(0, Client, Data(opening)), (900, Client, End)], &[]);
+        }
+        check(
+            &[
+                (0, Client, GET),
+                (5, Server, Data(UPGRADE)),
+                (6, Client, Data(b"pong")),
+                (900, Client, End),
+            ],
+            &[(Served, 5)],
+        );
+    }
+}
