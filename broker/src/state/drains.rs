@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tombolo_clusterset::drain::{Drain, End, Outlook, Schedule, outlook};
+use tombolo_clusterset::drain::{Drain, End, Outlook, Rules, Schedule, outlook};
 use tombolo_clusterset::evidence::{StepTally, Tally};
 use tombolo_clusterset::steering::Closing;
 use tombolo_clusterset::{ClusterId, ClusterView, Export, Lease, ServiceKey};
@@ -48,7 +48,7 @@ impl State {
     /// What follows the current step of `drain`. None: the step goes on.
     fn after_step(&self, drain: &Drain) -> Option<Result<(), String>> {
         let gone = drain.receivers.iter().find(|id| !self.members.contains_key(*id));
-        if let Some(gone) = gone.filter(|_| drain.schedule.judges_all_answers) {
+        if let Some(gone) = gone.filter(|_| drain.schedule.rules >= Rules::AllAnswers) {
             return Some(Err(format!(
                 "the receiving cluster {gone} has left the clusterset"
             )));
@@ -105,7 +105,7 @@ impl Entry<'_> {
             drain.receivers.insert(cluster.clone());
             // They stay again after a roll-back.
             let last = self.state.drains.get(&cluster);
-            if let Some(last) = last.filter(|_| drain.schedule.judges_all_answers) {
+            if let Some(last) = last.filter(|_| drain.schedule.rules >= Rules::AllAnswers) {
                 drain.staying.clone_from(&last.staying);
             }
         }

@@ -10,6 +10,7 @@
 //! | 6 | drains, settings and labels of clusters, confinements |
 //! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
 //! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down`. `SetBrokerAddress`, `Brokers::names` |
+//! | 9 | drains that judge the moved calls of each caller, and their latency |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -17,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use tombolo_clusterset::drain::compat;
+use tombolo_clusterset::drain::{Rules, compat};
 use tombolo_clusterset::{Drill, DrillKind};
 
 use super::Outcome;
@@ -54,8 +55,11 @@ const VERDICTS: u32 = 8;
 /// Adds new addresses and DNS names of brokers.
 const BROKER_NAMES: u32 = 8;
 
+/// Adds drains that judge the moved calls.
+const MOVED_CALLS: u32 = 9;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = CLOCK_CORRECTIONS;
+pub const FORMAT: u32 = MOVED_CALLS;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -89,10 +93,9 @@ fn of_command(command: &Command) -> u32 {
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
         Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
-        Command::StartDrain { schedule, .. } if schedule.judges_all_answers => VERDICTS,
+        Command::StartDrain { schedule, .. } => of_rules(schedule.rules),
         Command::CloseConnections { .. } => VERDICTS,
-        Command::StartDrain { .. }
-        | Command::CancelDrain { .. }
+        Command::CancelDrain { .. }
         | Command::ReportDrain { .. }
         | Command::SetCluster { .. }
         | Command::Confine { .. } => STEERING,
@@ -100,6 +103,14 @@ fn of_command(command: &Command) -> u32 {
         Command::CorrectClock { .. } => CLOCK_CORRECTIONS,
         Command::SetBrokerAddress { .. } => BROKER_NAMES,
         _ => FIRST,
+    }
+}
+
+fn of_rules(rules: Rules) -> u32 {
+    match rules {
+        Rules::Failures => STEERING,
+        Rules::AllAnswers => VERDICTS,
+        Rules::MovedCalls => MOVED_CALLS,
     }
 }
 
@@ -138,16 +149,14 @@ pub fn format_of_state(state: &State) -> u32 {
         .iter()
         .filter(|trust| !trust.external.is_empty())
         .map(|_| EXTERNAL_TRUST);
-    let judges_all_answers = state
-        .drains
-        .values()
-        .any(|drain| drain.schedule.judges_all_answers);
+    let drains = state.drains.values().map(|drain| of_rules(drain.schedule.rules));
     let closes = state
         .members
         .values()
         .any(|member| member.view.steering.closing.is_some());
     members
-        .chain((judges_all_answers || closes).then_some(VERDICTS))
+        .chain(closes.then_some(VERDICTS))
+        .chain(drains)
         .chain((!state.brokers.names.is_empty()).then_some(BROKER_NAMES))
         .chain(drills)
         .chain(operators)
@@ -159,9 +168,19 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < MOVED_CALLS {
+        match command {
+            Command::StartDrain { schedule, .. } => {
+                schedule.rules = schedule.rules.min(Rules::AllAnswers);
+                schedule.latency_budget = None;
+            }
+            Command::ReportDrain { report, .. } => compat::remove_callers_and_latency(&mut report.tally),
+            _ => {}
+        }
+    }
     if format < VERDICTS {
         match command {
-            Command::StartDrain { schedule, .. } => schedule.judges_all_answers = false,
+            Command::StartDrain { schedule, .. } => schedule.rules = Rules::Failures,
             Command::ReportDrain { report, .. } => compat::reduce(&mut report.tally),
             _ => {}
         }

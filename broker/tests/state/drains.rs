@@ -1,6 +1,6 @@
 //! Drains.
 
-use tombolo_clusterset::drain::{End, Schedule};
+use tombolo_clusterset::drain::{End, Rules, Schedule};
 use tombolo_clusterset::evidence::{Count, StepTally};
 
 use super::*;
@@ -14,7 +14,8 @@ fn drain(name: &str, steps: &[u8], force: bool) -> Command {
             steps: steps.to_vec(),
             step_duration: Duration::from_millis(STEP_MS),
             error_budget: Share::of_steps(100).unwrap(),
-            judges_all_answers: true,
+            latency_budget: None,
+            rules: Rules::MovedCalls,
         },
         force,
     }
@@ -186,7 +187,7 @@ fn drains_are_refused_with_a_reason() {
     );
     assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), 8);
+    assert_eq!(format_of_state(&log.state), 9);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,
@@ -216,13 +217,21 @@ fn a_receiver_that_is_evicted_rolls_back_at_once() {
 
 #[test]
 fn a_group_with_an_older_broker_drains_by_the_older_rules() {
-    let mut log = Log::busy();
-    let mut start = drain("west", &[0], false);
-    tombolo_broker::stored::limit(&mut start, 7);
-    assert!(refuse(std::slice::from_ref(&start), 7).is_none());
+    for (readable, rules, written) in [
+        (7, Rules::Failures, 6),
+        (8, Rules::AllAnswers, 8),
+        (9, Rules::MovedCalls, 9),
+    ] {
+        let mut log = Log::busy();
+        let mut start = drain("west", &[0], false);
+        tombolo_broker::stored::limit(&mut start, readable);
+        assert!(refuse(std::slice::from_ref(&start), readable).is_none());
 
-    log.done(start);
-    assert_eq!(format_of_state(&log.state), 6);
+        log.done(start);
+        log.after(1);
+        assert_eq!(log.state.running_drain().unwrap().schedule.rules, rules);
+        assert_eq!(format_of_state(&log.state), written);
+    }
 }
 
 #[test]

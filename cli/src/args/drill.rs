@@ -81,6 +81,10 @@ pub(crate) struct DrillRun {
     /// default is /
     #[arg(long, value_name = "PATH")]
     pub(crate) http_get: Option<String>,
+    /// Fail when real calls take this much longer, beyond the added round trips; default: as long as in the baseline,
+    /// and at least 250ms. Not for http-fault
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) latency_budget: Option<Duration>,
     /// Kill real processes started by `tombolo up` instead of dropping traffic
     #[arg(long)]
     pub(crate) real: bool,

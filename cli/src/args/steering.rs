@@ -28,6 +28,10 @@ pub(crate) struct Drain {
     /// Roll back when this many more calls to a service do not succeed than in the baseline
     #[arg(long, default_value = "1%", value_name = "PERCENT")]
     pub(crate) error_budget: Share,
+    /// Roll back when moved calls take this much longer, beyond the added round trips; default: as long as in the baseline,
+    /// and at least 250ms
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) latency_budget: Option<Duration>,
     /// After the last step, end the connections that are still open after this time. The exit code is then 0 only if nothing
     /// arrives but your exceptions
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
@@ -41,7 +45,7 @@ pub(crate) struct Undrain {
     /// Id of the cluster
     pub(crate) cluster: ClusterId,
     /// Accept all calls at once
-    #[arg(long, conflicts_with_all = ["steps", "step_duration", "error_budget"])]
+    #[arg(long, conflicts_with_all = ["steps", "step_duration", "error_budget", "latency_budget"])]
     pub(crate) now: bool,
     /// The accepted share in each step, for example 10,50,100; default: steps as large as those of the drain
     #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
@@ -52,6 +56,9 @@ pub(crate) struct Undrain {
     /// Roll back when this many more calls to a service do not succeed than in the baseline; default: as in the drain
     #[arg(long, value_name = "PERCENT")]
     pub(crate) error_budget: Option<Share>,
+    /// Roll back when moved calls take this much longer, beyond the added round trips; default: as in the drain
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) latency_budget: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,6 +1,7 @@
 //! Counted calls as text and JSON, for drains and drills.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
 use tombolo_clusterset::evidence::{Outcome, Tally};
@@ -24,10 +25,19 @@ pub(super) struct Counts {
     outcomes: BTreeMap<&'static str, u64>,
     /// The calls that each cluster has served.
     served: BTreeMap<String, u64>,
+    /// Null if the time is not known.
+    calls_per_minute: Option<u64>,
+    /// The mean time to the answer of the successful calls; null if none was measured.
+    latency_ms: Option<u64>,
 }
 
 impl Counts {
     pub(super) fn of(tally: &Tally) -> Self {
+        Self::during(tally, Duration::from_millis(tally.elapsed_ms))
+    }
+
+    pub(super) fn during(tally: &Tally, time: Duration) -> Self {
+        let per_minute = (u128::from(tally.total.calls) * 60_000).checked_div(time.as_millis());
         let outcomes = Outcome::UNSUCCESSFUL.into_iter().chain([Outcome::Success]);
         let served = tally.served.iter();
 
@@ -39,6 +49,8 @@ impl Counts {
                 .map(|outcome| (outcome.as_str(), tally.total.of(outcome)))
                 .collect(),
             served: served.map(|(id, calls)| (id.to_string(), *calls)).collect(),
+            calls_per_minute: per_minute.and_then(|calls| calls.try_into().ok()),
+            latency_ms: tally.total.latency.mean_ms(),
         }
     }
 
@@ -65,11 +77,21 @@ impl Counts {
         let shares: Vec<String> = [own].into_iter().chain(served).map(share).collect();
 
         format!(
-            "{} calls, {}; served by {}",
+            "{} calls, {}; served by {}{}",
             self.calls(),
             outcomes.collect::<Vec<_>>().join(", "),
-            shortened_list(&shares, NAMED_MAX)
+            shortened_list(&shares, NAMED_MAX),
+            self.speed()
         )
+    }
+
+    fn speed(&self) -> String {
+        let rate = self
+            .calls_per_minute
+            .map(|calls| format!("; {:.1} calls/s", calls as f64 / 60.0));
+        let latency = self.latency_ms.map(|ms| format!("; mean {ms} ms"));
+
+        rate.into_iter().chain(latency).collect()
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::drain::{Drain, End, Schedule};
+use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
 use tombolo_clusterset::steering::{ALL_PERCENT, CLOSE_AFTER_MAX};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
@@ -58,7 +58,8 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
         steps: steps.filter(|step| *step < watched.accepted_percent).collect(),
         step_duration: args.step_duration,
         error_budget: args.error_budget,
-        judges_all_answers: true,
+        latency_budget: args.latency_budget,
+        rules: Rules::MovedCalls,
     };
     if args.dry_run {
         let preview = Preview::of(&watched, &schedule, args.force);
@@ -127,7 +128,8 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
         steps,
         step_duration: args.step_duration.unwrap_or(last.schedule.step_duration),
         error_budget: args.error_budget.unwrap_or(last.schedule.error_budget),
-        judges_all_answers: true,
+        latency_budget: args.latency_budget.or(last.schedule.latency_budget),
+        rules: Rules::MovedCalls,
     })
 }
 

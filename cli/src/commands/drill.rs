@@ -176,7 +176,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         observations = observe::run(target, &connector, &view, &drill) => observations,
         () = interrupted() => Err(anyhow::anyhow!("interrupted")),
     };
-    let observations = match observations {
+    let mut observations = match observations {
         Ok(observations) => observations,
         Err(error) => {
             // The drill would end on its own, but the failure should not last longer than necessary.
@@ -192,6 +192,10 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     if matches!(drill.kind, DrillKind::HttpFault(_)) && !observations.report.error.is_empty() {
         bail!("{} refuses the drill: {}", drill.from, observations.report.error);
     }
+    if let Some(real) = &mut observations.real_calls {
+        real.latency_budget = args.latency_budget;
+    }
+
     let result = DrillResult::of(&drill, &observations);
     print(target.output, "drill", &result, DrillResult::text)?;
     if let Some(report) = &args.report {
@@ -300,6 +304,10 @@ fn kind(args: &DrillRun) -> Result<DrillKind> {
 
 /// Checks the arguments that need no data from the clusterset.
 fn check_args(kind: DrillKind, args: &DrillRun) -> Result<()> {
+    ensure!(
+        args.latency_budget.is_none() || !matches!(kind, DrillKind::HttpFault(_)),
+        "--latency-budget is not for --kind http-fault"
+    );
     if args.real && kind == DrillKind::LinkCut {
         bail!("link-cut does not kill a process; run it without --real, and the gateways drop the traffic");
     }

@@ -47,8 +47,21 @@ pub struct Schedule {
     pub step_duration: Duration,
     /// The share of the calls to a service that may fail in addition to the baseline.
     pub error_budget: Share,
-    /// False in a group with a broker before 0.4. Only failures count then.
-    pub judges_all_answers: bool,
+    /// See [`crate::evidence::Budgets::latency`].
+    pub latency_budget: Option<Duration>,
+    /// The newest rules that all brokers had at the start.
+    pub rules: Rules,
+}
+
+/// What the brokers judge. A drain keeps its rules, so that all brokers come to the same result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rules {
+    /// Release 0.3: the failures of each service.
+    Failures,
+    /// Release 0.4: all its outcomes.
+    AllAnswers,
+    /// Outcomes and latency of the calls that moved, for each caller.
+    MovedCalls,
 }
 
 /// A running or finished drain. One that raises the share is an undrain.
@@ -62,7 +75,7 @@ pub struct Drain {
     pub from_percent: u8,
     /// Its steps.
     pub schedule: Schedule,
-    /// The counts of each step that has begun, the baseline first. Only the baseline and the current step keep those of single services.
+    /// The counts of each step that has begun, the baseline first. Only the baseline and the last two steps keep those of single services.
     pub tallies: Vec<Tally>,
     /// When the current step began, milliseconds since the Unix epoch.
     pub step_began_ms: u64,
@@ -181,18 +194,31 @@ impl Drain {
             return;
         };
         current.add(&report.tally);
+        if self.schedule.rules == Rules::MovedCalls {
+            // Counts wait half an interval in their caller, and as long in its agent.
+            let counted_until_ms = now_ms.saturating_sub(millis(report.step.report_every));
+            current.elapsed_ms = counted_until_ms.saturating_sub(self.step_began_ms);
+        }
+
         self.reported_ms.insert(cluster, now_ms);
-        if let Some(reason) = judge::harm(self, report.tally.services.keys()) {
+        if let Some(reason) = judge::harm(self, report.tally.services.keys(), now_ms) {
             self.finish(End::RolledBack(reason));
         }
     }
 
-    /// Begins the next step, or completes the drain after the last one.
+    /// Begins the next step, or completes the drain after the last one. Quiet services are judged first.
     pub fn advance(&mut self, now_ms: u64) {
+        let judges_moves = self.schedule.rules == Rules::MovedCalls;
+        let current = self.tallies.last().filter(|_| judges_moves);
+        if let Some(reason) = current.and_then(|tally| judge::harm(self, tally.services.keys(), now_ms)) {
+            return self.finish(End::RolledBack(reason));
+        }
         if self.step_number() >= self.schedule.steps.len() {
             return self.finish(End::Completed);
         }
-        for tally in self.tallies.iter_mut().skip(1) {
+
+        // The step that ends may be the last one that shows the state of the origin.
+        for tally in self.tallies.iter_mut().skip(1).rev().skip(judges_moves.into()) {
             tally.retain_services(|_| false);
         }
         self.tallies.push(Tally::default());
@@ -201,7 +227,7 @@ impl Drain {
 
     /// Ends the drain.
     pub fn finish(&mut self, end: End) {
-        let unproven = match end == End::Completed && self.schedule.judges_all_answers {
+        let unproven = match end == End::Completed && self.schedule.rules >= Rules::AllAnswers {
             true => judge::unproven(self),
             false => BTreeSet::new(),
         };
@@ -212,7 +238,7 @@ impl Drain {
         self.end = Some(end);
     }
 
-    /// The services that a completed drain had to move, although none of their calls has succeeded in its last step.
+    /// The services that a completed drain had to move, although a caller had no success in its last step.
     #[must_use]
     pub fn unproven(&self) -> BTreeSet<&ServiceKey> {
         let kept = self.tallies.iter().filter(|_| self.end == Some(End::Completed));

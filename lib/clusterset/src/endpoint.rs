@@ -161,3 +161,16 @@ impl EndpointSlice {
             .map(|port| port.port)
     }
 }
+
+/// The ready pods in `slices`. A pod can be in several slices, and have an address of each family.
+#[must_use]
+pub fn ready_pods(slices: &[EndpointSlice]) -> usize {
+    let (v4, v6): (BTreeSet<_>, BTreeSet<_>) = slices
+        .iter()
+        .flat_map(|slice| &slice.endpoints)
+        .filter(|endpoint| endpoint.readiness == Readiness::Ready)
+        .map(|endpoint| endpoint.address)
+        .partition(IpAddr::is_ipv4);
+
+    v4.len().max(v6.len())
+}

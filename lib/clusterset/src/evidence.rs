@@ -2,8 +2,12 @@
 
 mod count;
 mod harm;
+mod latency;
+mod moved;
 mod tally;
 
 pub use count::{Count, Outcome};
 pub use harm::{CALLS_MIN, harm};
-pub use tally::{CountedCall, SERVICES_MAX, StepTally, Tally};
+pub use latency::Latency;
+pub use moved::{Budgets, Move};
+pub use tally::{CALLER_NAME_MAX, CALLERS_MAX, CallerCount, CountedCall, SERVICES_MAX, StepTally, Tally};

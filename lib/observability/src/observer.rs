@@ -128,6 +128,17 @@ impl Observer {
         }
     }
 
+    /// How the verdict of a drain or drill names the clients of this process.
+    #[must_use]
+    pub fn caller_name(&self) -> String {
+        let cluster = &self.reporter.cluster;
+
+        match &self.reporter.own {
+            Some((namespace, own)) => format!("{namespace}/{} in {cluster}", own.name),
+            None => format!("clients without a sidecar in {cluster}"),
+        }
+    }
+
     /// How this sidecar names its workload to another one.
     #[must_use]
     pub fn header(&self) -> Bytes {

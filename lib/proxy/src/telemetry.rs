@@ -12,11 +12,14 @@ mod outcome;
 mod record;
 mod successors;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use tokio::sync::watch;
+use tombolo_clusterset::{ClusterId, Link};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_observability::Observer;
 use tombolo_observability::report::Report;
@@ -57,6 +60,8 @@ pub(crate) struct Telemetry {
     pub(crate) faults: Faults,
     /// The calls that a drain or a drill concerns.
     ledger: Mutex<Ledger>,
+    /// Their round trips explain a part of the latency.
+    links: watch::Receiver<Arc<BTreeMap<ClusterId, Link>>>,
     /// The calls to drained clusters.
     pub(crate) arrivals: Mutex<ArrivalCounts>,
     /// For denied and audited calls.
@@ -70,6 +75,7 @@ impl Telemetry {
         process: Arc<Process>,
         metrics: Arc<dyn Metrics>,
         observer: Arc<Observer>,
+        links: watch::Receiver<Arc<BTreeMap<ClusterId, Link>>>,
         is_sidecar: bool,
     ) -> Self {
         let drill_services_max = match is_sidecar {
@@ -77,13 +83,15 @@ impl Telemetry {
             false => GATEWAY_DRILL_SERVICES_MAX,
         };
         observer.set_trust_domain(process.identity.id().trust_domain().as_str());
+        let ledger = Ledger::new(&observer.caller_name(), drill_services_max);
 
         Self {
             process,
             metrics,
             observer,
             faults: Faults::default(),
-            ledger: Mutex::new(Ledger::new(drill_services_max)),
+            ledger: Mutex::new(ledger),
+            links,
             arrivals: Mutex::default(),
             access_lines: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
             zone: ArcSwapOption::empty(),

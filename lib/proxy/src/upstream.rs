@@ -144,6 +144,7 @@ impl Upstream {
                 Arc::clone(&process),
                 settings.metrics,
                 settings.observer,
+                settings.links.clone(),
                 is_sidecar,
             ),
             is_sidecar,

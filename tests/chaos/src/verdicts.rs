@@ -5,6 +5,7 @@
 //! - [`generated`] runs a plan, and `truth` judges what the command has said.
 
 mod clients;
+mod distance;
 pub mod generated;
 pub mod lab;
 pub mod plan;

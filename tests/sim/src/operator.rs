@@ -11,7 +11,7 @@ use tombolo_broker::command::{
     Batch, BrokerAddresses, ClusterChange, Command, Description, Issued, Join, Reply, RootRecord,
 };
 use tombolo_broker::stored::{Outcome, encode_batch};
-use tombolo_clusterset::drain::Schedule;
+use tombolo_clusterset::drain::{Rules, Schedule};
 use tombolo_clusterset::share::Share;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind, Label, ServiceKey};
 use tombolo_trust::{Fingerprint, TokenId, TrustDomain};
@@ -182,7 +182,8 @@ impl Operator {
             choice @ 0..5 => Command::StartDrain {
                 cluster,
                 schedule: Schedule {
-                    judges_all_answers: true,
+                    latency_budget: None,
+                    rules: Rules::MovedCalls,
                     steps: [&[50, 0][..], &[0], &[0], &[10], &[50, 100]][choice].to_vec(),
                     step_duration: Duration::from_secs(1),
                     error_budget,

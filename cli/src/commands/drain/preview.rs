@@ -1,7 +1,10 @@
 //! `drain --dry-run`: where each service would go, and what would prevent the drain.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use tombolo_clusterset::drain::{Schedule, outlook};
+use tombolo_clusterset::endpoint::ready_pods;
 use tombolo_clusterset::policy::ineffective_annotation;
 use tombolo_clusterset::{ClusterId, ClusterView, Export, shortened_list};
 
@@ -37,6 +40,10 @@ struct Service {
     service: String,
     /// The clusters that can take its calls.
     to: Vec<String>,
+    /// The ready pods of the drained cluster.
+    ready: usize,
+    /// Those of each cluster in `to`.
+    ready_in: BTreeMap<String, usize>,
     /// Why some calls would stay; null if none would.
     obstacle: Option<String>,
     /// False if its export has the annotation `tombolo.io/drain: "false"`.
@@ -95,13 +102,22 @@ impl Preview {
                     &format!("some calls stay: {}", shortened_list(&one.routes, NAMED_MAX)),
                 ),
                 (None, true) if one.to.is_empty() => "it has no ready endpoint here".to_owned(),
+                (None, true) if one.warning.is_none() && one.ready_in.values().sum::<usize>() < one.ready => {
+                    paint(Tone::Warn, "the receivers have fewer pods")
+                }
                 (None, true) => paint(Tone::Warn, one.warning.as_deref().unwrap_or_default()),
             };
-            [one.service.clone(), text_or_dash(&one.to.join(", ")), note]
+            let receivers = one
+                .ready_in
+                .iter()
+                .map(|(cluster, pods)| format!("{cluster} ({pods})"));
+            let receivers = text_or_dash(&receivers.collect::<Vec<_>>().join(", "));
+
+            [one.service.clone(), one.ready.to_string(), receivers, note]
         });
         let mut lines = vec![match self.services.is_empty() {
             true => format!("{} exports no service", self.cluster),
-            false => table(["SERVICE", "GOES TO", "NOTE"], rows),
+            false => table(["SERVICE", "READY PODS", "GOES TO", "NOTE"], rows),
         }];
         lines.push(String::new());
         lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
@@ -140,7 +156,15 @@ fn services(view: &View, cluster: &ClusterId) -> Vec<Service> {
         let receivers = outlook.iter().flat_map(|outlook| &outlook.receivers);
         let own = exports.iter().find(|export| export.cluster == *cluster);
         let ineffective = own.and_then(|export| ineffective_annotation(&export.spec.annotations));
+        let receiving = exports
+            .iter()
+            .filter(|export| receivers.clone().any(|id| *id == export.cluster));
+
         Service {
+            ready: own.map_or(0, |export| ready_pods(&export.slices)),
+            ready_in: receiving
+                .map(|export| (export.cluster.to_string(), ready_pods(&export.slices)))
+                .collect(),
             warning: ineffective.map(|(message, advice)| format!("{message}; {advice}")),
             routes: pinning.get(key).into_iter().flatten().cloned().collect(),
             service: key.to_string(),

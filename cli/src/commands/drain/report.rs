@@ -1,7 +1,7 @@
 //! What the progress and the end of a drain look like. Pure.
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{Drain, End};
+use tombolo_clusterset::drain::{Drain, End, Rules};
 use tombolo_clusterset::evidence::Tally;
 use tombolo_clusterset::policy::follows_drains;
 use tombolo_clusterset::steering::ALL_PERCENT;
@@ -56,9 +56,8 @@ pub(super) struct Outcome {
     pinned: Vec<String>,
     /// What still arrives; null unless the cluster accepts no calls.
     pub(super) remainder: Option<Remainder>,
-    /// False if a broker is older than 0.4. Only failures count then.
     #[serde(skip)]
-    judges_all_answers: bool,
+    rules: Rules,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,6 +76,7 @@ impl Progress {
                 "The brokers run a baseline and the steps, for {} each. They go on if this command ends.",
                 format_exact(drain.schedule.step_duration)
             ));
+            lines.extend(rules_note(drain.schedule.rules));
         }
         for (number, tally) in drain.tallies.iter().enumerate().skip(self.ended) {
             if number >= self.begun {
@@ -115,21 +115,33 @@ impl Progress {
 
 /// Why `tallies`, the baseline first, do not show that the moved calls work.
 fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&'static str> {
-    let judged = || tallies.iter().skip(1);
-    let served = judged().flat_map(|tally| &tally.served);
+    let served = tallies.iter().skip(1).flat_map(|tally| &tally.served);
     let moved: u64 = served
         .filter(|(id, _)| (*id != cluster) == lowers_share)
         .map(|(_, calls)| calls)
         .sum();
-    let calls: u64 = judged().map(|tally| tally.total.calls).sum();
-    let failures: u64 = judged().map(|tally| tally.total.unsuccessful()).sum();
-    if tallies.last().is_none_or(|last| last.total.calls == 0) {
+    let last = tallies.last().map(|last| last.total).unwrap_or_default();
+
+    if last.calls == 0 {
         Some("no gateway or sidecar saw a call in the last step")
     } else if moved < MOVED_MIN {
         Some("too few calls have moved to judge their new place")
     } else {
-        (failures > calls / 2).then_some("most calls did not succeed, so the baseline could hide a fault")
+        (last.unsuccessful() > last.calls / 2)
+            .then_some("most calls did not succeed, so the baseline could hide a fault")
     }
+}
+
+fn rules_note(rules: Rules) -> Option<String> {
+    let (release, unjudged) = match rules {
+        Rules::Failures => ("0.4", "statuses below 500, missing answers and latency"),
+        Rules::AllAnswers => ("0.5", "latency and single callers"),
+        Rules::MovedCalls => return None,
+    };
+
+    Some(format!(
+        "a broker is older than {release}, so {unjudged} are not judged"
+    ))
 }
 
 pub(super) fn outdated_note(members: &[String]) -> Option<String> {
@@ -153,7 +165,7 @@ impl Outcome {
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
             remainder: None,
-            judges_all_answers: true,
+            rules: Rules::MovedCalls,
             cluster: watched.cluster.to_string(),
             result: "completed",
             reason: None,
@@ -179,7 +191,7 @@ impl Outcome {
         let unproven: Vec<String> = drain.unproven().iter().map(ToString::to_string).collect();
         let of_services = (!unproven.is_empty()).then(|| {
             let services = shortened_list(&unproven, NAMED_MAX);
-            format!("no call to {services} has succeeded in the last step; check whether the callers hang")
+            format!("callers of {services} had no success in the last step; check whether they hang or fail")
         });
         let doubt = doubt(&drain.cluster, drain.lowers_share(), &drain.tallies)
             .map(str::to_owned)
@@ -192,7 +204,7 @@ impl Outcome {
             steps: drain.tallies.iter().enumerate().map(step).collect(),
             conclusive: doubt.is_none(),
             doubt,
-            judges_all_answers: drain.schedule.judges_all_answers,
+            rules: drain.schedule.rules,
             staying: drain.staying.iter().map(ToString::to_string).collect(),
             ..Self::without_steps(watched)
         }
@@ -246,10 +258,7 @@ impl Outcome {
 
         let warnings = [
             self.doubt.as_ref().map(|doubt| format!("inconclusive: {doubt}")),
-            (!self.judges_all_answers).then(|| {
-                "a broker is older than 0.4, so statuses below 500 and missing answers were not judged"
-                    .to_owned()
-            }),
+            rules_note(self.rules),
             named(&self.staying).map(|services| format!("it still gets calls to {services}")),
             named(&self.excepted)
                 .map(|services| format!("tombolo.io/drain keeps the calls to {services} there")),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tombolo_clusterset::drill::DrillCalls;
+use tombolo_clusterset::drill::{DrillCalls, FAILOVER_TIME};
 use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, shortened_list};
 
 use crate::commands::counts::{BLINDNESS, Counts, evidence};
@@ -24,6 +24,8 @@ const NAMED_MAX: usize = 10;
 #[derive(Debug, Clone)]
 pub(super) struct RealCalls {
     pub(super) calls: DrillCalls,
+    /// The operator's limit for them.
+    pub(super) latency_budget: Option<Duration>,
     /// Members whose counts are missing or incomplete.
     unheard: Vec<ClusterId>,
     /// Why no broker has answered.
@@ -85,6 +87,7 @@ impl RealCalls {
     ) -> Self {
         let mut real = Self {
             calls: DrillCalls::new(drill.id),
+            latency_budget: None,
             unheard: Vec::new(),
             failure: callers.failure.clone(),
         };
@@ -105,8 +108,10 @@ impl RealCalls {
 
     pub(super) fn result(&self, drill: &Drill) -> RealCallsResult {
         let calls = &self.calls;
-        let [baseline, transition, failure] =
-            [&calls.baseline, &calls.transition, &calls.failure].map(Counts::of);
+        let baseline = Counts::during(&calls.baseline, drill.baseline);
+        let transition = Counts::of(&calls.transition);
+        let failure = Counts::during(&calls.failure, drill.duration.saturating_sub(FAILOVER_TIME));
+
         let figures = vec![
             ("before the failure", baseline.line(&drill.target)),
             ("in its first second", transition.line(&drill.target)),

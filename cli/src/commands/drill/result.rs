@@ -128,7 +128,7 @@ impl DrillResult {
             },
         };
         let (verdict, why) = verdict_and_reason(&match real_calls {
-            Some(real) => judge_real_calls(own, &real.calls),
+            Some(real) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
             None => own,
         });
         let conclusive = verdict != "inconclusive";

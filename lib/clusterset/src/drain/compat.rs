@@ -1,6 +1,6 @@
-//! The judge of release 0.3. It applies to drains that began in a group with such a broker, so that all brokers agree.
+//! What drains need in a group with a broker of an earlier release, so that all brokers agree.
 
-use crate::evidence::{CALLS_MIN, Count, Tally};
+use crate::evidence::{CALLS_MIN, Count, Latency, Tally};
 use crate::name::ServiceKey;
 use crate::select::SHARE_ALL;
 use crate::share::Share;
@@ -8,7 +8,7 @@ use crate::share::Share;
 /// A count may differ from its expected value by this many standard deviations.
 const DEVIATIONS: u128 = 3;
 
-/// Why the calls to `service` are worse than before, by their failures alone.
+/// Why the calls to `service` are worse than before, by their failures alone, as in release 0.3.
 pub(super) fn harm(service: &ServiceKey, before: &Tally, now: &Tally, budget: Share) -> Option<String> {
     let now = now.services.get(service)?;
     let before = before.services.get(service).copied().unwrap_or_default();
@@ -40,5 +40,21 @@ pub fn reduce(tally: &mut Tally) {
             kept: count.kept,
             ..Count::default()
         };
+    }
+}
+
+/// Removes the counts that release 0.4 does not know.
+pub fn remove_callers_and_latency(tally: &mut Tally) {
+    tally.callers.clear();
+
+    let servers = tally
+        .servers
+        .values_mut()
+        .flat_map(|servers| servers.values_mut());
+    for count in servers
+        .chain(tally.services.values_mut())
+        .chain([&mut tally.total])
+    {
+        count.latency = Latency::default();
     }
 }

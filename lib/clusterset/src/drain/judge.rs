@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Drain, compat};
-use crate::evidence::{self, CALLS_MIN, Count, Outcome};
+use super::{Drain, Rules, compat, millis};
+use crate::evidence::{self, Budgets, CALLS_MIN, Count, Move, Outcome};
 use crate::name::ServiceKey;
 use crate::select::SHARE_ALL;
 use crate::steering::ALL_PERCENT;
@@ -22,24 +22,59 @@ const TAKEN_MIN: u32 = 7_500;
 /// Most unproven services that a drain names.
 const UNPROVEN_MAX: usize = 50;
 
+/// Shares and latency count after half of a step, or after this time. Its first calls find no open connections.
+const WARM_UP_MAX_MS: u64 = 30_000;
+
 /// Why the current step must be rolled back, as far as `services` show.
-pub(super) fn harm<'a>(drain: &Drain, mut services: impl Iterator<Item = &'a ServiceKey>) -> Option<String> {
-    let [baseline, .., current] = drain.tallies.as_slice() else {
-        return None;
-    };
-    let judge = match drain.schedule.judges_all_answers {
-        true => evidence::harm,
-        false => compat::harm,
-    };
+pub(super) fn harm<'a>(
+    drain: &Drain,
+    mut services: impl Iterator<Item = &'a ServiceKey>,
+    now_ms: u64,
+) -> Option<String> {
+    let step = current_move(drain)?;
+    let rules = drain.schedule.rules;
+    let warm_up_ms = millis(drain.schedule.step_duration / 2).min(WARM_UP_MAX_MS);
+    let is_warm = now_ms.saturating_sub(drain.step_began_ms) >= warm_up_ms;
 
     services.find_map(|service| {
-        let now = current.services.get(service)?;
+        let now = step.current.services.get(service)?;
         // Long polls and one-way messages get no answer anywhere. Only a baseline shows that a service is different.
-        let is_unknown = !baseline.services.contains_key(service) && now.unsuccessful() == now.unanswered;
+        let is_unknown =
+            !step.baseline.services.contains_key(service) && now.unsuccessful() == now.unanswered;
 
-        judge(service, baseline, current, drain.schedule.error_budget)
-            .filter(|_| !is_unknown)
-            .or_else(|| wrong_share(drain, service, now))
+        let outcomes = match rules {
+            _ if is_unknown => None,
+            Rules::Failures => compat::harm(service, step.baseline, step.current, step.budgets.errors),
+            Rules::AllAnswers => evidence::harm(service, step.baseline, step.current, step.budgets.errors),
+            Rules::MovedCalls => step
+                .harm_to_service(service)
+                .or_else(|| step.harm_to_caller(service)),
+        };
+
+        outcomes.or_else(|| match rules {
+            Rules::Failures | Rules::AllAnswers => wrong_share(drain, service, now),
+            Rules::MovedCalls if !is_warm || step.is_rescue(service) => None,
+            Rules::MovedCalls => step
+                .slowness(service)
+                .or_else(|| wrong_share(drain, service, now)),
+        })
+    })
+}
+
+/// None during the baseline.
+fn current_move(drain: &Drain) -> Option<Move<'_>> {
+    let [previous, current] = drain.tallies.last_chunk()?;
+
+    Some(Move {
+        target: &drain.cluster,
+        leaves_target: drain.lowers_share(),
+        baseline: drain.tallies.first()?,
+        previous,
+        current,
+        budgets: Budgets {
+            errors: drain.schedule.error_budget,
+            latency: drain.schedule.latency_budget,
+        },
     })
 }
 
@@ -49,6 +84,8 @@ pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
     let [baseline, .., last] = drain.tallies.as_slice() else {
         return BTreeSet::new();
     };
+    let step = current_move(drain).filter(|_| drain.schedule.rules == Rules::MovedCalls);
+
     let is_unproven = |service: &&ServiceKey| {
         let now = last.services.get(*service).copied().unwrap_or_default();
         let is_suspect = match baseline.services.get(*service) {
@@ -59,7 +96,9 @@ pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
             None => now.unanswered > 0,
         };
 
-        is_suspect && now.of(Outcome::Success) == 0 && !drain.staying.contains(*service)
+        let lacks_success = (is_suspect && now.of(Outcome::Success) == 0)
+            || step.is_some_and(|step| step.has_suspect_caller(service));
+        lacks_success && !drain.staying.contains(*service)
     };
 
     let services = baseline.services.keys().chain(last.services.keys());
@@ -71,7 +110,7 @@ fn wrong_share(drain: &Drain, service: &ServiceKey, now: &Count) -> Option<Strin
     let accepted = drain.accepted_percent();
 
     if !drain.lowers_share() {
-        return (drain.schedule.judges_all_answers && takes_too_few(now)).then(|| {
+        return (drain.schedule.rules >= Rules::AllAnswers && takes_too_few(now)).then(|| {
             format!(
                 "{cluster} does not take its calls to {service}: it served {} instead of about {}. \
                  Its endpoints fail or refuse connections, so callers avoid them; see `tombolo explain {service}`",

@@ -11,7 +11,8 @@ fn schedule(steps: &[u8]) -> Schedule {
         steps: steps.to_vec(),
         step_duration: Duration::from_secs(60),
         error_budget: "1%".parse().unwrap(),
-        judges_all_answers: true,
+        latency_budget: None,
+        rules: Rules::MovedCalls,
     }
 }
 
@@ -52,7 +53,7 @@ fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
         &report(&drain, "shop/busy", [1_000_000, 0, 0]),
         60_001,
     );
-    drain.add_report(id("east"), &report(&drain, "shop/checkout", step), 60_002);
+    drain.add_report(id("east"), &report(&drain, "shop/checkout", step), 90_000);
     let has_rolled_back = matches!(drain.end, Some(End::RolledBack(_)));
     assert_eq!(drain.accepted_percent() == drain.from_percent, has_rolled_back);
     has_rolled_back
@@ -61,7 +62,7 @@ fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
 #[test]
 fn the_judge_of_an_earlier_release_keeps_its_results() {
     let mut earlier = drain(100, &[50]);
-    earlier.schedule.judges_all_answers = false;
+    earlier.schedule.rules = Rules::Failures;
 
     for (baseline, step, expected) in [
         ([1_000, 0, 0], [1_000, 10, 0], false),
@@ -99,6 +100,32 @@ fn calls_that_come_back_to_the_cluster_roll_back() {
     forced.staying.insert(key("shop/checkout"));
     assert!(!rolls_back(forced, [0; 3], [1_000, 0, 1_000]));
     assert!(!rolls_back(drain(0, &[50]), [0; 3], [1_000, 0, 1_000]));
+}
+
+#[test]
+fn the_first_calls_of_a_step_do_not_decide_about_its_share() {
+    for (rules, later_calls, completes) in [
+        (Rules::MovedCalls, 1_000, true),
+        (Rules::MovedCalls, 0, false),
+        (Rules::AllAnswers, 1_000, false),
+    ] {
+        let mut drain = drain(100, &[0]);
+        drain.schedule.rules = rules;
+        drain.advance(60_000);
+
+        let later = report(&drain, "shop/web", [later_calls, 0, 0]);
+        drain.add_report(id("east"), &report(&drain, "shop/web", [16, 0, 16]), 65_000);
+        drain.add_report(id("east"), &later, 70_000);
+        if drain.end.is_none() {
+            drain.advance(120_000);
+        }
+
+        assert_eq!(
+            drain.end == Some(End::Completed),
+            completes,
+            "{rules:?} {later_calls}"
+        );
+    }
 }
 
 #[test]
@@ -156,7 +183,7 @@ fn a_returning_cluster_must_take_its_share() {
             .services
             .values_mut()
             .for_each(|count| count.due = due * 10_000);
-        undrain.add_report(id("east"), &counted, 60_001);
+        undrain.add_report(id("east"), &counted, 90_000);
         assert_eq!(undrain.end.is_some(), expected, "{kept} of {due}");
     }
 }

@@ -1,7 +1,10 @@
 //! Judges a drill by the calls of real clients. Drains have the same judge.
 
+use std::time::Duration;
+
 use super::{DrillId, DrillVerdict};
-use crate::evidence::{Tally, harm};
+use crate::evidence::{Budgets, Move, Tally, harm};
+use crate::name::ClusterId;
 use crate::share::Share;
 
 /// The real calls of one drill.
@@ -45,11 +48,30 @@ impl DrillCalls {
 
 /// The verdict with the real calls. `own` is the verdict about the drill's own calls.
 #[must_use]
-pub fn judge_real_calls(own: DrillVerdict, calls: &DrillCalls) -> DrillVerdict {
+pub fn judge_real_calls(
+    own: DrillVerdict,
+    calls: &DrillCalls,
+    target: &ClusterId,
+    latency_budget: Option<Duration>,
+) -> DrillVerdict {
+    let failover = Move {
+        target,
+        leaves_target: true,
+        baseline: &calls.baseline,
+        previous: &calls.baseline,
+        current: &calls.failure,
+        budgets: Budgets {
+            errors: Share::ONE_PERCENT,
+            latency: latency_budget,
+        },
+    };
     let mut doubt = None;
 
     for (service, now) in &calls.failure.services {
-        let Some(reason) = harm(service, &calls.baseline, &calls.failure, Share::ONE_PERCENT) else {
+        let reason = harm(service, &calls.baseline, &calls.failure, Share::ONE_PERCENT)
+            .or_else(|| failover.harm_to_caller(service))
+            .or_else(|| failover.slowness(service));
+        let Some(reason) = reason else {
             continue;
         };
 
@@ -74,7 +96,7 @@ pub fn judge_real_calls(own: DrillVerdict, calls: &DrillCalls) -> DrillVerdict {
 mod tests {
     use super::*;
     use crate::evidence::{Count, CountedCall, Outcome, Tally};
-    use crate::fixtures::key;
+    use crate::fixtures::{id, key};
 
     fn tally(outcome: Outcome) -> Tally {
         let mut tally = Tally::default();
@@ -99,12 +121,12 @@ mod tests {
             resets: 7,
         };
         assert_eq!(
-            judge_real_calls(DrillVerdict::Passed, &calls),
+            judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None),
             DrillVerdict::Passed
         );
 
         calls.failure = tally(Outcome::Denial);
-        let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
         assert!(matches!(verdict, DrillVerdict::Failed { why } if why.contains("were denied")));
     }
 
@@ -114,11 +136,11 @@ mod tests {
             failure: tally(Outcome::Silence),
             ..DrillCalls::new(DrillId(1))
         };
-        let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
         assert!(matches!(verdict, DrillVerdict::Inconclusive { why } if why.contains("--baseline")));
 
         calls.resets = 1;
-        let verdict = judge_real_calls(DrillVerdict::Passed, &calls);
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
         assert!(matches!(verdict, DrillVerdict::Failed { .. }));
     }
 }

@@ -1,5 +1,7 @@
 //! Calls by their outcome.
 
+use super::Latency;
+
 /// How a call has ended for its caller, after retries and failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
@@ -15,7 +17,7 @@ pub enum Outcome {
     RateLimit,
     /// Another status from 400.
     Rejection,
-    /// The client has sent something, and the answer is overdue.
+    /// The client has given up, or the answer is overdue.
     Silence,
 }
 
@@ -95,6 +97,8 @@ pub struct Count {
     pub kept: u64,
     /// How many it should have served if all its endpoints worked, in parts per 10,000.
     pub due: u64,
+    /// Releases before 0.5 do not measure it.
+    pub latency: Latency,
 }
 
 impl Count {
@@ -138,18 +142,28 @@ impl Count {
 
     /// Adds `other`.
     pub fn add(&mut self, other: Self) {
-        *self = Self {
-            calls: self.calls.saturating_add(other.calls),
-            failures: self.failures.saturating_add(other.failures),
-            denied: self.denied.saturating_add(other.denied),
-            not_found: self.not_found.saturating_add(other.not_found),
-            limited: self.limited.saturating_add(other.limited),
-            rejected: self.rejected.saturating_add(other.rejected),
-            unanswered: self.unanswered.saturating_add(other.unanswered),
-            early: self.early.saturating_add(other.early),
-            kept: self.kept.saturating_add(other.kept),
-            due: self.due.saturating_add(other.due),
-        };
+        *self = self.combined(other, u64::saturating_add);
+    }
+
+    /// These calls without `part` of them.
+    pub(super) fn without(self, part: Self) -> Self {
+        self.combined(part, u64::saturating_sub)
+    }
+
+    fn combined(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            calls: combine(self.calls, other.calls),
+            failures: combine(self.failures, other.failures),
+            denied: combine(self.denied, other.denied),
+            not_found: combine(self.not_found, other.not_found),
+            limited: combine(self.limited, other.limited),
+            rejected: combine(self.rejected, other.rejected),
+            unanswered: combine(self.unanswered, other.unanswered),
+            early: combine(self.early, other.early),
+            kept: combine(self.kept, other.kept),
+            due: combine(self.due, other.due),
+            latency: self.latency.combined(other.latency, combine),
+        }
     }
 }
 

@@ -16,8 +16,14 @@ const BASELINE_CALLS_MIN: u64 = 20;
 /// Two shares may differ by this many tenths of a standard deviation. Chance exceeds that once in 4,000 tries.
 const DEVIATION_TENTHS: u128 = 35;
 
+/// The same for one caller, of which a service can have hundreds: once in 30,000 tries.
+const CALLER_DEVIATION_TENTHS: u128 = 40;
+
+/// A place is worse than another if this much more of its calls do not succeed, in 0.01 %.
+const PLACE_TOLERANCE: u32 = 500;
+
 /// One cluster may be this much worse than the whole service was, in 0.01 %. Its callers may ask for other things than the rest.
-const SERVER_TOLERANCE: u32 = 5_000;
+pub(super) const SERVER_TOLERANCE: u32 = 5_000;
 
 /// A share of 100 % in fixed-point arithmetic.
 const ONE: u128 = 1_000_000_000_000;
@@ -67,6 +73,44 @@ pub fn harm(service: &ServiceKey, before: &Tally, now: &Tally, budget: Share) ->
     })
 }
 
+/// Whether `now` is worse than `before`, by more than `tolerance` in 0.01 % and by more than chance.
+pub(super) fn is_worse(before: &Count, now: &Count, tolerance: u32) -> bool {
+    worse_kind(before, now, tolerance).is_some()
+}
+
+/// The same for one caller, as a sentence about `calls`.
+pub(super) fn caller_harm(calls: &str, before: &Count, now: &Count, budget: Share) -> Option<String> {
+    let (kind, [was, is]) = worse_kinds(before, now, budget.steps())
+        .find(|(_, [was, is])| is_beyond_chance(*was, *is, CALLER_DEVIATION_TENTHS))?;
+
+    Some(format!(
+        "{} of {} {calls} {}, against {} of {} before; the error budget is {budget}",
+        is.hits,
+        is.calls,
+        kind.predicate(),
+        was.hits,
+        was.calls
+    ))
+}
+
+/// Whether the `moved` calls would fare worse at their `origin`.
+///
+/// A broken server hides the usual 404s. So the place with more failures is worse, unless the other one
+/// clearly has fewer successes.
+pub(super) fn is_worse_place(origin: &Count, moved: &Count) -> bool {
+    let [there, here] = [origin, moved].map(|count| Sample {
+        hits: count.unsuccessful(),
+        calls: count.calls,
+    });
+    let [lost_there, lost_here] = [origin, moved].map(|count| Sample {
+        hits: count.lost(),
+        calls: count.calls,
+    });
+
+    let loses_more = lost_there.exceeds(lost_here, Share::ONE_PERCENT.steps());
+    there.exceeds(here, PLACE_TOLERANCE) || (loses_more && !is_higher(there, here, 0))
+}
+
 /// A kind of unsuccessful calls.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
@@ -108,6 +152,11 @@ impl Kind {
 }
 
 impl Count {
+    /// The calls that failed or got no answer.
+    pub(super) fn lost(&self) -> u64 {
+        self.failures.saturating_add(self.unanswered).min(self.calls)
+    }
+
     fn answered(&self) -> u64 {
         self.calls.saturating_sub(self.unanswered)
     }
@@ -115,21 +164,24 @@ impl Count {
 
 /// The first kind whose share has risen, with both samples.
 fn worse_kind(before: &Count, now: &Count, tolerance: u32) -> Option<(Kind, [Sample; 2])> {
+    worse_kinds(before, now, tolerance).next()
+}
+
+fn worse_kinds(before: &Count, now: &Count, tolerance: u32) -> impl Iterator<Item = (Kind, [Sample; 2])> {
     let kinds = Outcome::UNSUCCESSFUL.map(Kind::Only).into_iter();
 
     kinds
         .chain([Kind::Any])
         .map(|kind| (kind, [kind.sample(before), kind.sample(now)]))
-        .find(|(_, [was, is])| is_higher(*was, *is, tolerance))
+        .filter(move |(_, [was, is])| is_higher(*was, *is, tolerance))
 }
 
 /// `tolerance` is in 0.01 %. A baseline without calls counts as perfect.
 fn is_higher(was: Sample, is: Sample, tolerance: u32) -> bool {
-    let allowed = was.share() + ONE * u128::from(tolerance) / u128::from(SHARE_ALL);
-    if is.hits < CALLS_MIN || is.share() <= allowed {
-        return false;
-    }
+    is.exceeds(was, tolerance) && is_beyond_chance(was, is, DEVIATION_TENTHS)
+}
 
+fn is_beyond_chance(was: Sample, is: Sample, deviation_tenths: u128) -> bool {
     let was = was.repeated_to(BASELINE_CALLS_MIN);
 
     // The square root stabilises the variance: it is 1/(4n) for a sample of n calls (Anscombe, 1948).
@@ -138,10 +190,15 @@ fn is_higher(was: Sample, is: Sample, tolerance: u32) -> bool {
     let distance = squared(from, to) + squared(ONE - from, ONE - to);
     let variance = [was, is].map(|sample| ONE.checked_div(4 * u128::from(sample.calls)).unwrap_or(0));
 
-    to > from && 100 * distance > DEVIATION_TENTHS.pow(2) * variance.iter().sum::<u128>()
+    to > from && 100 * distance > deviation_tenths.pow(2) * variance.iter().sum::<u128>()
 }
 
 impl Sample {
+    fn exceeds(self, other: Self, tolerance: u32) -> bool {
+        let allowed = other.share() + ONE * u128::from(tolerance) / u128::from(SHARE_ALL);
+        self.hits >= CALLS_MIN && self.share() > allowed
+    }
+
     fn share(self) -> u128 {
         (ONE * u128::from(self.hits))
             .checked_div(self.calls.into())

@@ -40,6 +40,9 @@ impl Telemetry {
     pub(super) fn note_judged(&self, ticket: Ticket, note: impl FnOnce(&mut RunningCall)) {
         if let Some(running) = self.ledger.lock().running(ticket) {
             note(running);
+            running.measure(self.process.now(), |cluster| {
+                self.links.borrow().get(cluster)?.rtt
+            });
         }
     }
 

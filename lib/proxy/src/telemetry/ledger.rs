@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tombolo_clusterset::drill::DrillCalls;
 use tombolo_clusterset::drill::{FAILOVER_TIME, Phase};
-use tombolo_clusterset::evidence::{Count, CountedCall, Outcome, StepTally};
+use tombolo_clusterset::evidence::{CALLER_NAME_MAX, Count, CountedCall, Latency, Outcome, StepTally};
 use tombolo_clusterset::steering::DrainStep;
 use tombolo_clusterset::{ClusterId, Drill, ServiceKey};
 
@@ -61,6 +61,8 @@ pub(super) struct RunningCall {
     pub(super) served_by: Option<ClusterId>,
     /// What it counts as if its time ends now.
     pub(super) outcome: Outcome,
+    /// None unless that is a success.
+    latency: Option<Latency>,
 }
 
 #[derive(Debug)]
@@ -80,6 +82,8 @@ struct DrillCounts {
 /// The running calls, and the counts that are not reported yet.
 #[derive(Debug)]
 pub(super) struct Ledger {
+    /// The clients of this process.
+    caller: Arc<str>,
     next: NonZeroU64,
     running: BTreeMap<Ticket, RunningCall>,
     step: Option<Step>,
@@ -92,8 +96,9 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new(drill_services_max: usize) -> Self {
+    pub(super) fn new(caller: &str, drill_services_max: usize) -> Self {
         Self {
+            caller: caller[..caller.floor_char_boundary(CALLER_NAME_MAX)].into(),
             next: NonZeroU64::MIN,
             running: BTreeMap::new(),
             step: None,
@@ -154,6 +159,7 @@ impl Ledger {
             is_successor,
             served_by: None,
             outcome: Outcome::Silence,
+            latency: None,
         };
         self.running.insert(ticket, running);
         Some(ticket)
@@ -204,12 +210,16 @@ impl Ledger {
         };
 
         let has_room = counts.has_room_for(service, self.drill_services_max);
-        counts.calls.baseline.count(CountedCall {
+        let counted = CountedCall {
             service: has_room.then_some(service),
             served_by: Some(&counts.drill.target),
             is_request,
             count: Count::one(Outcome::Silence),
-        });
+        };
+
+        let baseline = &mut counts.calls.baseline;
+        baseline.count(counted);
+        baseline.count_caller(counted, &self.caller, &counts.drill.target);
         counts.has_news = true;
     }
 
@@ -268,7 +278,10 @@ impl Ledger {
             service: Some(&running.call.to.service),
             served_by: running.served_by.as_ref(),
             is_request: running.is_request,
-            count: Count::one(running.outcome),
+            count: Count {
+                latency: running.latency.unwrap_or_default(),
+                ..Count::one(running.outcome)
+            },
         };
 
         match (&running.call.to.drain, &mut self.step, &mut self.drill) {
@@ -279,11 +292,14 @@ impl Ledger {
 
                 // A call that began in an earlier step counts for the outcomes, but not for the share of a
                 // cluster.
-                match step.counted.step == drain.step {
-                    true => running.add_share(drain, &mut counted.count),
-                    false => counted.served_by = None,
+                let tally = &mut step.counted.tally;
+                if step.counted.step == drain.step {
+                    running.add_share(drain, &mut counted.count);
+                    tally.count(counted);
+                } else {
+                    tally.count_outcome(counted);
                 }
-                step.counted.tally.count(counted);
+                tally.count_caller(counted, &self.caller, &drain.cluster);
             }
             (None, _, Some(counts)) if running.call.to.is_drilled => {
                 let age = |at: Instant| at.saturating_duration_since(counts.began);
@@ -307,6 +323,7 @@ impl Ledger {
                     Phase::Failure => &mut counts.calls.failure,
                 };
                 tally.count(counted);
+                tally.count_caller(counted, &self.caller, &counts.drill.target);
                 counts.has_news = true;
             }
             _ => {}
@@ -341,6 +358,19 @@ impl DrillCounts {
 }
 
 impl RunningCall {
+    /// Takes the time at which the outcome has become a success.
+    pub(super) fn measure(&mut self, now: Instant, round_trip: impl FnOnce(&ClusterId) -> Option<Duration>) {
+        if self.outcome != Outcome::Success {
+            self.latency = None;
+        } else if self.latency.is_none() {
+            let round_trip = self.served_by.as_ref().and_then(round_trip).unwrap_or_default();
+            self.latency = Some(Latency::one(
+                now.saturating_duration_since(self.began),
+                round_trip,
+            ));
+        }
+    }
+
     fn add_share(&self, drain: &DrainedCluster, count: &mut Count) {
         let JudgedCall {
             is_balanced,
@@ -403,7 +433,7 @@ mod tests {
     #[test]
     fn an_overdue_call_counts_once_and_in_the_current_step() {
         let begin = Instant::now();
-        let mut ledger = Ledger::new(10);
+        let mut ledger = Ledger::new("shop/app", 10);
         let ticket = ledger.begin(call(Some(step(1)), true), true, begin).unwrap();
         ledger.enter_step(step(2), begin);
 
@@ -421,7 +451,7 @@ mod tests {
     #[test]
     fn a_call_that_its_route_holds_is_not_kept() {
         let now = Instant::now();
-        let mut ledger = Ledger::new(10);
+        let mut ledger = Ledger::new("shop/app", 10);
         for can_move in [true, false, false] {
             answer(&mut ledger, call(Some(step(1)), can_move), [now; 2]);
         }
@@ -451,7 +481,7 @@ mod tests {
     fn a_call_that_hangs_in_its_new_place_counts_unless_the_service_has_long_polls() {
         for (has_long_polls, expected) in [(false, [0, 1]), (true, [1, 0])] {
             let begin = Instant::now();
-            let mut ledger = Ledger::new(10);
+            let mut ledger = Ledger::new("shop/app", 10);
             ledger.enter_drill(&drill(), begin);
             if has_long_polls {
                 ledger.note_long_wait(&drill().service, true);
@@ -472,7 +502,7 @@ mod tests {
     #[test]
     fn the_calls_of_a_drill_count_in_their_phase() {
         let begin = Instant::now();
-        let mut ledger = Ledger::new(10);
+        let mut ledger = Ledger::new("shop/app", 10);
         ledger.enter_drill(&drill(), begin);
 
         for seconds in [[0, 0], [2, 2], [2, 3], [3, 3], [4, 4], [12, 13], [13, 13]] {

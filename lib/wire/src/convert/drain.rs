@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::drain::{Drain, End, Schedule};
+use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
 use tombolo_clusterset::evidence::Tally;
 use tombolo_clusterset::share::Share;
 
@@ -19,7 +19,11 @@ impl From<&Schedule> for v1::DrainSchedule {
             steps: schedule.steps.iter().copied().map(u32::from).collect(),
             step_duration_ms: u64::try_from(schedule.step_duration.as_millis()).unwrap_or(u64::MAX),
             error_budget: schedule.error_budget.steps(),
-            judges_all_answers: schedule.judges_all_answers,
+            judges_all_answers: schedule.rules >= Rules::AllAnswers,
+            judges_moved_calls: schedule.rules >= Rules::MovedCalls,
+            latency_budget_ms: schedule
+                .latency_budget
+                .map(|budget| u64::try_from(budget.as_millis()).unwrap_or(u64::MAX)),
         }
     }
 }
@@ -33,7 +37,12 @@ impl TryFrom<&v1::DrainSchedule> for Schedule {
             step_duration: Duration::from_millis(sent.step_duration_ms),
             error_budget: Share::of_steps(sent.error_budget)
                 .ok_or_else(|| InvalidField::new("error_budget", "is more than 100 %"))?,
-            judges_all_answers: sent.judges_all_answers,
+            latency_budget: sent.latency_budget_ms.map(Duration::from_millis),
+            rules: match (sent.judges_moved_calls, sent.judges_all_answers) {
+                (true, _) => Rules::MovedCalls,
+                (false, true) => Rules::AllAnswers,
+                (false, false) => Rules::Failures,
+            },
         })
     }
 }

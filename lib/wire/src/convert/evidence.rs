@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use tombolo_clusterset::caller_reports::CallerReport;
 use tombolo_clusterset::drain::{ARRIVALS_MAX, Arrival, Arrivals, Reason, Volume};
 use tombolo_clusterset::drill::DrillCalls;
-use tombolo_clusterset::evidence::{Count, SERVICES_MAX, StepTally, Tally};
+use tombolo_clusterset::evidence::{
+    CALLER_NAME_MAX, CALLERS_MAX, CallerCount, Count, Latency, SERVICES_MAX, StepTally, Tally,
+};
 use tombolo_clusterset::{ClusterId, DrillId, ServiceKey};
 
 use super::steering::drain_step;
@@ -36,6 +38,12 @@ impl From<Count> for v1::DrainCount {
             unanswered: count.unanswered,
             early: count.early,
             due: count.due,
+            latency: (count.latency != Latency::default()).then_some(v1::DrainLatency {
+                calls: count.latency.calls,
+                sum_ms: count.latency.sum_ms,
+                squares: count.latency.squares,
+                round_trips_ms: count.latency.round_trips_ms,
+            }),
         }
     }
 }
@@ -43,6 +51,7 @@ impl From<Count> for v1::DrainCount {
 fn count(sent: Option<v1::DrainCount>) -> Count {
     let sent = sent.unwrap_or_default();
     let calls = sent.calls;
+    let latency = sent.latency.unwrap_or_default();
 
     Count {
         calls,
@@ -55,7 +64,38 @@ fn count(sent: Option<v1::DrainCount>) -> Count {
         unanswered: sent.unanswered.min(calls),
         early: sent.early.min(calls),
         due: sent.due,
+        latency: Latency {
+            calls: latency.calls.min(calls),
+            sum_ms: latency.sum_ms,
+            squares: latency.squares,
+            round_trips_ms: latency.round_trips_ms,
+        },
     }
+}
+
+fn caller_message(caller: &str, count: &CallerCount) -> v1::CallerCount {
+    v1::CallerCount {
+        caller: caller.to_owned(),
+        at_target: Some(count.at_target.into()),
+        elsewhere: Some(count.elsewhere.into()),
+        unplaced: Some(count.unplaced.into()),
+    }
+}
+
+fn caller_count(sent: &v1::CallerCount) -> Result<CallerCount, InvalidField> {
+    // The name reaches the terminals of operators.
+    if sent.caller.len() > CALLER_NAME_MAX || sent.caller.contains(char::is_control) {
+        return Err(InvalidField::new(
+            "callers.caller",
+            "is too long, or has a control character",
+        ));
+    }
+
+    Ok(CallerCount {
+        at_target: count(sent.at_target),
+        elsewhere: count(sent.elsewhere),
+        unplaced: count(sent.unplaced),
+    })
 }
 
 pub(super) fn numbers(
@@ -83,6 +123,10 @@ impl From<&Tally> for v1::DrainTally {
         let service = |(service, count): (&ServiceKey, &Count)| v1::ServiceCount {
             service: Some(service.into()),
             count: Some((*count).into()),
+            callers: tally
+                .callers_of(service)
+                .map(|(caller, count)| caller_message(caller, count))
+                .collect(),
             servers: tally
                 .servers
                 .get(service)
@@ -95,6 +139,7 @@ impl From<&Tally> for v1::DrainTally {
         Self {
             total: Some(tally.total.into()),
             requests: tally.requests,
+            elapsed_ms: tally.elapsed_ms,
             served: number_messages(&tally.served),
             services: tally.services.iter().map(service).collect(),
         }
@@ -106,10 +151,13 @@ impl TryFrom<&v1::DrainTally> for Tally {
     fn try_from(sent: &v1::DrainTally) -> Result<Self, InvalidField> {
         check_count("services", sent.services.len(), SERVICES_MAX)?;
         check_count("served", sent.served.len(), SERVICES_MAX)?;
+        let callers = sent.services.iter().map(|one| one.callers.len());
+        check_count("callers", callers.sum(), CALLERS_MAX)?;
 
         let mut tally = Self {
             total: count(sent.total),
             requests: sent.requests,
+            elapsed_ms: sent.elapsed_ms,
             served: numbers("served", &sent.served)?,
             ..Self::default()
         };
@@ -118,6 +166,10 @@ impl TryFrom<&v1::DrainTally> for Tally {
             for server in &one.servers {
                 let servers = tally.servers.entry(service.clone()).or_default();
                 servers.insert(cluster_id("servers", &server.cluster)?, count(server.count));
+            }
+            for caller in &one.callers {
+                let key = (service.clone(), caller.caller.as_str().into());
+                tally.callers.insert(key, caller_count(caller)?);
             }
             tally.services.insert(service, count(one.count));
         }

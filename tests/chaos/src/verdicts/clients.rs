@@ -25,6 +25,7 @@ type Connection = BufReader<TcpStream>;
 pub(super) struct Call {
     pub(super) caller: Caller,
     pub(super) began: Instant,
+    pub(super) took: Duration,
     pub(super) outcome: Outcome,
 }
 
@@ -82,7 +83,9 @@ async fn send(caller: Caller, address: SocketAddr, mut stopped: oneshot::Receive
 
                 let began = Instant::now();
                 let answered = call(address, pool.pop());
-                open.spawn(answered.map(move |(outcome, connection)| (Call { caller, began, outcome }, connection)));
+                open.spawn(answered.map(move |(outcome, connection)| {
+                    (Call { caller, began, took: began.elapsed(), outcome }, connection)
+                }));
             }
         }
     }

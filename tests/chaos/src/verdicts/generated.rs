@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures_util::future::try_join_all;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::clients::{Client, Outcome, call_once};
-use super::lab::{Lab, Report, server_address, until};
+use super::distance;
+use super::lab::{Lab, Report, gateway_addresses, server_address, until};
 use super::plan::{Breakage, Caller, Operation, Place, Plan, Restriction};
-use super::servers::{SILENT, Server};
+use super::servers::{SILENT, SLOW, SOME_MISSING, Server};
 use super::truth::{Observation, judge};
 
 /// How long the calls are counted before a command, and after it.
@@ -33,6 +36,7 @@ struct Stage<'a> {
     plan: &'a Plan,
     /// Those of west and east.
     servers: [Server; 2],
+    _relays: JoinSet<std::io::Result<()>>,
 }
 
 /// Runs `plan` in `lab`, which is not started yet. Returns a summary.
@@ -54,6 +58,10 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
     if let Some(breakage) = plan.breakage {
         stage.break_receiver(breakage)?;
     }
+    if plan.is_rescue {
+        stage.server(Place::West).answer_with(500);
+        stage.server(Place::East).answer_with(SOME_MISSING);
+    }
 
     let clients = stage.start_clients().await?;
     let started = Instant::now();
@@ -71,12 +79,19 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
 
     judge(plan, &report, &seen).map_err(|error| anyhow!("{error}\n{}", report.text))?;
     Ok(format!(
-        "{:?} with {:?}: exit code {}",
-        plan.operation, plan.breakage, report.code
+        "{:?} with {:?}{}: exit code {}",
+        plan.operation,
+        plan.breakage,
+        if plan.is_rescue {
+            ", from a broken cluster"
+        } else {
+            ""
+        },
+        report.code
     ))
 }
 
-/// Chance alone must hardly ever roll a drain back.
+/// Chance and distance must hardly ever roll a drain back.
 ///
 /// # Errors
 /// If more than one drain does.
@@ -104,9 +119,20 @@ impl<'a> Stage<'a> {
     async fn start(lab: &'a Lab, plan: &'a Plan, error_share: f64) -> Result<Self> {
         let start = |place| Server::start(server_address(place), error_share);
         let servers = [start(Place::West).await?, start(Place::East).await?];
+
+        let mut relays = JoinSet::new();
+        for place in plan.places().into_iter().filter(|_| plan.is_distant) {
+            let [gateway, relay] = gateway_addresses(place);
+            relays.spawn(distance::relay(TcpListener::bind(relay).await?, gateway));
+        }
         lab.start(plan).await?;
 
-        let stage = Self { lab, plan, servers };
+        let stage = Self {
+            lab,
+            plan,
+            servers,
+            _relays: relays,
+        };
         for caller in &plan.callers {
             let address = lab.address(*caller).await?;
             until("the calls go to west", async || {
@@ -143,6 +169,7 @@ impl<'a> Stage<'a> {
         match breakage {
             Breakage::Status(status) => self.server(receiver).answer_with(status),
             Breakage::Silence => self.server(receiver).answer_with(SILENT),
+            Breakage::Slowness => self.server(receiver).answer_with(SLOW),
             Breakage::Stop => self.server(receiver).stop(),
             Breakage::Denial | Breakage::Limit => self.lab.apply_policy(receiver, breakage)?,
         }

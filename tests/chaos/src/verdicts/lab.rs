@@ -196,6 +196,11 @@ pub(super) fn server_address(place: Place) -> SocketAddr {
     ([127, network(place), 1, 1], PORT).into()
 }
 
+/// Where the gateway of `place` listens, and where a relay makes it distant.
+pub(super) fn gateway_addresses(place: Place) -> [SocketAddr; 2] {
+    [2, 20].map(|host| ([127, network(place), 0, host], 7443).into())
+}
+
 fn network(place: Place) -> u8 {
     11 + place as u8
 }
@@ -203,11 +208,17 @@ fn network(place: Place) -> u8 {
 fn cluster_toml(place: Place, plan: &Plan) -> String {
     let name = place.name();
     let net = format!("127.{}", network(place));
+    let [gateway, relay] = gateway_addresses(place);
+    let distance = match plan.is_distant {
+        true => format!(r#", advertise = ["{relay}"], transport = "h2""#),
+        false => String::new(),
+    };
+
     let client = format!(
         r#"cluster = "{name}"
 region = "{name}"
 agent = {{ manifests = "manifests", vip_range = "{net}.64.0/20", admin = "{net}.0.1:7412" }}
-gateway = {{ listen = "{net}.0.2:7443", admin = "{net}.0.2:7422" }}
+gateway = {{ listen = "{gateway}", admin = "{net}.0.2:7422"{distance} }}
 dns = {{ listen = "{net}.0.10:5353", admin = "{net}.0.10:7432" }}
 [[sidecar]]
 namespace = "shop"

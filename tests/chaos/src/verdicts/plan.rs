@@ -20,6 +20,10 @@ pub struct Plan {
     pub restriction: Option<Restriction>,
     /// What is wrong in the cluster to which the command moves calls.
     pub breakage: Option<Breakage>,
+    /// Whether west answers only 500, and east a tenth of its calls with the usual 404.
+    pub is_rescue: bool,
+    /// Whether the clusters are 100 ms apart.
+    pub is_distant: bool,
     /// The command.
     pub operation: Operation,
 }
@@ -62,6 +66,8 @@ pub enum Breakage {
     Status(u16),
     /// It reads requests, and never answers.
     Silence,
+    /// It answers late, but before a call is overdue.
+    Slowness,
     /// It does not listen, but its endpoint is ready.
     Stop,
     /// An access rule of its sidecar denies all callers.
@@ -120,6 +126,8 @@ impl Plan {
             callers: Vec::new(),
             restriction: None,
             breakage: None,
+            is_rescue: false,
+            is_distant: false,
             operation,
         };
 
@@ -146,10 +154,18 @@ impl Plan {
         breakages.extend(plan.is_meshed.then_some(Breakage::Denial));
         breakages.extend((plan.is_meshed && plan.is_http).then_some(Breakage::Limit));
         plan.breakage = Some(one_of(rng, &breakages)).filter(|_| rng.random_bool(0.6));
+
+        if plan.breakage.is_none() && plan.restriction.is_none() {
+            match rng.random_range(0..3) {
+                0 => plan.breakage = Some(Breakage::Slowness),
+                1 => plan.is_rescue = operation == Drain,
+                _ => {}
+            }
+        }
         plan
     }
 
-    /// Two clusters that work, and callers with and without a sidecar.
+    /// Two distant clusters that work, and callers with and without a sidecar.
     #[must_use]
     pub fn healthy() -> Self {
         let caller = |has_sidecar| Caller {
@@ -165,8 +181,16 @@ impl Plan {
             callers: [true, true, true, false].map(caller).into(),
             restriction: None,
             breakage: None,
+            is_rescue: false,
+            is_distant: true,
             operation: Operation::Drain,
         }
+    }
+
+    /// Whether a sidecar reads the requests of `caller`.
+    #[must_use]
+    pub fn reads(&self, caller: Caller) -> bool {
+        self.is_http && caller.has_sidecar
     }
 
     /// Its clusters.

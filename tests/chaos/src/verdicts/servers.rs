@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -13,6 +14,15 @@ use tokio::task::{JoinHandle, JoinSet};
 
 /// In place of a status: no answer.
 pub(super) const SILENT: u16 = 0;
+
+/// In place of a status: 200 after [`DELAY`].
+pub(super) const SLOW: u16 = 1;
+
+/// In place of a status: 404 for every tenth request, and else 200.
+pub(super) const SOME_MISSING: u16 = 2;
+
+/// Above the default latency budget, and below the patience of the shortest step.
+pub(super) const DELAY: Duration = Duration::from_millis(420);
 
 /// It listens until it is stopped or dropped.
 #[derive(Debug)]
@@ -85,6 +95,12 @@ async fn serve(mut stream: TcpStream, state: Arc<State>) -> io::Result<()> {
         let number = state.requests.fetch_add(1, Ordering::SeqCst);
         let status = match state.status.load(Ordering::SeqCst) {
             SILENT => continue,
+            SLOW => {
+                tokio::time::sleep(DELAY).await;
+                200
+            }
+            SOME_MISSING if number.is_multiple_of(10) => 404,
+            SOME_MISSING => 200,
             _ if StdRng::seed_from_u64(number).random_bool(state.error_share) => 500,
             status => status,
         };

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::clients::{Call, Outcome};
 use super::lab::Report;
-use super::plan::{Operation, Plan, Restriction};
+use super::plan::{Breakage, Caller, Operation, Plan, Restriction};
+use super::servers::DELAY;
 
 /// Calls got worse if the share of unsuccessful ones has risen by more than this.
 const TOLERANCE: f64 = 0.05;
@@ -36,27 +37,36 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
     let before = calls(&seen.before);
 
     if report.code != 0 {
-        let is_worse = seen.calls.iter().any(|call| !is_success(call)) && plan.restriction.is_some();
-        let is_stranded = plan.restriction == Some(Restriction::Grant);
-        ensure!(
-            plan.breakage.is_some() || is_worse || is_stranded,
-            "it reports a failure, but both clusters work: {:?}",
-            outcomes(&Vec::from_iter(&seen.calls))
-        );
-        return Ok(());
+        return judge_failure(plan, report, seen);
     }
+
+    // A pool whose requests nobody reads shows only its first calls. Calls that time out before the command
+    // leave nothing to compare with.
+    let is_visible = |caller: Caller| plan.reads(caller) || !caller.has_pool;
+    let lacks_baseline = before.iter().any(|call| call.outcome == Outcome::Late);
+    let is_inconclusive = report.text.contains("inconclusive: ");
+    ensure!(
+        !is_inconclusive || lacks_baseline || !plan.callers.iter().copied().any(is_visible),
+        "it is inconclusive, although it sees the calls"
+    );
 
     let after = calls(&seen.after);
     let is_hidden = |call: &Call| {
-        let is_read = plan.is_http && call.caller.has_sidecar;
-        matches!(call.outcome, Outcome::Status(_)) && !is_read && report.text.contains(BLIND)
+        let is_inside = match call.outcome {
+            Outcome::Status(200) => !is_visible(call.caller),
+            Outcome::Status(_) => !plan.reads(call.caller),
+            Outcome::Broken | Outcome::Late => false,
+        };
+        is_inside && report.text.contains(BLIND)
     };
     let [was, is] = [&before, &after].map(|calls| {
-        let unsuccessful = calls.iter().filter(|call| !is_success(call) && !is_hidden(call));
+        let unsuccessful = calls
+            .iter()
+            .filter(|call| !is_good(plan, call) && !is_hidden(call));
         unsuccessful.count() as f64 / calls.len() as f64
     });
     ensure!(
-        is <= was + TOLERANCE || report.text.contains("inconclusive: "),
+        is <= was + TOLERANCE || is_inconclusive,
         "it reports a success, but calls went from {:?} to {:?}",
         outcomes(&before),
         outcomes(&after)
@@ -78,8 +88,28 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
     Ok(())
 }
 
-fn is_success(call: &Call) -> bool {
-    call.outcome == Outcome::Status(200)
+/// A command may fail if calls got worse, or if they could not move.
+fn judge_failure(plan: &Plan, report: &Report, seen: &Observation) -> Result<()> {
+    let has_cause = plan.breakage.is_some() || plan.restriction.is_some();
+    let is_worse = has_cause && seen.calls.iter().any(|call| !is_good(plan, call));
+    let is_stranded = plan.restriction == Some(Restriction::Grant);
+
+    // Callers avoid a receiver that refuses connections, so none of their calls fails.
+    let refuses = matches!(plan.breakage, Some(Breakage::Stop | Breakage::Denial));
+    let is_refused = refuses && (report.text.contains("not take") || !report.text.contains("rolled back"));
+
+    ensure!(
+        is_worse || is_stranded || is_refused,
+        "it reports a failure, but calls did not get worse: {:?}",
+        outcomes(&Vec::from_iter(&seen.calls))
+    );
+    Ok(())
+}
+
+/// A busy machine delays calls too, so only the delay of a slow server counts.
+fn is_good(plan: &Plan, call: &Call) -> bool {
+    let is_slow = plan.breakage == Some(Breakage::Slowness) && call.took >= DELAY;
+    call.outcome == Outcome::Status(200) && !is_slow
 }
 
 fn outcomes(calls: &[&Call]) -> BTreeMap<Outcome, usize> {

@@ -1,7 +1,7 @@
 //! Operator calls that move traffic: drains, the settings of clusters, and confinements.
 
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::drain::{Drain, End, Schedule};
+use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
 use tombolo_trust::OperatorName;
 use tombolo_wire::convert::{close_after, label_text};
 use tombolo_wire::v1;
@@ -19,7 +19,7 @@ impl OperatorService {
     ) -> Result<v1::Committed, Status> {
         let cluster = cluster_id("cluster", &request.cluster)?;
         let schedule = Schedule {
-            judges_all_answers: true,
+            rules: Rules::MovedCalls,
             ..Schedule::try_from(&request.schedule.unwrap_or_default()).map_err(invalid)?
         };
         let steps = schedule.steps.clone();
