@@ -136,6 +136,9 @@ pub(crate) enum Command {
         /// Where the container runtime mounts the network namespaces of pods
         #[arg(long, value_name = "DIR")]
         namespaces: PathBuf,
+        /// Address of /livez and /metrics
+        #[arg(long, value_name = "IP:PORT")]
+        admin: Option<std::net::SocketAddr>,
         #[command(flatten)]
         threads: Threads,
     },

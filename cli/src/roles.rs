@@ -299,11 +299,29 @@ pub(crate) async fn mesh(config: &Path) -> Result<()> {
 
 /// Runs the agent of a node. It belongs to no clusterset, so its log names no cluster.
 #[cfg(target_os = "linux")]
-pub(crate) async fn node_agent(namespaces: std::path::PathBuf) -> Result<()> {
-    run("node-agent", "", |_, shutdown| async move {
+pub(crate) async fn node_agent(
+    namespaces: std::path::PathBuf,
+    admin: Option<std::net::SocketAddr>,
+) -> Result<()> {
+    use tombolo_daemon::startup::Startup;
+
+    run("node-agent", "", |seams, shutdown| async move {
+        let until_shutdown = async {
+            let Some(address) = admin else {
+                shutdown.drain().await;
+                return Ok(());
+            };
+
+            let listener = seams.network.listen(address).await;
+            let listener = listener.with_context(|| format!("cannot listen at --admin {address}"))?;
+            let state = std::sync::Arc::new(|| serde_json::json!({}));
+            let supervisor = Startup::new("node-agent", "").supervise(listener, shutdown, &seams, state);
+            anyhow::Ok(supervisor.run_until_shutdown().await.map(drop)?)
+        };
+
         tokio::select! {
-            failed = tombolo_node_agent::run(&namespaces) => failed.map(drop),
-            () = shutdown.drain() => Ok(()),
+            failed = tombolo_node_agent::run(&namespaces) => Ok(failed.map(drop)?),
+            ended = until_shutdown => ended,
         }
     })
     .await

@@ -115,7 +115,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::EdgeController(_) => roles::edge_controller().await?,
         Command::Mesh(role) => roles::mesh(&role.config).await?,
         #[cfg(target_os = "linux")]
-        Command::NodeAgent { namespaces, .. } => roles::node_agent(namespaces).await?,
+        Command::NodeAgent {
+            namespaces, admin, ..
+        } => roles::node_agent(namespaces, admin).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
         Command::Token(command) => token::run(&target, command).await?,
         Command::Operator(command) => operators::run(&target, command).await?,

@@ -3,21 +3,53 @@ rule_files: [alerts.yaml]
 tests:
   - interval: 1m
     input_series:
-      - { series: 'up{job="tombolo",instance="a"}', values: 0x20 }
+      - { series: 'up{job="pods",instance="a"}', values: 1 0x19 }
+      - { series: 'tombolo_build_info{job="pods",instance="a",role="dns"}', values: 1 stale }
+      - { series: 'up{job="pods",instance="foreign"}', values: 0x20 }
       - { series: 'up{job="tombolo",instance="b"}', values: 1x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloProcessDown, exp_alerts: [] }
       - eval_time: 15m
         alertname: TomboloProcessDown
         exp_alerts:
-          - exp_labels: { severity: warning, job: tombolo, instance: a }
+          - exp_labels: { severity: warning, job: pods, instance: a }
             exp_annotations:
               summary: "The process at a does not answer"
               description: "Look at its pod with `kubectl describe`, and at its log."
   - interval: 1m
     input_series:
+      - { series: 'tombolo_build_info{role="gateway",cluster="west"}', values: 1 stale }
+      - { series: 'tombolo_build_info{role="gateway",cluster="east"}', values: 1x20 }
+      - { series: 'tombolo_build_info{role="gateway",cluster="drained"}', values: 1 stale }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0 stale }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloClusterWithoutGateway, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloClusterWithoutGateway
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: west }
+            exp_annotations:
+              summary: "No gateway of west runs"
+              description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
+  - interval: 1m
+    input_series:
+      - { series: 'up{container="node-agent",pod="tombolo-node-agent-a"}', values: 0x20 }
+      - { series: 'up{container="node-agent",pod="tombolo-node-agent-b"}', values: 1 0 1x18 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloNodeAgentDown, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloNodeAgentDown
+        exp_alerts:
+          - exp_labels: { severity: warning, container: node-agent, pod: tombolo-node-agent-a }
+            exp_annotations:
+              summary: "The node agent tombolo-node-agent-a does not answer"
+              description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
+  - interval: 1m
+    input_series:
       - { series: 'tombolo_gateway_link_state{instance="a",cluster="west"}', values: 3x20 }
       - { series: 'tombolo_gateway_link_state{instance="a",cluster="north"}', values: 1 2 3 1x17 }
+      - { series: 'tombolo_gateway_link_state{instance="a",cluster="drained"}', values: 3x20 }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloLinkDown, exp_alerts: [] }
       - eval_time: 15m
@@ -120,8 +152,8 @@ tests:
               description: "It is valid for 30 days, and should have been renewed after 15. The agent's log says why it was not. Check its way to the brokers."
   - interval: 1m
     input_series:
-      - { series: 'tombolo_broker_raft_leader{instance="a"}', values: 1 0x19 }
-      - { series: 'tombolo_broker_raft_leader{instance="b"}', values: 0 1 0x18 }
+      - { series: 'tombolo_broker_raft_leader{instance="a"}', values: 1 stale }
+      - { series: 'tombolo_broker_raft_leader{instance="b"}', values: 0 1 0x12 stale }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloBrokersWithoutLeader, exp_alerts: [] }
       - eval_time: 15m
@@ -129,7 +161,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "The brokers have no leader"
+              summary: "The brokers have no leader, or do not answer"
               description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up (docs/tasks/back-up-and-restore.md)."
   - interval: 1m
     input_series:
@@ -148,6 +180,10 @@ tests:
     input_series:
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_code="503"}', values: 0+10x20 }
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_code="200"}', values: 0+90x20 }
+      - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="grpc",response_code="200",grpc_response_status="13"}', values: 0+10x20 }
+      - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cut",response_code="200",response_flags="UC"}', values: 0+10x20 }
+      - { series: 'istio_tcp_connections_opened_total{reporter="source",destination_service_namespace="shop",destination_service_name="tcp",response_flags="UH"}', values: 0+10x20 }
+      - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="plain",outcome="failed"}', values: 0+10x20 }
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="web",response_code="503"}', values: 0+1x20 }
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="web",response_code="404"}', values: 0+99x20 }
     alert_rule_test:
@@ -157,8 +193,89 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: cart }
             exp_annotations:
-              summary: "More than 5 % of the requests to shop/cart fail"
-              description: "`tombolo tap shop/cart --status 5xx` shows them with endpoint and reason."
+              summary: "More than 5 % of the calls to shop/cart fail"
+              description: "`tombolo explain shop/cart` shows its endpoints, and `tombolo tap` its requests."
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: grpc }
+            exp_annotations:
+              summary: "More than 5 % of the calls to shop/grpc fail"
+              description: "`tombolo explain shop/grpc` shows its endpoints, and `tombolo tap` its requests."
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: cut }
+            exp_annotations:
+              summary: "More than 5 % of the calls to shop/cut fail"
+              description: "`tombolo explain shop/cut` shows its endpoints, and `tombolo tap` its requests."
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: tcp }
+            exp_annotations:
+              summary: "More than 5 % of the calls to shop/tcp fail"
+              description: "`tombolo explain shop/tcp` shows its endpoints, and `tombolo tap` its requests."
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: plain }
+            exp_annotations:
+              summary: "More than 5 % of the calls to shop/plain fail"
+              description: "`tombolo explain shop/plain` shows its endpoints, and `tombolo tap` its requests."
+  - interval: 1m
+    input_series:
+      - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_code="200"}', values: 0+10x45 450x15 }
+      - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_flags="DC"}', values: _x45 0+10x15 }
+      - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="polls",outcome="abandoned"}', values: 0+10x60 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloServiceHangs, exp_alerts: [] }
+      - eval_time: 60m
+        alertname: TomboloServiceHangs
+        exp_alerts:
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: cart }
+            exp_annotations:
+              summary: "Clients of shop/cart give up more often than usual"
+              description: "The service answers too late, or never. `tombolo explain shop/cart` shows where its calls go."
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="cart",outcome="abandoned"}', values: 0+10x20 }
+      - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="web",outcome="abandoned"}', values: 0+1x20 }
+      - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="web",outcome="served"}', values: 0+10x20 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloNewServiceHangs, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloNewServiceHangs
+        exp_alerts:
+          - exp_labels: { severity: warning, destination_service_namespace: shop, destination_service_name: cart }
+            exp_annotations:
+              summary: "Most clients of shop/cart give up"
+              description: "The service hangs, or has long polls. Prometheus needs 30 minutes of its calls to know what is usual."
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/far",cluster="lost"}', values: 2x20 }
+      - { series: 'tombolo_gateway_link_state{cluster="lost"}', values: 1 3x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="east"}', values: 1x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/dormant",cluster="west"}', values: 0x20 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloServiceWithoutEndpoints, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloServiceWithoutEndpoints
+        exp_alerts:
+          - exp_labels: { severity: critical, service: shop/cart }
+            exp_annotations:
+              summary: "shop/cart has no ready endpoint in any reachable cluster"
+              description: "Check its pods, and `tombolo explain shop/cart`. Silence this alert for a service that scales to zero."
+          - exp_labels: { severity: critical, service: shop/far }
+            exp_annotations:
+              summary: "shop/far has no ready endpoint in any reachable cluster"
+              description: "Check its pods, and `tombolo explain shop/far`. Silence this alert for a service that scales to zero."
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="east"}', values: 1x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="standby"}', values: 0x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="drained"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0x20 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloServiceFailedOver, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloServiceFailedOver
+        exp_alerts:
+          - exp_labels: { severity: warning, service: shop/cart, cluster: west }
+            exp_annotations:
+              summary: "shop/cart has lost its endpoints in west"
+              description: "Other clusters serve its calls. Check that they have enough pods."
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_requests_pending{service="shop/cart"}', values: 50x20 }

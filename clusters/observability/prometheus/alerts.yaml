@@ -2,15 +2,70 @@
 groups:
   - name: tombolo
     rules:
+      # The outcomes of calls, as sidecars and gateways see them.
+      - record: tombolo:calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source"}[5m])
+            or rate(istio_tcp_connections_opened_total{reporter="source", destination_service_name!="unknown"}[5m])
+            or rate(tombolo_gateway_calls_total[5m])
+          )
+      - record: tombolo:failed_calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m])
+            or rate(istio_requests_total{reporter="source", grpc_response_status=~"2|4|12|13|14|15"}[5m])
+            or rate(istio_requests_total{reporter="source", response_flags=~"UC|UT"}[5m])
+            or rate(istio_tcp_connections_opened_total{reporter="source", destination_service_name!="unknown", response_flags!="-"}[5m])
+            or rate(tombolo_gateway_calls_total{outcome="failed"}[5m])
+          )
+      - record: tombolo:abandoned_calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source", response_flags="DC"}[5m])
+            or rate(tombolo_gateway_calls_total{outcome="abandoned"}[5m])
+          )
+      # Clients of long polls always give up. The offset keeps an outage out of its own baseline.
+      - record: tombolo:abandoned_share:usual
+        expr: |-
+          (sum_over_time(tombolo:abandoned_calls:rate5m[1d] offset 30m) or 0 * tombolo:calls:rate5m)
+          / (sum_over_time(tombolo:calls:rate5m[1d] offset 30m) > 0)
+      - record: tombolo:accepted_percent:min
+        expr: min by (cluster) (tombolo_agent_accepted_percent)
+      # A cluster that no gateway reaches has no usable endpoints.
+      - record: tombolo:usable_endpoints:max
+        expr: |-
+          max by (service, cluster) (tombolo_agent_ready_endpoints) unless on (cluster) min by (cluster) (tombolo_gateway_link_state) == 3
+          or 0 * max by (service, cluster) (tombolo_agent_ready_endpoints)
       - alert: TomboloProcessDown
-        expr: up{job="tombolo"} == 0
+        expr: |-
+          up{job="tombolo"} == 0
+          or up == 0 and on (job, instance) last_over_time(tombolo_build_info{role!="sidecar"}[1d])
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The process at {{ $labels.instance }} does not answer"
           description: "Look at its pod with `kubectl describe`, and at its log."
+      - alert: TomboloClusterWithoutGateway
+        expr: |-
+          max by (cluster) (last_over_time(tombolo_build_info{role="gateway"}[1d]))
+          unless on (cluster) tombolo_build_info{role="gateway"}
+          unless on (cluster) last_over_time(tombolo:accepted_percent:min[1d]) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No gateway of {{ $labels.cluster }} runs"
+          description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
+      - alert: TomboloNodeAgentDown
+        expr: |-
+          up{container="node-agent", pod=~"tombolo-.*"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The node agent {{ $labels.pod }} does not answer"
+          description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
       - alert: TomboloLinkDown
-        expr: tombolo_gateway_link_state == 3
+        expr: tombolo_gateway_link_state == 3 unless on (cluster) tombolo:accepted_percent:min == 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -66,11 +121,14 @@ groups:
           summary: "The certificate of the agent at {{ $labels.instance }} expires within 14 days"
           description: "It is valid for 30 days, and should have been renewed after 15. The agent's log says why it was not. Check its way to the brokers."
       - alert: TomboloBrokersWithoutLeader
-        expr: max(tombolo_broker_raft_leader) == 0
+        expr: |-
+          (max(last_over_time(tombolo_broker_raft_leader[1d])) or max(tombolo_agent_snapshot_fresh))
+          unless max(tombolo_broker_raft_leader) > 0
+          unless max(tombolo_agent_snapshot_fresh) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The brokers have no leader"
+          summary: "The brokers have no leader, or do not answer"
           description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up (docs/tasks/back-up-and-restore.md)."
       - alert: TomboloBrokerSilent
         expr: max(tombolo_broker_silent_brokers) > 0
@@ -81,13 +139,49 @@ groups:
           description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk (docs/tasks/back-up-and-restore.md)."
       - alert: TomboloServiceFailing
         expr: |-
-          sum by (destination_service_namespace, destination_service_name) (rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m]))
-          / sum by (destination_service_namespace, destination_service_name) (rate(istio_requests_total{reporter="source"}[5m])) > 0.05
+          tombolo:failed_calls:rate5m / tombolo:calls:rate5m > 0.05
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "More than 5 % of the requests to {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} fail"
-          description: "`tombolo tap {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} --status 5xx` shows them with endpoint and reason."
+          summary: "More than 5 % of the calls to {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} fail"
+          description: "`tombolo explain {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }}` shows its endpoints, and `tombolo tap` its requests."
+      - alert: TomboloServiceHangs
+        expr: |-
+          tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > tombolo:abandoned_share:usual + 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients of {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} give up more often than usual"
+          description: "The service answers too late, or never. `tombolo explain {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }}` shows where its calls go."
+      - alert: TomboloNewServiceHangs
+        expr: |-
+          tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > 0.5
+          unless tombolo:abandoned_share:usual
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most clients of {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} give up"
+          description: "The service hangs, or has long polls. Prometheus needs 30 minutes of its calls to know what is usual."
+      - alert: TomboloServiceWithoutEndpoints
+        expr: |-
+          sum by (service) (tombolo:usable_endpoints:max) == 0
+          and on (service) max_over_time(tombolo:usable_endpoints:max[1d]) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} has no ready endpoint in any reachable cluster"
+          description: "Check its pods, and `tombolo explain {{ $labels.service }}`. Silence this alert for a service that scales to zero."
+      - alert: TomboloServiceFailedOver
+        expr: |-
+          tombolo:usable_endpoints:max == 0
+          and max_over_time(tombolo:usable_endpoints:max[1d]) > 0
+          and on (service) tombolo:usable_endpoints:max > 0
+          unless on (cluster) tombolo:accepted_percent:min == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.service }} has lost its endpoints in {{ $labels.cluster }}"
+          description: "Other clusters serve its calls. Check that they have enough pods."
       - alert: TomboloRequestsWait
         expr: sum by (service) (tombolo_sidecar_requests_pending) > 10
         for: 5m

@@ -1,7 +1,7 @@
 # A configuration for a Prometheus that runs in the cluster. Copy the jobs into yours.
 rule_files: [alerts.yaml]
 scrape_configs:
-  # Agents, gateways, DNS servers, the servers for sidecars, edges with their controller, and brokers.
+  # Agents, gateways, DNS servers, the servers for sidecars, edges with their controller, node agents, and brokers.
   - job_name: tombolo
     kubernetes_sd_configs:
       - role: pod

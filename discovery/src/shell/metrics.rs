@@ -1,9 +1,13 @@
 //! Metrics of the agent.
 
+mod imports;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+
+pub(crate) use self::imports::ImportMetrics;
 
 /// The agent's metrics.
 #[derive(Debug, Clone)]

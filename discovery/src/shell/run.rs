@@ -36,7 +36,7 @@ use super::identity::{self, ClusterIdentity, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher, KeyServer};
 use super::known_brokers::known_brokers;
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
-use super::metrics::Metrics;
+use super::metrics::{ImportMetrics, Metrics};
 use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
 use super::restore::{restore, restore_vips};
 use super::role_server::RoleServer;
@@ -101,6 +101,9 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let socket_ready = startup.block("local-socket");
 
     let (snapshot_sender, snapshots) = watch::channel(None);
+    let imports = ImportMetrics(snapshots.clone());
+    startup.registry().register_collector(Box::new(imports));
+
     let (drill_sender, drill) = watch::channel(None);
     let (export_changes_sender, export_changes) = watch::channel(0);
     let (description_sender, description) = watch::channel(reconciler.description());

@@ -1,4 +1,6 @@
-//! The metrics of the gateway. Labels are closed enums, or cluster names for the metrics of a link.
+//! The metrics of the gateway. Labels are closed enums, or the names of clusters and services.
+
+mod calls;
 
 use std::time::Duration;
 
@@ -11,9 +13,11 @@ use prometheus_client::registry::Registry;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
-use tombolo_proxy::telemetry::{self, Bytes, End, ErrorKind, FlowError, FlowInfo};
+use tombolo_proxy::telemetry::{self, Bytes, CallOutcome, End, ErrorKind, FlowError, FlowInfo};
 use tombolo_tunnel::Traffic;
 use tombolo_wire::convert::LinkLoad;
+
+use self::calls::Calls;
 
 /// From a connection within the cluster to a flow that needed three attempts, in seconds.
 const OPEN_BUCKETS: [f64; 12] = [
@@ -86,6 +90,7 @@ struct ClusterLabels {
 /// Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
+    calls: Calls,
     flows: Family<FlowLabels, Counter>,
     flows_open: Family<DirectionLabels, Gauge>,
     udp_flows: Family<FlowLabels, Counter>,
@@ -116,6 +121,7 @@ impl Metrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let metrics = Self::new();
         let Self {
+            calls,
             flows,
             flows_open,
             udp_flows,
@@ -138,6 +144,7 @@ impl Metrics {
             datagrams_dropped,
         } = metrics.clone();
 
+        registry.register_collector(Box::new(calls));
         registry.register("flows", "TCP flows that ended, by outcome", flows);
         registry.register("flows_open", "Open TCP flows", flows_open);
         registry.register("udp_flows", "UDP flows that ended, by outcome", udp_flows);
@@ -198,6 +205,7 @@ impl Metrics {
 
     fn new() -> Self {
         Self {
+            calls: Calls::default(),
             flows: Family::default(),
             flows_open: Family::default(),
             udp_flows: Family::default(),
@@ -366,6 +374,12 @@ impl telemetry::Metrics for Metrics {
         flows
             .get_or_create_owned(&FlowLabels { direction, outcome })
             .inc();
+    }
+
+    fn called(&self, flow: &FlowInfo, outcome: CallOutcome) {
+        if let Some(port) = flow.callee.service() {
+            self.calls.count(&port.service, outcome);
+        }
     }
 
     fn datagram_dropped(&self) {

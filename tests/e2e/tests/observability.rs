@@ -3,6 +3,7 @@
 pub(crate) mod browser;
 mod many_clusters;
 mod metrics;
+mod outages;
 mod page;
 mod prometheus;
 mod traces;

@@ -66,9 +66,18 @@ impl Exchanges {
         Some(Exchange { outcome, waited })
     }
 
+    /// Whether `event` shows that the flow will have no exchanges.
+    pub(super) fn opens_frames(&self, party: Party, event: Event<'_>) -> bool {
+        let (Party::Client, Event::Data(data)) = (party, event) else {
+            return false;
+        };
+
+        !self.has_begun && FRAMED_OPENINGS.iter().any(|opening| data.starts_with(opening))
+    }
+
     fn on_request(&mut self, data: &[u8], now: impl Fn() -> Instant) {
-        let is_first = !std::mem::replace(&mut self.has_begun, true);
-        self.is_last |= is_first && FRAMED_OPENINGS.iter().any(|opening| data.starts_with(opening));
+        self.is_last |= self.opens_frames(Party::Client, Event::Data(data));
+        self.has_begun = true;
 
         if !self.is_last {
             self.sent = Some(now());

@@ -181,10 +181,12 @@ impl<'t> FlowRecord<'t> {
     /// Notes what one end of a TCP flow has done.
     pub(crate) fn observe(&self, party: Party, event: Event<'_>) {
         if let Some(call) = self.call.as_ref().filter(|_| self.has_exchanges) {
-            let ended = call
-                .exchanges
-                .lock()
-                .on_event(party, event, || self.telemetry.process.now());
+            let mut exchanges = call.exchanges.lock();
+            if exchanges.opens_frames(party, event) {
+                self.telemetry.metrics.called(&self.info, CallOutcome::Served);
+            }
+
+            let ended = exchanges.on_event(party, event, || self.telemetry.process.now());
             if let Some(exchange) = ended {
                 self.exchange_ended(call, exchange);
             }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Running, dig, repository, within};
+use tombolo_test_support::{Clusterset, Running, dig, repository, within};
 
 use crate::client::{curl, imported, listener, wait_for, with_traffic};
 use crate::shop::Shop;
@@ -16,7 +16,7 @@ use crate::{AKS, EKS};
 
 const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10, 1, 1)), 9090);
 
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Only agents in Kubernetes have them. The tests of sidecars in real clusters read them.
 const ONLY_IN_KUBERNETES: [&str; 2] = [
@@ -57,7 +57,7 @@ fn each_alert_has_a_test_that_passes() {
 #[ignore = "needs Prometheus; `make integrations` runs it"]
 fn queries_have_results() {
     let mut shop = Shop::start();
-    let _prometheus = start(&shop);
+    let _prometheus = start(&shop.clusterset);
     let clusterset = &shop.clusterset;
     shop.policy(AKS, "TrafficPolicy", RETRIES);
     let [front, bare, invoices] =
@@ -97,7 +97,7 @@ fn queries_have_results() {
     assert_eq!(shop.clusterset.stop(), 0);
 }
 
-fn start(shop: &Shop) -> Running {
+pub(super) fn start(clusterset: &Clusterset) -> Running {
     let brokers = (1..=3).map(|id| format!("127.10.0.{id}:7402"));
     let roles = (11..=13)
         .flat_map(|block| ["1:7412", "2:7422", "10:7432"].map(|role| format!("127.{block}.0.{role}")));
@@ -105,18 +105,18 @@ fn start(shop: &Shop) -> Running {
         ["11.0.3", "12.0.3", "12.0.4", "12.0.5", "13.0.3", "13.0.5"].map(|host| format!("127.{host}:7442"));
     let job = |name: &str, targets: Vec<String>| json!({ "job_name": name, "static_configs": [{ "targets": targets }] });
     let config = json!({
-        "global": { "scrape_interval": "1s" },
+        "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
         "rule_files": [repository().join("clusters/observability/prometheus/alerts.yaml")],
         "scrape_configs": [job("tombolo", brokers.chain(roles).collect()), job("tombolo-sidecars", sidecars.into())],
     });
-    let file = shop.clusterset.path("prometheus.yaml");
+    let file = clusterset.path("prometheus.yaml");
     fs::write(&file, config.to_string()).expect("written");
     let mut command = Command::new("prometheus");
     command
         .arg("--config.file")
         .arg(file)
         .arg("--storage.tsdb.path")
-        .arg(shop.clusterset.path("prometheus"));
+        .arg(clusterset.path("prometheus"));
     let running = Running::start(
         command
             .arg(format!("--web.listen-address={PROMETHEUS}"))
@@ -127,7 +127,7 @@ fn start(shop: &Shop) -> Running {
 }
 
 /// Checks the first value of a query.
-fn expect(query: &str, is_right: impl Fn(f64) -> bool) -> Result<(), Value> {
+pub(super) fn expect(query: &str, is_right: impl Fn(f64) -> bool) -> Result<(), Value> {
     let answer = curl(
         PROMETHEUS,
         "/api/v1/query",
