@@ -93,6 +93,15 @@ dns:
 # Lets in: tunnels, DNS, gateway ports; metrics and probes from this cluster alone.
 networkPolicy: true
 
+# Objects of the Prometheus Operator. Install its CRDs first.
+monitoring:
+  # Scrapes all processes and sidecars.
+  podMonitor: false
+  # Tombolo's alerts.
+  prometheusRule: false
+  # The labels by which your Prometheus selects both, such as `release: kube-prometheus-stack`.
+  labels: {}
+
 # The service mesh: pods of namespaces with the label tombolo.io/mesh=enabled get a sidecar.
 mesh:
   enabled: false

@@ -77,7 +77,13 @@ spec:
         - name: node-agent
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          args: [node-agent, --namespaces, {{ .Values.mesh.networkNamespaces | quote }}]
+          args: [node-agent, --namespaces, {{ .Values.mesh.networkNamespaces | quote }}, --admin, "{{ include "tombolo.any" . }}:7482"]
+          ports:
+            - { name: admin, containerPort: 7482, protocol: TCP }
+          livenessProbe:
+            httpGet: { path: /livez, port: 7482 }
+            timeoutSeconds: 5
+            failureThreshold: 6
           resources:
             {{- include "tombolo.resources" .Values.resources.nodeAgent | nindent 12 }}
           securityContext:

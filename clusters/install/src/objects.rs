@@ -95,6 +95,7 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
         };
         all.extend(sidecars::policies(&injection, webhook));
     }
+    all.extend(templates::MONITORING.render(options)?);
     Ok(all)
 }
 

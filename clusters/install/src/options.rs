@@ -13,7 +13,7 @@ use tombolo_daemon::address::HostPort;
 use tombolo_trust::{JoinToken, TokenError};
 
 use crate::certificate::WebhookCertificate;
-use crate::values::{JoinValues, Layers, MeshValues, Resources, Values, ValuesError};
+use crate::values::{JoinValues, Layers, MeshValues, Monitoring, Resources, Values, ValuesError};
 use crate::versions;
 pub use families::Families;
 use gateway::within;
@@ -126,6 +126,8 @@ pub struct InstallOptions {
     pub dns: Dns,
     /// Whether to create a NetworkPolicy for the pods.
     pub network_policy: bool,
+    /// Which objects the Prometheus Operator gets.
+    pub monitoring: Monitoring,
     /// Whether to install the service mesh.
     pub mesh: bool,
     /// Whether Istio's kinds and labels apply. Only with the service mesh.
@@ -206,6 +208,7 @@ impl InstallOptions {
             gateway,
             dns,
             network_policy,
+            monitoring,
             mesh,
             resources,
             join,
@@ -302,6 +305,7 @@ impl InstallOptions {
                     .transpose()?,
             },
             network_policy,
+            monitoring,
             mesh: mesh.enabled,
             istio_kinds: mesh.istio_kinds,
             edge: mesh.edge,

@@ -23,6 +23,7 @@ mod list;
 mod load_balancer;
 mod login;
 pub mod meshed;
+mod monitoring;
 pub mod node_agent;
 pub mod owners;
 mod ownership;

@@ -15,9 +15,10 @@ use crate::platform::Platform;
 pub const DEFAULTS: &str = include_str!("../../chart/values.yaml");
 
 /// Options whose keys the user chooses. Every other mapping is a section of options.
-pub(crate) const FREE_MAPPINGS: [&str; 5] = [
+pub(crate) const FREE_MAPPINGS: [&str; 6] = [
     "affinity",
     "annotations",
+    "labels",
     "nodeSelector",
     "podAnnotations",
     "podLabels",
@@ -83,9 +84,19 @@ pub(crate) struct Values {
     pub(crate) gateway: GatewayValues,
     pub(crate) dns: DnsValues,
     pub(crate) network_policy: bool,
+    pub(crate) monitoring: Monitoring,
     pub(crate) mesh: MeshValues,
     pub(crate) resources: Resources,
     pub(crate) join: JoinValues,
+}
+
+/// The objects of the Prometheus Operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Monitoring {
+    pod_monitor: bool,
+    prometheus_rule: bool,
+    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]

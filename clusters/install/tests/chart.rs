@@ -136,6 +136,7 @@ fn chart_and_print_create_the_same_objects() {
         "everything.yaml",
         "outbound.yaml",
         "node-port.yaml",
+        "monitoring.yaml",
         "mesh.yaml",
         "istio-kinds.yaml",
         "node-agent.yaml",

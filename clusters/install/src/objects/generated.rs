@@ -23,7 +23,7 @@ const NODE_AGENT: &str = "if .Values.mesh.nodeAgent";
 ///
 /// # Errors
 /// Never: the objects have string keys and finite numbers.
-pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
+pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
     let namespace = documents([&restricted_namespace(NAMESPACE)])?;
     let rbac = documents(&access::agent(NAMESPACE))?;
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
@@ -35,6 +35,7 @@ pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
         ))
     };
     let files = [
+        ("_alerts.tpl", alerts()),
         ("_generated.tpl", definitions()?),
         ("istio-kinds.yaml", istio_kinds()?),
         ("namespace.yaml", block("if .Values.createNamespace", &namespace)),
@@ -52,6 +53,15 @@ pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
         )
     };
     Ok(files.map(|(name, text)| (name, finish(text))))
+}
+
+/// Helm must leave the templates of Prometheus alone.
+fn alerts() -> String {
+    let rules = include_str!("../../../observability/prometheus/alerts.yaml");
+    block(
+        "define \"tombolo.alerts\" -",
+        &rules.replace("{{", r#"{{ "{{" }}"#),
+    )
 }
 
 /// The parts that hand-written templates have in common with the objects of brokers and probes.

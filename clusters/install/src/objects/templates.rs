@@ -32,12 +32,14 @@ pub(super) const NETWORK_POLICY: File = template_file!("networkpolicy.yaml");
 pub(super) const DEPLOYMENT: File = template_file!("deployment.yaml");
 pub(super) const NODE_AGENT: File = template_file!("node-agent.yaml");
 pub(super) const EDGE: File = template_file!("edge.yaml");
+pub(super) const MONITORING: File = template_file!("monitoring.yaml");
 
 /// What the templates can `include`.
 static DEFINITIONS: LazyLock<gotmpl::Result<Template>> = LazyLock::new(|| {
     // The options decide about the webhook. With Helm, the version of Kubernetes does.
     const WEBHOOK: &str = r#"{{ define "tombolo.webhook" }}{{ if .Webhook }}true{{ end }}{{ end }}"#;
     let texts = [
+        template_file!("_alerts.tpl").text,
         template_file!("_helpers.tpl").text,
         template_file!("_generated.tpl").text,
         WEBHOOK,
@@ -159,6 +161,7 @@ fn values(options: &InstallOptions) -> Value {
         "gateway": gateway,
         "dns": { "hook": dns.hook, "clusterIP": dns.cluster_ip, "upstreams": dns.upstreams, "internal": internal },
         "networkPolicy": options.network_policy,
+        "monitoring": options.monitoring,
         "mesh": {
             "enabled": options.mesh,
             "istioKinds": options.istio_kinds,

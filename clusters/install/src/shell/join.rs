@@ -179,6 +179,11 @@ pub async fn join(
     if !options.edge && survey.foreign.is_none() {
         unneeded.extend(edge::installed_objects(cluster, options.namespace.as_str()).await?);
     }
+    if survey.foreign.is_none() {
+        let mut monitors = super::monitoring::installed_objects(cluster, options.namespace.as_str()).await?;
+        monitors.retain(|old| wanted.iter().all(|new| new.to_string() != old.to_string()));
+        unneeded.extend(monitors);
+    }
     for definition in absent_istio_definitions(options, survey) {
         let change = apply::create_definition(cluster, definition, request.dry_run).await?;
         progress.object(definition, change);

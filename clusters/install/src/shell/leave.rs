@@ -165,6 +165,7 @@ pub async fn leave(
         purged.extend(definitions::own_of_istio_kinds(cluster).await?);
     }
     let mut plan = edge::installed_objects(cluster, own_namespace).await?;
+    plan.extend(super::monitoring::installed_objects(cluster, own_namespace).await?);
     plan.extend(node_agent::installed_objects(cluster, own_namespace).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
     if !priority::can_be_deleted(cluster).await? {

@@ -1,0 +1,215 @@
+{{- /* Written by `cargo run -p tombolo-install --example chart`; change the code, not this file. */}}
+{{- define "tombolo.alerts" -}}
+# Alerts for Prometheus. The description of each one says what to do.
+groups:
+  - name: tombolo
+    rules:
+      # The outcomes of calls, as sidecars and gateways see them.
+      - record: tombolo:calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source"}[5m])
+            or rate(istio_tcp_connections_opened_total{reporter="source", destination_service_name!="unknown"}[5m])
+            or rate(tombolo_gateway_calls_total[5m])
+          )
+      - record: tombolo:failed_calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m])
+            or rate(istio_requests_total{reporter="source", grpc_response_status=~"2|4|12|13|14|15"}[5m])
+            or rate(istio_requests_total{reporter="source", response_flags=~"UC|UT"}[5m])
+            or rate(istio_tcp_connections_opened_total{reporter="source", destination_service_name!="unknown", response_flags!="-"}[5m])
+            or rate(tombolo_gateway_calls_total{outcome="failed"}[5m])
+          )
+      - record: tombolo:abandoned_calls:rate5m
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            rate(istio_requests_total{reporter="source", response_flags="DC"}[5m])
+            or rate(tombolo_gateway_calls_total{outcome="abandoned"}[5m])
+          )
+      # Clients of long polls always give up. The offset keeps an outage out of its own baseline.
+      - record: tombolo:abandoned_share:usual
+        expr: |-
+          (sum_over_time(tombolo:abandoned_calls:rate5m[1d] offset 30m) or 0 * tombolo:calls:rate5m)
+          / (sum_over_time(tombolo:calls:rate5m[1d] offset 30m) > 0)
+      - record: tombolo:accepted_percent:min
+        expr: min by (cluster) (tombolo_agent_accepted_percent)
+      # A cluster that no gateway reaches has no usable endpoints.
+      - record: tombolo:usable_endpoints:max
+        expr: |-
+          max by (service, cluster) (tombolo_agent_ready_endpoints) unless on (cluster) min by (cluster) (tombolo_gateway_link_state) == 3
+          or 0 * max by (service, cluster) (tombolo_agent_ready_endpoints)
+      - alert: TomboloProcessDown
+        expr: |-
+          up{job="tombolo"} == 0
+          or up == 0 and on (job, instance) last_over_time(tombolo_build_info{role!="sidecar"}[1d])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The process at {{ "{{" }} $labels.instance }} does not answer"
+          description: "Look at its pod with `kubectl describe`, and at its log."
+      - alert: TomboloClusterWithoutGateway
+        expr: |-
+          max by (cluster) (last_over_time(tombolo_build_info{role="gateway"}[1d]))
+          unless on (cluster) tombolo_build_info{role="gateway"}
+          unless on (cluster) last_over_time(tombolo:accepted_percent:min[1d]) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No gateway of {{ "{{" }} $labels.cluster }} runs"
+          description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
+      - alert: TomboloNodeAgentDown
+        expr: |-
+          up{container="node-agent", pod=~"tombolo-.*"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The node agent {{ "{{" }} $labels.pod }} does not answer"
+          description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
+      - alert: TomboloLinkDown
+        expr: tombolo_gateway_link_state == 3 unless on (cluster) tombolo:accepted_percent:min == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway at {{ "{{" }} $labels.instance }} cannot reach {{ "{{" }} $labels.cluster }}"
+          description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
+      - alert: TomboloListenersFailed
+        expr: tombolo_gateway_listeners_failed > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Ports of imports are not available at {{ "{{" }} $labels.instance }}"
+          description: "`listeners` in `/state` of this gateway names the ports and the reason."
+      - alert: TomboloNamesDoNotResolve
+        expr: tombolo_agent_kubernetes_names_resolve == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster's DNS does not forward clusterset.local"
+          description: "`tombolo join --context NAME` configures it again."
+      - alert: TomboloAgentWithoutBrokers
+        expr: tombolo_agent_snapshot_fresh == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The agent at {{ "{{" }} $labels.instance }} reaches no broker with a majority"
+          description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
+      - alert: TomboloSidecarLags
+        expr: max by (sidecar) (tombolo_agent_kubernetes_sidecar_lags) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The sidecar of {{ "{{" }} $labels.sidecar }} does not learn of new policies and endpoints"
+          description: "It has lost the process `mesh`. `tombolo explain pod {{ "{{" }} $labels.sidecar }}` shows what it knows, and which NetworkPolicies block it."
+      - alert: TomboloExportRefused
+        expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker refused an export of the agent at {{ "{{" }} $labels.instance }}"
+          description: "The condition `Ready` of the ServiceExport says why."
+      - alert: TomboloAgentCannotWrite
+        expr: increase(tombolo_agent_store_failures_total[5m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The agent at {{ "{{" }} $labels.instance }} cannot write its data directory"
+          description: "Check the free space of its disk. Its log names the file."
+      - alert: TomboloCertificateNotRenewed
+        expr: tombolo_agent_certificate_expiration_timestamp_seconds - time() < 14 * 86400
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate of the agent at {{ "{{" }} $labels.instance }} expires within 14 days"
+          description: "It is valid for 30 days, and should have been renewed after 15. The agent's log says why it was not. Check its way to the brokers."
+      - alert: TomboloBrokersWithoutLeader
+        expr: |-
+          (max(last_over_time(tombolo_broker_raft_leader[1d])) or max(tombolo_agent_snapshot_fresh))
+          unless max(tombolo_broker_raft_leader) > 0
+          unless max(tombolo_agent_snapshot_fresh) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The brokers have no leader, or do not answer"
+          description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up (docs/tasks/back-up-and-restore.md)."
+      - alert: TomboloBrokerSilent
+        expr: max(tombolo_broker_silent_brokers) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker does not answer the leader"
+          description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk (docs/tasks/back-up-and-restore.md)."
+      - alert: TomboloServiceFailing
+        expr: |-
+          tombolo:failed_calls:rate5m / tombolo:calls:rate5m > 0.05
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "More than 5 % of the calls to {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} fail"
+          description: "`tombolo explain {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }}` shows its endpoints, and `tombolo tap` its requests."
+      - alert: TomboloServiceHangs
+        expr: |-
+          tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > tombolo:abandoned_share:usual + 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients of {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} give up more often than usual"
+          description: "The service answers too late, or never. `tombolo explain {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }}` shows where its calls go."
+      - alert: TomboloNewServiceHangs
+        expr: |-
+          tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > 0.5
+          unless tombolo:abandoned_share:usual
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most clients of {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} give up"
+          description: "The service hangs, or has long polls. Prometheus needs 30 minutes of its calls to know what is usual."
+      - alert: TomboloServiceWithoutEndpoints
+        expr: |-
+          sum by (service) (tombolo:usable_endpoints:max) == 0
+          and on (service) max_over_time(tombolo:usable_endpoints:max[1d]) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ "{{" }} $labels.service }} has no ready endpoint in any reachable cluster"
+          description: "Check its pods, and `tombolo explain {{ "{{" }} $labels.service }}`. Silence this alert for a service that scales to zero."
+      - alert: TomboloServiceFailedOver
+        expr: |-
+          tombolo:usable_endpoints:max == 0
+          and max_over_time(tombolo:usable_endpoints:max[1d]) > 0
+          and on (service) tombolo:usable_endpoints:max > 0
+          unless on (cluster) tombolo:accepted_percent:min == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ "{{" }} $labels.service }} has lost its endpoints in {{ "{{" }} $labels.cluster }}"
+          description: "Other clusters serve its calls. Check that they have enough pods."
+      - alert: TomboloRequestsWait
+        expr: sum by (service) (tombolo_sidecar_requests_pending) > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests to {{ "{{" }} $labels.service }} wait for connections"
+          description: "Add endpoints to the service, or raise `limits.connections` of its TrafficPolicy."
+      - alert: TomboloAuthorizerUnreachable
+        expr: sum by (service) (increase(tombolo_sidecar_denied_calls_total{reason="NoAuthorizer", enforced="true"}[5m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Calls to {{ "{{" }} $labels.service }} are denied because an authorizer does not answer"
+          description: "The log of the sidecar names the authorizer and the error. Check that it runs, and that its own access rules allow this service."
+      - alert: TomboloSpansDropped
+        expr: increase(tombolo_sidecar_spans_dropped_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The sidecar at {{ "{{" }} $labels.instance }} drops spans"
+          description: "Its log says why. Check `tracing.collector` of the TelemetryPolicy, or lower `tracing.percent`."
+      - alert: TomboloAccessLogDropped
+        expr: increase(tombolo_sidecar_access_log_dropped_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The sidecar at {{ "{{" }} $labels.instance }} drops lines of its access log"
+          description: "Its standard output is read too slowly. Set `accessLog.calls` of the TelemetryPolicy to `Errors`."
+{{- end }}
