@@ -30,6 +30,7 @@ use crate::compat;
 use crate::limits::{
     DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, KEEPALIVE_EVERY, Limits, SEND_WINDOW,
 };
+use crate::metrics::Direction;
 
 /// The protocol of the TLS handshake (RFC 7301). Change it only for what the hello's version cannot
 /// negotiate.
@@ -158,7 +159,7 @@ pub(crate) fn server_config(
 ) -> io::Result<quinn::ServerConfig> {
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(transport_config(flow_control, limits));
+    config.transport_config(transport_config(flow_control, limits, Direction::Inbound));
     config.max_incoming(limits.handshakes);
     Ok(config)
 }
@@ -172,7 +173,7 @@ pub(crate) fn client_config(
 ) -> io::Result<quinn::ClientConfig> {
     let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(transport_config(flow_control, limits));
+    config.transport_config(transport_config(flow_control, limits, Direction::Outbound));
 
     if flow_control == FlowControl::Credit {
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random)));
@@ -180,7 +181,11 @@ pub(crate) fn client_config(
     Ok(config)
 }
 
-fn transport_config(flow_control: FlowControl, limits: &Limits) -> Arc<TransportConfig> {
+fn transport_config(
+    flow_control: FlowControl,
+    limits: &Limits,
+    direction: Direction,
+) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     transport.max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS));
     transport.max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS));
@@ -195,7 +200,8 @@ fn transport_config(flow_control: FlowControl, limits: &Limits) -> Arc<Transport
 
     let cubic = Arc::new(quinn::congestion::CubicConfig::default());
     transport.congestion_controller_factory(Arc::new(congestion::WithProbes(cubic)));
-    transport.keep_alive_interval(Some(KEEPALIVE_EVERY));
+    // The keepalives of one side suffice for a NAT.
+    transport.keep_alive_interval((direction == Direction::Outbound).then_some(KEEPALIVE_EVERY));
     let mut packets = MtuDiscoveryConfig::default();
     packets.upper_bound(PACKET_MAX);
     transport.mtu_discovery_config(Some(packets));

@@ -38,8 +38,8 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// Idle connections of plain TCP send nothing, so this is a fixed budget.
-    pub(super) fn idle_bytes(monthly_gb: f64) -> Self {
+    /// Idle connections of plain TCP send nothing, so this is a fixed budget for each of the `pools` of tunnels.
+    pub(super) fn idle_bytes(monthly_gb: f64, pools: u8) -> Self {
         Self {
             name: "idle connections",
             unit: "GB a month",
@@ -47,7 +47,7 @@ impl Bound {
                 plain: 0.0,
                 tombolo: monthly_gb,
             },
-            limit: POOLED_LINK_GB,
+            limit: f64::from(pools) * POOLED_LINK_GB,
         }
     }
 

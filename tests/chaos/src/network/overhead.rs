@@ -113,10 +113,13 @@ async fn idle_bytes(lab: &Lab, plan: &Plan) -> Result<Bound> {
         }
     };
 
-    Ok(Bound::idle_bytes(match plan.gateways.is_reversed {
-        true => monthly_gb(SEARCH_PERIOD).await?,
-        false => without_dials,
-    }))
+    if !plan.gateways.is_reversed {
+        return Ok(Bound::idle_bytes(without_dials, 1));
+    }
+
+    // Each replica that dials has a pool of its own.
+    let pools = 1 + u8::from(plan.gateways.has_replicas);
+    Ok(Bound::idle_bytes(monthly_gb(SEARCH_PERIOD).await?, pools))
 }
 
 impl Calls {
