@@ -129,6 +129,7 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     }
     .with_external_ips(&service.external_ips)

@@ -4,12 +4,14 @@
 //! filter endpoints afterwards. Leases are part of the snapshot and never affect the merge. This cluster's own endpoints come
 //! directly from its manifests, so new local pods are usable even without a reachable broker.
 
+mod failbacks;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tombolo_clusterset::merge::Conflict;
+use tombolo_clusterset::moves::Move;
 use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
 use tombolo_clusterset::{
     ClusterId, ClusterView, Export, ExportRecord, Import, Lease, ServiceKey, Snapshot, Steering, Version,
@@ -38,6 +40,8 @@ pub struct Inputs<'a> {
     pub proven: Option<&'a BTreeSet<ClusterId>>,
     /// Whether kube-proxy prefers local endpoints, unless a service says otherwise.
     pub local_first: bool,
+    /// The calls of this cluster that go elsewhere now.
+    pub moves: &'a BTreeSet<Move>,
     /// Wall clock, milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
 }
@@ -49,8 +53,8 @@ pub struct ImportView {
     /// The usable imports of `services`, in the form of a snapshot.
     usable: SharedMap<ServiceKey, Import>,
     exports: SharedMap<ServiceKey, LocalExport>,
-    /// When the next stage begins, for each import whose detour is ending.
-    detours_end_ms: BTreeMap<ServiceKey, u64>,
+    /// When the next stage begins, for each import whose detour is ending or whose failback runs.
+    stages_end_ms: BTreeMap<ServiceKey, u64>,
 }
 
 impl ImportView {
@@ -90,10 +94,10 @@ impl ImportView {
             }
             match view
                 .as_ref()
-                .and_then(|view| view.state.as_ref()?.detour.ends_ms())
+                .and_then(|view| view.next_stage_ms(inputs.now_unix_ms))
             {
-                Some(at_ms) => self.detours_end_ms.insert(key.clone(), at_ms),
-                None => self.detours_end_ms.remove(key),
+                Some(at_ms) => self.stages_end_ms.insert(key.clone(), at_ms),
+                None => self.stages_end_ms.remove(key),
             };
             if let Some(view) = view {
                 self.services.insert(key.clone(), view);
@@ -113,11 +117,11 @@ impl ImportView {
         }
     }
 
-    /// The imports whose detour goes to its next stage when they are updated.
+    /// The imports whose detour or failback goes to its next stage when they are updated.
     #[must_use]
-    pub fn ended_detours(&self, now_unix_ms: u64) -> BTreeSet<ServiceKey> {
+    pub fn ended_stages(&self, now_unix_ms: u64) -> BTreeSet<ServiceKey> {
         let ended = self
-            .detours_end_ms
+            .stages_end_ms
             .iter()
             .filter(|(_, at_ms)| **at_ms <= now_unix_ms);
         ended.map(|(key, _)| key.clone()).collect()

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rand::Rng;
+use tombolo_clusterset::moves::Move;
 use tombolo_clusterset::snapshot::{GATEWAYS_MAX, PolicyObject, SharedMap};
 use tombolo_clusterset::{ClusterId, LinkState, Locality, Namespace, ServiceKey, VerdictTracker, Verdicts};
 use tombolo_traffic::token::fetched::KeySets;
@@ -79,6 +80,7 @@ pub struct Reconciler {
     links: BTreeMap<ClusterId, LinkState>,
     /// Clusters of the same network to which a tunnel has been up.
     proven: BTreeSet<ClusterId>,
+    moves: BTreeSet<Move>,
     tracker: VerdictTracker,
     verdicts: Arc<Verdicts>,
     local: u64,
@@ -160,6 +162,7 @@ impl Reconciler {
             key_sets: KeySets::new(),
             links: BTreeMap::new(),
             proven: restored.proven,
+            moves: BTreeSet::new(),
             tracker: VerdictTracker::default(),
             verdicts: Arc::default(),
             local: restored.local.max(now_unix_ms),
@@ -400,6 +403,16 @@ impl Reconciler {
         } else {
             self.mark_dirty(changes.services.clone());
         }
+    }
+
+    /// These calls of this cluster go elsewhere now.
+    pub fn set_moves(&mut self, moves: BTreeSet<Move>) {
+        let changed = self
+            .moves
+            .symmetric_difference(&moves)
+            .map(|one| one.service.clone());
+        self.mark_dirty(changed.collect());
+        self.moves = moves;
     }
 
     fn mark_dirty(&mut self, services: BTreeSet<ServiceKey>) {

@@ -12,6 +12,7 @@ mod key_sets;
 pub mod known_brokers;
 pub mod local_server;
 pub mod metrics;
+mod moves;
 pub mod platform;
 mod restore;
 pub mod role_server;

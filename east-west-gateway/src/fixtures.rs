@@ -154,6 +154,7 @@ fn imports() -> Vec<Import> {
                 ),
             ]),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         },
         Import {
@@ -169,6 +170,7 @@ fn imports() -> Vec<Import> {
                 ),
             )]),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         },
         Import {
@@ -178,6 +180,7 @@ fn imports() -> Vec<Import> {
             ips: vec![],
             clusters: BTreeMap::from([(cluster("kind"), db)]),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         },
     ]

@@ -109,6 +109,7 @@ pub(crate) fn import(ports: &[ServicePort]) -> Import {
         clusters: BTreeMap::new(),
         gateway_ports: BTreeMap::new(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     }
 }

@@ -9,12 +9,13 @@ use tombolo_clusterset::endpoint::{IpFamily, Protocol, Readiness};
 use tombolo_clusterset::merge::{Conflict, MergeResult, merge};
 use tombolo_clusterset::policy::follows_drains;
 use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::snapshot::{GatewayPort, History};
 use tombolo_clusterset::{
     ClusterId, DrillKind, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort,
     ServiceSpec, ServiceType, SlicePort, shortened_list,
 };
 
+use super::failbacks::Failbacks;
 use super::{Inputs, records};
 use crate::addresses::{Addresses, RemoteEndpoint, RemoteEndpoints, ServiceAddresses};
 use crate::detour::{self, Detour};
@@ -39,11 +40,21 @@ pub(super) struct ServiceView {
     pub(super) holders: BTreeSet<Holder>,
     /// For each port, how many endpoints of this cluster are usually ready.
     usually_ready: UsuallyReady,
+    failbacks: Failbacks,
 }
 
 type UsuallyReady = BTreeMap<(Protocol, u16), usize>;
 
 impl ServiceView {
+    /// When a detour or a failback goes to its next stage.
+    pub(super) fn next_stage_ms(&self, now_ms: u64) -> Option<u64> {
+        let of_detour = self.state.as_ref()?.detour.ends_ms();
+        of_detour
+            .into_iter()
+            .chain(self.failbacks.next_step_ms(now_ms))
+            .min()
+    }
+
     /// The import, if clients may use it.
     pub(super) fn usable(&self) -> Option<&Arc<Import>> {
         let state = self.state.as_ref().filter(|_| self.is_usable)?;
@@ -99,6 +110,7 @@ pub(super) fn compute(
             conflicts,
             holders: BTreeSet::new(),
             usually_ready: UsuallyReady::new(),
+            failbacks: Failbacks::default(),
         });
     }
     let families = match spec.service_type {
@@ -112,7 +124,13 @@ pub(super) fn compute(
         inputs.now_unix_ms,
     );
     let old = before.and_then(|view| view.state.as_ref());
-    let needs_detour = addresses.is_from_platform() && needs_detour(inputs, key, &spec, &clusters);
+    let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported));
+    let failbacks = before
+        .map_or(&Failbacks::default(), |view| &view.failbacks)
+        .next(inputs, key, &spec, exporters);
+    let needs_detour = addresses.is_from_platform()
+        && detour::is_possible(&spec)
+        && (failbacks.needs_detour || needs_detour(inputs, key, &spec, &clusters));
     let detour = old.map_or(Detour::Off, |old| old.detour);
     let detour = detour.next(needs_detour, inputs.now_unix_ms);
     let required = RequiredAddresses {
@@ -136,7 +154,7 @@ pub(super) fn compute(
         conditions::ImportState::Usable => usable(inputs, addresses, &spec, &clusters),
         other => other,
     };
-    let import = Import {
+    let mut import = Import {
         key: key.clone(),
         spec,
         ips: match has_address {
@@ -150,8 +168,17 @@ pub(super) fn compute(
         gateway_ports: assigned.gateway_ports,
         has_detour: detour.is_listed(),
         external_ips: Vec::new(),
+        history: History {
+            returning: failbacks.returning(inputs.now_unix_ms),
+            usually_ready: None,
+        },
     };
     let (usually_ready, is_short_of_endpoints) = own_readiness(&inputs.site.cluster, &import, before);
+    import.history.usually_ready = usually_ready
+        .values()
+        .copied()
+        .min()
+        .filter(|_| is_short_of_endpoints);
     let import = match old.filter(|old| *old.import == import) {
         Some(old) => Arc::clone(&old.import),
         None => Arc::new(import),
@@ -174,6 +201,7 @@ pub(super) fn compute(
         conflicts,
         holders: assigned.holders,
         usually_ready,
+        failbacks,
     })
 }
 
@@ -185,8 +213,7 @@ fn needs_detour(inputs: Inputs<'_>, key: &ServiceKey, spec: &ServiceSpec, cluste
     let mut drills = inputs.watched.drills.values().map(|announced| &announced.drill);
     let is_drilled = drills.any(|drill| drill.kind == DrillKind::ServiceDown && drill.service == *key);
 
-    (is_drilled && detour::is_possible(spec))
-        || detour::is_needed(spec, &exporters, &inputs.site.cluster, inputs.local_first)
+    is_drilled || detour::is_needed(spec, &exporters, &inputs.site.cluster, inputs.local_first)
 }
 
 /// How many endpoints of the cluster `own` are usually ready, and whether a port has too few now.

@@ -95,13 +95,14 @@ impl Reconciler {
         if !self.is_dirty() {
             return None;
         }
-        // Brokers cause a step every few seconds. Without them, a detour ends later.
-        let ended = self.imports.ended_detours(now_unix_ms);
+        // Brokers cause a step every few seconds. Without them, a detour or a failback ends later.
+        let ended = self.imports.ended_stages(now_unix_ms);
         if !ended.is_empty() {
             self.mark_dirty(ended);
         }
         let inputs = Inputs {
             local_first: self.local_first,
+            moves: &self.moves,
             site: &self.site,
             watched: self.watch.current(),
             exports: &self.exports.exports,

@@ -4,6 +4,7 @@ mod drill;
 mod files;
 mod serve;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tombolo_clusterset::Snapshot;
+use tombolo_clusterset::moves::Move;
 use tombolo_daemon::address::HostPort;
 use tombolo_daemon::ready::{Blocker, Readiness};
 use tombolo_daemon::seam::Seams;
@@ -103,6 +105,7 @@ pub struct Agent {
     /// Where the keys of token issuers are, and those that were fetched.
     pub(super) key_sources: watch::Sender<crate::key_sets::KeySources>,
     pub(super) key_sets: watch::Receiver<KeySets>,
+    pub(super) moves: watch::Receiver<BTreeSet<Move>>,
     pub(super) blockers: Blockers,
     pub(super) metrics: Metrics,
     pub(super) seams: Seams,
@@ -205,6 +208,7 @@ impl Agent {
                     let _ = question.send(self.inspect(&state));
                 }
                 Ok(()) = self.key_sets.changed() => self.reconciler.set_key_sets(self.key_sets.borrow().clone()),
+                Ok(()) = self.moves.changed() => self.reconciler.set_moves(self.moves.borrow().clone()),
                 Ok(()) = self.advertised.changed() => self.update_advertised(),
                 () = at(state.cache_at) => self.store_cache(&mut state),
                 () = at(state.retry_store_at) => {

@@ -10,6 +10,7 @@ use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::caller_reports::CallerReport;
 use tombolo_clusterset::evidence::StepTally;
 use tombolo_clusterset::steering::DrainStep;
+use tombolo_wire::convert::reported_moves;
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_client::DrainReportsClient;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
@@ -17,6 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::caller_reports::CallerReporter;
+use super::moves::MoveReports;
 
 /// Time limit of a report. After it, another broker may lead.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,6 +29,7 @@ pub struct DrainReporter {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     counted: Arc<Mutex<Option<StepTally>>>,
     callers: CallerReporter,
+    pub(super) moves: MoveReports,
 }
 
 impl DrainReporter {
@@ -37,6 +40,7 @@ impl DrainReporter {
             snapshots,
             counted: Arc::default(),
             callers,
+            moves: MoveReports::default(),
         }
     }
 
@@ -103,6 +107,13 @@ impl DrainReports for DrainReporter {
         &self,
         request: Request<v1::CallerReport>,
     ) -> Result<Response<v1::DrainReportReply>, Status> {
+        if !request.get_ref().moves.is_empty() {
+            let moves = reported_moves(&request.get_ref().moves);
+            self.moves
+                .add(moves.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?);
+            return Ok(Response::new(v1::DrainReportReply {}));
+        }
+
         let report = CallerReport::try_from(request.get_ref());
         self.callers
             .add(report.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?);

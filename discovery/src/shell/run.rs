@@ -172,6 +172,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let sidecars = Sidecars::default();
     let callers = CallerReporter::new(seams.clone());
     let drains = DrainReporter::new(snapshots.clone(), callers.clone());
+    let move_reports = drains.moves.clone();
     let caller_sources = caller_reports::Sources {
         snapshots: snapshots.clone(),
         drill: drill.clone(),
@@ -314,6 +315,11 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         &seams,
     );
     let (lost_restrictions, restore_problems) = watch::channel(Vec::new());
+    let (moves_sender, moves) = watch::channel(Default::default());
+    let (move_problems_sender, move_problems) = watch::channel(Vec::new());
+    let publishing = move_reports.run(moves_sender, move_problems_sender);
+    tasks.essential("moves", until_drain(shutdown.clone(), publishing));
+    sources.push(move_problems);
     sources.splice(
         ..0,
         [platform_problems, key_problems, store_problems, restore_problems],
@@ -349,6 +355,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         abandon_broker,
         key_sources,
         key_sets,
+        moves,
         blockers,
         metrics,
         seams,

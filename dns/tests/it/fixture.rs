@@ -116,6 +116,7 @@ pub(crate) fn import(key: &str, ips: &[&str], ports: &[ServicePort], clusters: &
             .map(|(cluster, endpoints)| (id(cluster), imported(ports, endpoints)))
             .collect(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     }
 }

@@ -255,6 +255,7 @@ impl World {
             ips,
             clusters: clusters.collect(),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         }
     }

@@ -130,6 +130,10 @@ pub struct ClusterExplanation {
     pub hidden_by_drill: bool,
     /// Its accepted share and weight, and its cost if the service prefers the cheapest cluster.
     pub steering: Steering,
+    /// The progress of its gradual failback, if one runs.
+    pub returned_percent: Option<u8>,
+    /// How many of its endpoints are usually ready, while it has too few.
+    pub usually_ready: Option<usize>,
 }
 
 impl ClusterExplanation {
@@ -139,6 +143,11 @@ impl ClusterExplanation {
         let Steering { weight, cost, .. } = self.steering;
         let notes = [
             self.steering.drain_text(),
+            self.returned_percent.map(|percent| {
+                format!("it has returned with fewer pods, and its failback is {percent}% done")
+            }),
+            self.usually_ready
+                .map(|usual| format!("too few of its {usual} pods are ready, so calls spill over")),
             cost.map(|cost| format!("cost {cost}")),
             (weight != DEFAULT_WEIGHT).then(|| format!("weight {weight}")),
         ];
@@ -281,6 +290,8 @@ fn explain_clusters(
                 ..imported.steering
             },
             verdict: verdict_over(snapshot, id, imported, signals),
+            returned_percent: import.history.returning.get(id).copied(),
+            usually_ready: import.history.usually_ready.filter(|_| id == &snapshot.cluster),
             hidden_by_drill: signals.hidden.contains(id),
         })
         .collect()

@@ -113,6 +113,7 @@ impl World {
             ips: Vec::new(),
             clusters: BTreeMap::new(),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         };
         let mut snapshot = Snapshot::empty(id("home"));

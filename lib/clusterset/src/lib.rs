@@ -16,6 +16,7 @@
 )]
 
 pub mod affinity;
+pub mod app_protocol;
 pub mod caller_reports;
 pub mod calls;
 pub mod conditions;
@@ -29,6 +30,7 @@ pub mod endpoint;
 pub mod evidence;
 pub mod explain;
 pub mod export;
+pub mod failback;
 #[cfg(test)]
 mod fixtures;
 pub mod fnv;
@@ -41,8 +43,10 @@ pub mod locality;
 pub mod loss_policy;
 pub mod merge;
 pub mod mesh;
+pub mod moves;
 pub mod name;
 pub mod open_call;
+pub mod overflow;
 pub mod places;
 pub mod pods;
 pub mod policy;

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::export::ServiceSpec;
+use crate::app_protocol::{AppProtocol, app_protocol};
+use crate::endpoint::Protocol;
+use crate::export::{ServicePort, ServiceSpec, SessionAffinity};
 use crate::mesh::{EXCLUDE_INBOUND_PORTS, SIDECAR_LABEL};
 use crate::name::{ClusterId, Namespace, ServiceKey, excerpt};
 use crate::steering::CLOSE_AFTER_MAX;
@@ -40,6 +42,9 @@ pub const DRAIN_ANNOTATION: &str = "tombolo.io/drain";
 
 /// The annotation in `exportedAnnotations` that ends connections to other clusters when the own one has been ready for this time.
 pub const FAILBACK_ANNOTATION: &str = "tombolo.io/failback";
+
+/// The annotation in `exportedAnnotations` that turns [`is_adaptive`] on or off for all TCP ports.
+pub const ADAPTIVE_ANNOTATION: &str = "tombolo.io/adaptive-failover";
 
 /// The annotation of a Service whose own name fails over to other clusters. Its value is [`FAILOVER_CLUSTERSET`].
 pub const FAILOVER_ANNOTATION: &str = "tombolo.io/failover";
@@ -85,6 +90,33 @@ pub fn follows_drains(spec: &ServiceSpec) -> bool {
     value.is_none_or(|value| !value.eq_ignore_ascii_case("false"))
 }
 
+/// Whether the service lets abandoned calls and a gradual failback move calls. None: only where they are HTTP. A wrong value
+/// forbids it.
+#[must_use]
+pub fn adaptive_choice(spec: &ServiceSpec) -> Option<bool> {
+    if spec.session_affinity == SessionAffinity::ClientIp {
+        return Some(false);
+    }
+    Some(
+        spec.annotations
+            .get(ADAPTIVE_ANNOTATION)?
+            .eq_ignore_ascii_case("true"),
+    )
+}
+
+/// Whether the connections to `port` may be split among clusters that all have ready pods. That could harm a database.
+#[must_use]
+pub fn is_adaptive(spec: &ServiceSpec, port: &ServicePort) -> bool {
+    port.protocol == Protocol::Tcp
+        && adaptive_choice(spec).unwrap_or_else(|| app_protocol(port) == AppProtocol::Http)
+}
+
+/// Whether calls to `port` return gradually to a cluster that is smaller than before.
+#[must_use]
+pub fn fails_back_gradually(spec: &ServiceSpec, port: &ServicePort) -> bool {
+    is_adaptive(spec, port) && !is_local_first(spec) && min_ready(spec).is_none()
+}
+
 /// The value of [`FAILBACK_ANNOTATION`], if it is valid and has an effect.
 #[must_use]
 pub fn failback_after(spec: &ServiceSpec) -> Option<Duration> {
@@ -122,7 +154,9 @@ pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(St
             MIN_READY_ANNOTATION if parse_min_ready(value).is_none() => {
                 "use a number of endpoints, such as \"10\""
             }
-            DRAIN_ANNOTATION if !["true", "false"].contains(&value.to_ascii_lowercase().as_str()) => {
+            DRAIN_ANNOTATION | ADAPTIVE_ANNOTATION
+                if !["true", "false"].contains(&value.to_ascii_lowercase().as_str()) =>
+            {
                 "use \"true\" or \"false\""
             }
             FAILBACK_ANNOTATION if parse_failback(value).is_none() => {

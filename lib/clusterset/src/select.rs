@@ -13,13 +13,14 @@
 //! 6. endpoints that outlier detection has ejected
 //!
 //! A cluster takes as many flows as it can, and passes the rest on (`clusters`). It can take fewer if endpoints are ejected
-//! (`spill`), if most of them are not ready (`readiness`), or during a drain. The share of the own cluster is then divided among its
+//! (`spill`), if most of them are not ready (`readiness`), or during a failback or drain. The share of the own cluster is then divided among its
 //! tiers. Tiers 3 to 6 take no spill: they serve only when no better endpoint is left.
 
 mod clusters;
 mod draw;
 mod locality;
 mod order;
+mod places;
 mod pools;
 mod readiness;
 mod spill;
@@ -33,7 +34,7 @@ use crate::endpoint::{Endpoint, IpFamily, Readiness};
 use crate::export::ServicePort;
 use crate::locality::Locality;
 use crate::name::ClusterId;
-use crate::policy::{is_local_first, min_ready};
+use crate::policy::{fails_back_gradually, is_local_first, min_ready};
 use crate::reachability::{Link, Verdict};
 use crate::snapshot::{Import, ImportedCluster, Scope, Snapshot};
 
@@ -41,10 +42,11 @@ pub use draw::{Draw, Located, draw, first_tier};
 pub(crate) use locality::Preference;
 pub use order::rtt_grains;
 pub(crate) use order::{nearest_first, verdict_over};
+pub use places::places;
 use pools::Exporter;
 pub(crate) use pools::Pools;
 use readiness::Counts;
-pub use readiness::{is_short_of_endpoints, usually_ready};
+pub use readiness::{ENDPOINTS_MIN, is_short_of_endpoints, usually_ready};
 
 /// The shares of a plan add up to this.
 pub const SHARE_ALL: u32 = 10_000;
@@ -228,7 +230,11 @@ pub fn plan_in(
         let own = id == &snapshot.cluster;
         let endpoints = each_once(imported.endpoints(port, family));
         let counts = Counts::of(endpoints.values().copied());
-        let usually_ready = signals.usually_ready.filter(|_| own);
+        let usually_ready = import
+            .history
+            .usually_ready
+            .or(signals.usually_ready)
+            .filter(|_| own);
         if group == 0 && !signals.hidden.contains(id) {
             pools.demand = counts.demand(usually_ready, min_ready);
         }
@@ -244,6 +250,12 @@ pub fn plan_in(
                 Verdict::LastResort | Verdict::Withdraw => SHARE_ALL,
             },
             steering: imported.steering,
+            returned_percent: import
+                .history
+                .returning
+                .get(id)
+                .copied()
+                .filter(|_| fails_back_gradually(&import.spec, port)),
         };
         pools.describe(rank, exporter);
         for ((address, number), endpoint) in endpoints {

@@ -108,6 +108,17 @@ pub struct Import {
     pub has_detour: bool,
     /// Only for a Service of this cluster: its `externalIPs` and the addresses of its load balancer.
     pub external_ips: Vec<IpAddr>,
+    /// What the agent knows about its past.
+    pub history: History,
+}
+
+/// The past of a service, as far as it moves calls now. So a new proxy and `explain` decide like an old proxy.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct History {
+    /// The clusters that have returned with fewer pods, each with the [progress](crate::failback) in percent.
+    pub returning: BTreeMap<ClusterId, u8>,
+    /// The usual number of ready endpoints in this cluster, while it has too few.
+    pub usually_ready: Option<usize>,
 }
 
 /// Most external IPs of a Service. Earlier releases get them as one text of at most 4,096 bytes.

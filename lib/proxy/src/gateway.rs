@@ -17,6 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
@@ -32,7 +33,6 @@ use crate::codec::Version;
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
-use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::{self, Side};
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
@@ -190,8 +190,12 @@ impl Gateway {
 
         let routed = Box::pin(async {
             let permit = permit?;
+            let is_balanced = direction == Direction::Outbound && opening.target.endpoint.is_none();
             let (attempts, judged) = self.allowed_attempts(&mut caller, &id, opening).await?;
             record.judge(judged);
+            if is_balanced {
+                record.report_to(upstream.overflow_of_flows(&id));
+            }
             Ok((permit, attempts))
         });
         let (_permit, attempts) = match routed.await {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::Scope;
@@ -41,7 +42,6 @@ use crate::http::{self, Downstream};
 use crate::listen::Listeners;
 pub use crate::policies::Workload;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
-use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{
@@ -311,6 +311,9 @@ impl Outbound {
                 let (attempts, judged) =
                     (self.upstream).attempts(view, &id, target.endpoint.as_ref(), self.affinity(client))?;
                 record.judge(judged);
+                if target.endpoint.is_none() {
+                    record.report_to(self.upstream.overflow_of_flows(&id));
+                }
                 attempts
             }
             Destination::Address(address, sidecar) => {

@@ -7,7 +7,6 @@
 //! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts
 //!   outside the clusterset.
 
-pub(crate) mod app_protocol;
 pub(crate) mod backend_tls;
 pub mod backends;
 pub(crate) mod called;
@@ -56,6 +55,7 @@ pub use self::route::{Attempt, EgressTarget, Peer};
 pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
 use crate::changes::{ActiveDrill, Changes};
 use crate::generators::Generators;
+use crate::moves::Moves;
 use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, Workload};
 use crate::process::Process;
@@ -110,6 +110,7 @@ pub struct Upstream {
     pub(crate) pods: ClientPods,
     pub(crate) health: Health,
     ports: Ports,
+    moves: Arc<Moves>,
     external: External,
     connector: Connector,
     /// Whether it routes by policies.
@@ -155,12 +156,14 @@ impl Upstream {
             pods: ClientPods::new(settings.pods),
             health,
             ports: Ports::default(),
+            moves: Arc::default(),
         })
     }
 
-    /// Sends `agent` the calls that drains and drills concern, for as long as the process runs.
+    /// Sends `agent` the calls that have moved, and those that drains and drills concern, for as long as the
+    /// process runs.
     pub async fn report_drains(self: Arc<Self>, agent: AgentConnection) {
-        self.telemetry.report_calls(&agent).await;
+        tokio::join!(self.telemetry.report_calls(&agent), self.moves.report(&agent));
     }
 
     /// Counts the real calls of `running`, and takes its service down. Call it when a drill or its failure

@@ -115,6 +115,7 @@ pub fn add_service(
         ips: vec![vip.parse().unwrap()],
         clusters: clusters.collect(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     };
     if let Some((_, backends)) = exporters.iter().find(|(id, _)| snapshot.cluster.as_str() == *id) {
@@ -181,6 +182,7 @@ pub fn snapshot() -> Snapshot {
         ips: vec![],
         clusters: BTreeMap::new(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     };
     let backends = [

@@ -168,6 +168,7 @@ pub(crate) fn west() -> ObservedCluster {
             (id("east"), imported(east_slices())),
         ]),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     };
     snapshot.imports = [(key(), Arc::new(import))].into_iter().collect();

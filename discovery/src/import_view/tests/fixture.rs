@@ -11,6 +11,7 @@ pub(super) struct Fixture {
     pub(super) addresses: Addresses,
     /// None if the gateways carry all flows.
     pub(super) proven: Option<BTreeSet<ClusterId>>,
+    pub(super) moves: BTreeSet<Move>,
     pub(super) view: ImportView,
 }
 
@@ -98,6 +99,7 @@ impl Fixture {
             exports: BTreeMap::new(),
             addresses: VipBook::new(vec!["127.11.64.0/20".parse().unwrap()]).into(),
             proven: None,
+            moves: BTreeSet::new(),
             view: ImportView::default(),
         };
         for (cluster, network) in [("here", "lan"), ("near", "lan"), ("far", "wan")] {
@@ -146,6 +148,7 @@ impl Fixture {
             exports: &self.exports,
             local_exports: &self.exports,
             proven: self.proven.as_ref(),
+            moves: &self.moves,
             now_unix_ms: 1,
             local_first: true,
         };

@@ -1,6 +1,9 @@
 //! Imports whose addresses the platform assigns.
 
+use tombolo_clusterset::moves::Cause;
+
 use super::*;
+use crate::detour::Detour;
 
 /// A fixture whose platform has assigned `assigned` to the service.
 fn platform(assigned: AssignedAddresses) -> Fixture {
@@ -16,6 +19,45 @@ fn gateway_port(port: u16, endpoint: Option<(&str, &str)>) -> GatewayPort {
         protocol: Protocol::Tcp,
         port,
         endpoint: endpoint.map(|(cluster, address)| (id(cluster), address.parse().unwrap())),
+    }
+}
+
+#[test]
+fn a_large_http_service_fails_back_through_a_gateway_that_reaches_its_pods() {
+    let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
+
+    for (port, earlier, is_gradual, has_detour) in [
+        ("http", 4, true, true),
+        ("http", 3, true, false),
+        ("postgres", 4, false, false),
+    ] {
+        let mut fixture = platform(AssignedAddresses::default());
+        fixture.admit(1, export("far", VIP, &[(port, 80)], &pods));
+
+        for (ready, expected) in [(earlier, false), (0, has_detour), (1, has_detour)] {
+            let own = export("here", VIP, &[(port, 80)], &pods[..ready]);
+            fixture.admit(2, own.clone());
+            fixture.offer(own);
+            fixture.refresh();
+            assert_eq!(
+                fixture.state().detour == Detour::On,
+                expected,
+                "{port}: {ready} of {earlier}"
+            );
+        }
+        assert_eq!(
+            fixture.state().import.history.returning.contains_key(&id("here")),
+            is_gradual
+        );
+
+        fixture.moves.insert(Move {
+            service: key(),
+            from: id("here"),
+            to: id("far"),
+            cause: Cause::Unreachable,
+        });
+        fixture.refresh();
+        assert_ne!(fixture.state().detour, Detour::On);
     }
 }
 

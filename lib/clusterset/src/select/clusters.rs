@@ -19,6 +19,8 @@ pub(super) struct Offer {
     pub(super) healthy: usize,
     pub(super) weight: u16,
     pub(super) accepted_percent: u8,
+    /// The progress of its gradual failback, if one runs.
+    pub(super) returned_percent: Option<u8>,
 }
 
 /// The endpoints that the flows usually need.
@@ -26,6 +28,8 @@ pub(super) struct Offer {
 pub(super) struct Demand {
     /// The endpoints that usually serve in the preferred cluster. 0: too few to tell.
     pub(super) endpoints: usize,
+    /// Whether the service has named that number. It then holds also against a small receiver.
+    pub(super) is_explicit: bool,
 }
 
 /// The share of each offer. They add up to [`SHARE_ALL`] unless no offer has a capacity.
@@ -67,7 +71,12 @@ fn by_group(offers: &[Offer], serves: impl Fn(&Offer) -> bool, demand: Demand, l
         .chunk_by(|a, b| offers[*a].group == offers[*b].group)
         .collect();
     let size = |at: &usize| offers[*at].healthy * usize::from(offers[*at].weight);
-    let capacity = |group: &&[usize]| group.iter().map(|at| offers[*at].capacity).max().unwrap_or(0);
+    let all: usize = order.iter().map(size).sum();
+    let by_size = |group: &&[usize]| part(group.iter().map(size).sum(), all, SHARE_ALL.into());
+    let capacity = |group: &&[usize]| {
+        let of_each = group.iter().map(|at| offers[*at].capacity_from(by_size(group)));
+        of_each.max().unwrap_or(0)
+    };
     let mut loads = divide(load, &groups.iter().map(capacity).collect::<Vec<_>>());
 
     // Flows that fail over must not overload the next group. Its endpoints take as many again as they usually have.
@@ -86,6 +95,11 @@ fn by_group(offers: &[Offer], serves: impl Fn(&Offer) -> bool, demand: Demand, l
         loads.extend(divide(spilled, &rooms));
     }
 
+    if preferred > 0 && !demand.is_explicit {
+        let sizes: Vec<usize> = groups.iter().map(|group| group.iter().map(size).sum()).collect();
+        level(&mut loads, &sizes);
+    }
+
     let mut shares = vec![0; offers.len()];
     for (group, load) in groups.into_iter().zip(loads) {
         let all: usize = group.iter().map(size).sum();
@@ -95,6 +109,37 @@ fn by_group(offers: &[Offer], serves: impl Fn(&Offer) -> bool, demand: Demand, l
         }
     }
     shares
+}
+
+/// Takes back what would give an endpoint of another group more flows than one of the first group.
+fn level(loads: &mut [u32], sizes: &[usize]) {
+    let load: u32 = loads.iter().sum();
+    let kept = loads[0]
+        .max(part(sizes[0], sizes.iter().sum(), load.into()))
+        .min(load);
+    let most = |at: usize| part(sizes[at], sizes[0], kept.into());
+
+    let mut left = load - kept;
+    for (at, share) in loads.iter_mut().enumerate().skip(1) {
+        *share = (*share).min(most(at)).min(left);
+        left -= *share;
+    }
+
+    for (at, share) in loads.iter_mut().enumerate().skip(1) {
+        let more = (most(at) - *share).min(left);
+        *share += more;
+        left -= more;
+    }
+    loads[0] = kept + left;
+}
+
+impl Offer {
+    /// Its capacity. A gradual failback begins at the share `start`.
+    fn capacity_from(&self, start: u32) -> u32 {
+        let percent = self.returned_percent.unwrap_or(ALL_PERCENT);
+        let grown = start + (SHARE_ALL - start) * u32::from(percent) / u32::from(ALL_PERCENT);
+        self.capacity.min(grown)
+    }
 }
 
 #[cfg(test)]
@@ -112,6 +157,7 @@ mod tests {
             healthy,
             weight: DEFAULT_WEIGHT,
             accepted_percent: ALL_PERCENT,
+            returned_percent: None,
         };
         clusters.iter().zip(0..).map(offer).collect()
     }
@@ -129,9 +175,9 @@ mod tests {
         // 72 % health × 1.4 is just over 1.
         check(&[(Cluster, 72, 100), (Remote(0), 10, 10)], &[10_000, 0]);
         check(&[(Cluster, 71, 100), (Remote(0), 10, 10)], &[9_940, 60]);
-        check(&[(Cluster, 50, 100), (Remote(0), 10, 10)], &[7_000, 3_000]);
+        check(&[(Cluster, 50, 100), (Remote(0), 100, 100)], &[7_000, 3_000]);
         check(
-            &[(Cluster, 25, 100), (Remote(0), 25, 100), (Remote(1), 10, 10)],
+            &[(Cluster, 25, 100), (Remote(0), 25, 100), (Remote(1), 100, 100)],
             &[3_500, 3_500, 3_000],
         );
         check(&[(Cluster, 1, 100), (Remote(0), 99, 100)], &[140, 9_860]);
@@ -143,6 +189,34 @@ mod tests {
             &[(Cluster, 10, 30), (Remote(0), 10, 30), (Remote(1), 5, 90)],
             &[4_666, 4_666, 668],
         );
+    }
+
+    #[test]
+    fn a_remote_endpoint_gets_no_more_spill_than_a_local_one_keeps() {
+        check(&[(Cluster, 5, 20), (Remote(0), 1, 1)], &[8_334, 1_666]);
+        check(
+            &[(Cluster, 5, 20), (Remote(0), 1, 1), (Remote(1), 20, 20)],
+            &[3_500, 700, 5_800],
+        );
+
+        let named = Demand {
+            endpoints: 20,
+            is_explicit: true,
+        };
+        assert_eq!(
+            shares(&offers(&[(Cluster, 5, 20), (Remote(0), 1, 1)]), named),
+            [3_500, 6_500]
+        );
+    }
+
+    #[test]
+    fn a_failback_begins_with_the_share_of_the_endpoints() {
+        let mut offers = offers(&[(Cluster, 1, 1), (Remote(0), 9, 9)]);
+
+        for (percent, expected) in [(0, 1_000), (50, 5_500), (100, 10_000)] {
+            offers[0].returned_percent = Some(percent);
+            assert_eq!(shares(&offers, Demand::default())[0], expected);
+        }
     }
 
     #[test]
@@ -176,7 +250,13 @@ mod tests {
     fn failover_does_not_overload_the_nearest_cluster() {
         let of = |own, near, far| {
             let offers = offers(&[(Cluster, own, 20), (Remote(0), near, near), (Remote(1), far, far)]);
-            shares(&offers, Demand { endpoints: 20 })
+            shares(
+                &offers,
+                Demand {
+                    endpoints: 20,
+                    is_explicit: false,
+                },
+            )
         };
         assert_eq!(of(20, 5, 30), [10_000, 0, 0]);
         assert_eq!(of(0, 20, 30), [0, 10_000, 0]);

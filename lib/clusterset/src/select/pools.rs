@@ -30,6 +30,8 @@ pub(super) struct Exporter {
     /// Its highest share, if others can take the rest.
     pub(super) limit: u32,
     pub(super) steering: Steering,
+    /// See [`Offer::returned_percent`].
+    pub(super) returned_percent: Option<u8>,
 }
 
 /// Endpoints of one rank.
@@ -134,6 +136,7 @@ impl Pools {
             group: 0,
             limit: SHARE_ALL,
             steering: Steering::default(),
+            returned_percent: None,
         });
         Offer {
             rank,
@@ -142,6 +145,7 @@ impl Pools {
             healthy,
             weight: cluster.steering.weight,
             accepted_percent: cluster.steering.accepted_percent,
+            returned_percent: cluster.returned_percent,
         }
     }
 }

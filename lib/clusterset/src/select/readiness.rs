@@ -16,7 +16,7 @@ use crate::snapshot::Import;
 const OVERLOAD_MAX: u64 = 2;
 
 /// With fewer endpoints, the restart of a pod or two would move flows.
-const ENDPOINTS_MIN: usize = 4;
+pub const ENDPOINTS_MIN: usize = 4;
 
 /// A client that does not know the past takes up to this growth for a scale-up. By default, a HorizontalPodAutoscaler adds 100 % or
 /// four pods in one step.
@@ -87,6 +87,7 @@ impl Counts {
         let usual = Some(usual).filter(|usual| *usual >= ENDPOINTS_MIN);
         Demand {
             endpoints: min_ready.or(usual).unwrap_or(0),
+            is_explicit: min_ready.is_some(),
         }
     }
 

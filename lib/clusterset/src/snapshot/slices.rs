@@ -49,6 +49,7 @@ impl EndpointChanges {
             && old.ips == new.ips
             && old.external_ips == new.external_ips
             && old.gateway_ports == new.gateway_ports
+            && old.history == new.history
             && old.has_detour == new.has_detour;
         if !is_same || !has_same_clusters {
             return None;

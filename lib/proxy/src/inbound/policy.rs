@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::endpoint::Readiness;
 use tombolo_clusterset::snapshot::{LocalExport, Scope, SharedMap};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
@@ -19,7 +20,6 @@ use crate::codec::message::RequestHead;
 use crate::http::answer::LocalResponse;
 use crate::policies::PolicySet;
 use crate::process::Process;
-use crate::upstream::app_protocol::{AppProtocol, app_protocol};
 
 /// The policy of the newest snapshot.
 #[derive(Debug, Default)]

@@ -12,6 +12,12 @@ const FRAMED_OPENINGS: [&[u8]; 2] = [b"PRI * HTTP/2", b"\x16\x03"];
 /// Another protocol follows this response.
 const UPGRADE: &[u8] = b"HTTP/1.1 101";
 
+/// A longer body may take its time, also from a healthy server.
+const SHORT_BODY_MAX: usize = 1 << 20;
+
+/// The length of a response with more headers is not known.
+const HEADERS_MAX: usize = 64;
+
 /// Bytes of the client, and what became of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Exchange {
@@ -25,6 +31,9 @@ pub(super) struct Exchange {
 pub(super) struct Exchanges {
     /// When the client last sent bytes. None if they have their outcome.
     sent: Option<Instant>,
+    /// The bytes that a begun answer still lacks.
+    missing: usize,
+    is_head_request: bool,
     has_begun: bool,
     is_half_closed: bool,
     /// Whether no further exchange can begin.
@@ -51,6 +60,13 @@ impl Exchanges {
             (Party::Client, Event::End | Event::Reset) => CallOutcome::Abandoned,
             (Party::Server, Event::Data(data)) => {
                 self.is_last |= self.sent.is_some() && data.starts_with(UPGRADE);
+                self.missing = match self.missing {
+                    0 if self.sent.is_some() && !self.is_head_request => missing_after(data).unwrap_or(0),
+                    missing => missing.saturating_sub(data.len()),
+                };
+                if self.missing > 0 {
+                    return None;
+                }
                 CallOutcome::Served
             }
             // So ends a one-way message.
@@ -80,9 +96,30 @@ impl Exchanges {
         self.has_begun = true;
 
         if !self.is_last {
+            if self.sent.is_none() {
+                self.is_head_request = data.starts_with(b"HEAD ");
+            }
             self.sent = Some(now());
         }
     }
+}
+
+/// The rest of a short response that begins with `data`. None unless that has its whole head, with a length.
+fn missing_after(data: &[u8]) -> Option<usize> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(head) = response.parse(data).ok()? else {
+        return None;
+    };
+
+    let length = response
+        .headers
+        .iter()
+        .find(|header| header.name.eq_ignore_ascii_case("content-length"))?;
+    let length: usize = str::from_utf8(length.value).ok()?.parse().ok()?;
+    let has_body = !matches!(response.code?, ..200 | 204 | 304);
+
+    (has_body && length <= SHORT_BODY_MAX).then(|| length.saturating_sub(data.len() - head))
 }
 
 #[cfg(test)]
@@ -109,6 +146,24 @@ mod tests {
             .map(|exchange| (exchange.outcome, exchange.waited.as_millis()))
             .collect();
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn an_answer_needs_its_declared_length() {
+        let head = Data(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n");
+
+        check(
+            &[(0, Client, GET), (5, Server, head), (7, Server, Data(b"ok"))],
+            &[(Served, 7)],
+        );
+        check(
+            &[(0, Client, GET), (5, Server, head), (900, Client, End)],
+            &[(Abandoned, 900)],
+        );
+        check(
+            &[(0, Client, Data(b"HEAD / HTTP/1.1")), (5, Server, head)],
+            &[(Served, 5)],
+        );
     }
 
     #[test]

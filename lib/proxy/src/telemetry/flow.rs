@@ -10,6 +10,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::evidence::Outcome;
+use tombolo_clusterset::overflow::{Ending, Sample};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
@@ -23,6 +24,7 @@ use super::outcome::CallOutcome;
 use super::record::{EndpointLabels, Record};
 use super::{JudgedCall, Telemetry};
 use crate::callee::Callee;
+use crate::overflow::PortOverflow;
 
 /// A flow. If its task is dropped, it counts as reset at the drain.
 #[derive(Debug)]
@@ -38,6 +40,7 @@ pub(crate) struct FlowRecord<'t> {
     pub(crate) settings: Option<Arc<Settings>>,
     /// Whether the client expects an answer to all that it sends. Set it before the flow is connected.
     pub(crate) has_exchanges: bool,
+    overflow: Option<Arc<PortOverflow>>,
     is_over: bool,
 }
 
@@ -50,6 +53,7 @@ struct Call<'t> {
     /// Whether the last bytes came from the client.
     awaits_answer: AtomicBool,
     exchanges: Mutex<Exchanges>,
+    has_outcome: AtomicBool,
 }
 
 impl<'t> FlowRecord<'t> {
@@ -78,6 +82,7 @@ impl<'t> FlowRecord<'t> {
             judged: None,
             settings: None,
             has_exchanges: false,
+            overflow: None,
             is_over: false,
         }
     }
@@ -85,6 +90,12 @@ impl<'t> FlowRecord<'t> {
     /// Counts the flow for a running drain or drill. Its outcome is whether its client gets an answer.
     pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
         self.judged = call.and_then(|call| self.telemetry.begin_judged(call, false));
+    }
+
+    /// The outcomes of the flow move later ones. Call it before the flow is connected.
+    pub(crate) fn report_to(&mut self, overflow: Option<Arc<PortOverflow>>) {
+        self.has_exchanges |= overflow.is_some();
+        self.overflow = overflow;
     }
 
     /// The failure of a drill ends the flow.
@@ -175,6 +186,7 @@ impl<'t> FlowRecord<'t> {
             bytes: Default::default(),
             awaits_answer: AtomicBool::new(false),
             exchanges: Mutex::default(),
+            has_outcome: AtomicBool::new(false),
         }));
     }
 
@@ -204,6 +216,19 @@ impl<'t> FlowRecord<'t> {
         let cluster = &call.record.labels.cluster;
         tracing::trace!(flow = %self.info.callee, ?cluster, ?outcome, ?waited, "exchange ended");
         self.telemetry.metrics.called(&self.info, outcome);
+
+        if let (Some(overflow), Some(cluster)) = (&self.overflow, cluster) {
+            let sample = Sample {
+                ending: if outcome == CallOutcome::Served {
+                    Ending::Answer
+                } else {
+                    Ending::Loss
+                },
+                waited,
+                was_placed: !call.has_outcome.swap(true, Ordering::Relaxed),
+            };
+            overflow.on_sample(cluster, sample, None, self.telemetry.process.now());
+        }
 
         if let (Some(ticket), CallOutcome::Abandoned) = (self.judged, outcome) {
             self.telemetry

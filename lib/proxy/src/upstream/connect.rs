@@ -181,7 +181,26 @@ impl Upstream {
             _ => race_attempts(self, route).await,
         };
 
-        connected.map_err(|reasons| error::not_connected(&route.callee, &reasons))
+        let connected = connected.map_err(|reasons| error::not_connected(&route.callee, &reasons))?;
+        if !self.is_sidecar && route.attempts[0].cluster().is_none() {
+            self.note_local_flow(&route.callee, &connected.attempt);
+        }
+        Ok(connected)
+    }
+
+    /// The detour of a failback must end if this gateway does not reach the pods of its cluster.
+    fn note_local_flow(&self, callee: &Callee, reached: &Attempt) {
+        let own = &self.process.cluster;
+
+        if let (Some(port), Some(snapshot)) = (callee.service(), self.process.snapshots.current())
+            && snapshot
+                .imports
+                .get(&port.service)
+                .is_some_and(|import| import.history.returning.contains_key(own))
+        {
+            self.moves
+                .on_local_flow(&port.service, own, reached.cluster().unwrap_or(own));
+        }
     }
 
     /// Records how a flow to the endpoint at `address` began.

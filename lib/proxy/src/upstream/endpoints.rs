@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use rand::Rng;
-use rand::seq::IteratorRandom;
+use rand::seq::{IndexedRandom, IteratorRandom};
 use tombolo_clusterset::dispatch::PENDING_MAX;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
@@ -20,6 +20,7 @@ use super::health::Member;
 use super::load::Load;
 use super::pool::Pool;
 use super::route::Attempt;
+use crate::overflow::PortOverflow;
 use crate::telemetry::EndpointLabels;
 
 /// Maximum number of endpoints of one cluster that a new connection tries. If five in a row fail, another
@@ -70,6 +71,10 @@ pub struct Endpoints {
     pub(super) is_selection: bool,
     /// Whether the service has endpoints in several clusters, also those that a policy has left out.
     pub(super) has_choice: bool,
+    /// Whether a policy has divided the calls among localities.
+    pub(super) is_arranged: bool,
+    /// None if calls follow the shares of the tiers.
+    pub(crate) overflow: Option<Arc<PortOverflow>>,
 }
 
 /// How one flow or request is balanced.
@@ -137,6 +142,8 @@ impl Endpoints {
             warmup: None,
             is_selection: subset.is_some(),
             has_choice: false,
+            is_arranged: false,
+            overflow: None,
         }
     }
 
@@ -216,6 +223,7 @@ impl Endpoints {
     ) -> Option<Arc<Endpoint>> {
         let first = first_tier(&self.tiers, choice.key, rng);
         if tried.is_empty() {
+            let first = self.overflow_tier(first, choice, rng).unwrap_or(first);
             return self
                 .choose_in_tier(self.aperture(first, choice, rng), choice, rng)
                 .cloned();
@@ -231,6 +239,32 @@ impl Endpoints {
         }
 
         tried.first().cloned()
+    }
+
+    /// The tier of a call that does not fit into the cluster of the tier `drawn`.
+    fn overflow_tier(&self, drawn: usize, choice: Choice<'_>, rng: &mut impl Rng) -> Option<usize> {
+        let overflow = self.overflow.as_ref().filter(|_| choice.key.is_none())?;
+        if choice.running.is_none() && !overflow.moves_flows {
+            return None;
+        }
+
+        let drawn = &self.tiers.get(drawn)?.candidates.first()?.labels.cluster;
+        let other = overflow.other_cluster(drawn, choice.now, rng)?;
+
+        let tiers: Vec<_> = self.healthy_tiers(other).collect();
+        Some(tiers.choose_weighted(rng, |(_, size)| *size).ok()?.0)
+    }
+
+    /// The place and the size of each tier with healthy endpoints of `cluster`.
+    pub(super) fn healthy_tiers(&self, cluster: &ClusterId) -> impl Iterator<Item = (usize, usize)> {
+        let tiers = self.tiers.iter().enumerate().filter(|(_, tier)| {
+            tier.rank < Rank::Drained(0)
+                && tier
+                    .candidates
+                    .first()
+                    .is_some_and(|one| one.labels.cluster == *cluster)
+        });
+        tiers.map(|(at, tier)| (at, tier.candidates.len()))
     }
 
     /// The endpoints of the tier `at` among which a first try is balanced. A policy that names all of them

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::overflow::Place;
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::egress::GatewayName;
@@ -19,6 +21,8 @@ use super::endpoints::{EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
 use super::route::Fallback;
 use crate::callee::PortId;
+use crate::moves::Moves;
+use crate::overflow::PortOverflow;
 use crate::telemetry::{JudgedCall, JudgedService};
 
 /// A service port.
@@ -85,6 +89,7 @@ impl Port {
             let mut endpoints = Endpoints::new(arranged.as_ref().unwrap_or(backends), subset, &mut known);
             endpoints.warmup = policy.warmup;
             endpoints.is_selection |= arranged.is_some();
+            endpoints.is_arranged = arranged.is_some();
             endpoints.has_choice = has_choice;
             endpoints
         };
@@ -116,6 +121,46 @@ impl Port {
             judged: None,
             lookup: None,
             fallback: None,
+        }
+    }
+
+    /// Lets calls overflow among `places`. Each subset has its own windows, and keeps those of `old`.
+    pub(super) fn allow_overflow(
+        &mut self,
+        places: &[Place<ClusterId>],
+        moves_flows: bool,
+        moves: &Arc<Moves>,
+        old: Option<&Self>,
+    ) {
+        let subsets = self.subsets.iter_mut().map(|(name, one)| (Some(&**name), one));
+
+        for (subset, endpoints) in subsets.chain([(None, &mut self.all)]) {
+            let within = |place: &Place<ClusterId>| Place {
+                ready: endpoints
+                    .healthy_tiers(&place.cluster)
+                    .map(|(_, size)| size)
+                    .sum(),
+                ..place.clone()
+            };
+            let places: Vec<_> = places
+                .iter()
+                .map(within)
+                .filter(|place| place.ready > 0)
+                .collect();
+            if places.len() < 2 || endpoints.is_arranged {
+                continue;
+            }
+
+            let before = old.and_then(|old| old.endpoints(subset)?.overflow.as_ref());
+            endpoints.overflow = Some(Arc::new(PortOverflow {
+                service: self.id.service.clone(),
+                memory: before
+                    .map(|before| before.memory_for(&places))
+                    .unwrap_or_default(),
+                places,
+                moves_flows,
+                moves: Arc::clone(moves),
+            }));
         }
     }
 

@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
-use tombolo_clusterset::policy::requires_end_to_end;
+use tombolo_clusterset::app_protocol::is_http2;
+use tombolo_clusterset::policy::{is_adaptive, requires_end_to_end};
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
-use tombolo_clusterset::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
+use tombolo_clusterset::select::{Plan, Signals, places, plan_in, rtt_grains, usually_ready};
 use tombolo_clusterset::snapshot::{LocalExport, Scope};
 use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 use tombolo_traffic::model::{Balancing, HashOn};
 
-use super::app_protocol::is_http2;
 use super::backends::{self, Backends, Map, Side};
 use super::endpoints::Choice;
 use super::health::Members;
@@ -26,6 +26,7 @@ use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
 use crate::changes::ActiveDrill;
+use crate::overflow::PortOverflow;
 use crate::policies::PolicySet;
 use crate::telemetry::{DrainedCluster, JudgedCall, JudgedService};
 
@@ -88,6 +89,12 @@ impl Upstream {
         }
         let port = self.port(view, id)?;
         Ok((self.balance(&port, None, key), port.judged_call(None)))
+    }
+
+    /// What must learn the outcomes of a flow that was just routed to the port `id`.
+    pub(crate) fn overflow_of_flows(&self, id: &PortId) -> Option<Arc<PortOverflow>> {
+        let overflow = self.ports.imports.read().get(id)?.port.all.overflow.clone();
+        overflow.filter(|overflow| overflow.moves_flows)
     }
 
     /// The attempts of a flow to `port`, or to a subset of it.
@@ -242,6 +249,9 @@ impl Upstream {
         let policies = (view.policies).map(|compiled| (&compiled.policies, Some(port.name.as_str())));
         let mut new = Port::new(id, &backends, policies, old, now);
         new.is_http2 = is_http2(port);
+
+        let places = places(snapshot, import, &backends.plan, from, signals);
+        new.allow_overflow(&places, is_adaptive(&import.spec, port), &self.moves, old);
 
         let due = |cluster: &ClusterId| {
             let all_healthy = Signals {

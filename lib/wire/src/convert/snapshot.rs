@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tombolo_clusterset::export::ServiceSpec;
 use tombolo_clusterset::reachability::{Lease, LinkState};
 use tombolo_clusterset::snapshot::{
-    Change, ClusterView, Delta, EXTERNAL_IPS_MAX, EndpointChanges, GatewayPort, Import, ImportedCluster,
-    KnownAddress, LocalExport, PolicyObject, SharedMap, Snapshot, Trust, Version, apply,
+    Change, ClusterView, Delta, EXTERNAL_IPS_MAX, EndpointChanges, GatewayPort, History, Import,
+    ImportedCluster, KnownAddress, LocalExport, PolicyObject, SharedMap, Snapshot, Trust, Version, apply,
 };
 use tombolo_clusterset::{ClusterId, EndpointSlice, Label, Locality, Namespace, ServiceKey};
 
@@ -99,6 +99,7 @@ impl TryFrom<&v1::Import> for Import {
                 .collect::<Result<_, _>>()?,
             has_detour: import.has_detour,
             external_ips: parse_external_ips(&import.external_ips)?,
+            history: parse_history(import)?,
         })
     }
 }
@@ -185,8 +186,40 @@ impl From<&Import> for v1::Import {
                 .collect(),
             has_detour: import.has_detour,
             external_ips: import.external_ips.iter().copied().map(address_bytes).collect(),
+            failbacks: failback_messages(&import.history),
+            usually_ready: import
+                .history
+                .usually_ready
+                .map_or(0, |count| count.try_into().unwrap_or(u32::MAX)),
         }
     }
+}
+
+fn failback_messages(history: &History) -> Vec<v1::Failback> {
+    let message = |(cluster, percent): (&ClusterId, &u8)| v1::Failback {
+        cluster: cluster.to_string(),
+        percent: (*percent).into(),
+    };
+    history.returning.iter().map(message).collect()
+}
+
+fn parse_history(import: &v1::Import) -> Result<History, InvalidField> {
+    check_count("failbacks", import.failbacks.len(), import.clusters.len())?;
+    let parse = |one: &v1::Failback| {
+        Ok((
+            cluster_id("failbacks.cluster", &one.cluster)?,
+            one.percent.min(100) as u8,
+        ))
+    };
+
+    Ok(History {
+        returning: import
+            .failbacks
+            .iter()
+            .map(parse)
+            .collect::<Result<_, InvalidField>>()?,
+        usually_ready: Some(import.usually_ready as usize).filter(|count| *count > 0),
+    })
 }
 
 fn gateway_port_message(wanted: &GatewayPort, listen: u16) -> v1::GivenPort {

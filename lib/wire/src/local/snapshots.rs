@@ -453,6 +453,7 @@ mod tests {
             clusters: BTreeMap::new(),
             gateway_ports: BTreeMap::new(),
             has_detour: false,
+            history: Default::default(),
             external_ips: Vec::new(),
         })
     }

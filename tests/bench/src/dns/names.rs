@@ -141,6 +141,7 @@ fn import(at: u32, port: u16) -> Result<Import> {
         clusters: BTreeMap::new(),
         gateway_ports: BTreeMap::new(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     })
 }

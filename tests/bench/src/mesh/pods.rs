@@ -172,6 +172,7 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
         clusters: BTreeMap::from([(cluster.clone(), own)]),
         gateway_ports: BTreeMap::new(),
         has_detour: false,
+        history: Default::default(),
         external_ips: Vec::new(),
     }
 }

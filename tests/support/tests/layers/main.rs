@@ -174,6 +174,8 @@ const PROXY: &[&str] = &[
     "access",
     "telemetry",
     "faults",
+    "overflow",
+    "moves",
     "transport",
     "codec",
     "stream",

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::health::Observation;
+use tombolo_clusterset::overflow::{self, Ending};
 use tombolo_traffic::retry::Outcome;
 
 use crate::http::downstream::Session;
@@ -27,6 +28,8 @@ pub(super) struct Feedback<'f> {
     began: Option<Instant>,
     /// When the try began. None once it has its outcome.
     waits_since: Option<Instant>,
+    /// Whether its answer is a server error or a rejection.
+    is_error: bool,
 }
 
 impl<'f> Feedback<'f> {
@@ -43,27 +46,53 @@ impl<'f> Feedback<'f> {
             endpoint,
             began: Some(now),
             waits_since: Some(now),
+            is_error: false,
         }
     }
 
     /// The try has its outcome. An answer with any status is served. Only the first outcome counts.
     pub(super) fn conclude(&mut self, outcome: CallOutcome) {
-        let Some(since) = self.waits_since.take() else {
-            return;
-        };
-
-        let waited = self
-            .session
-            .upstream
-            .process
-            .now()
-            .saturating_duration_since(since);
-        tracing::trace!(cluster = %self.endpoint.labels.cluster, ?outcome, ?waited, "try ended");
+        self.end(match outcome {
+            CallOutcome::Served if self.is_error => Ending::Error,
+            CallOutcome::Served => Ending::Answer,
+            CallOutcome::Failed | CallOutcome::Abandoned => Ending::Loss,
+        });
     }
 
     /// The try ends for a reason that says nothing about its endpoint.
     pub(super) fn dismiss(&mut self) {
-        self.waits_since = None;
+        self.end(Ending::Unknown);
+    }
+
+    fn end(&mut self, ending: Ending) {
+        let Some(since) = self
+            .waits_since
+            .take()
+            .filter(|_| self.target.dedicated.is_none())
+        else {
+            return;
+        };
+        let endpoints = self
+            .target
+            .port
+            .endpoints(self.target.subset().map(AsRef::as_ref));
+        let Some(overflow) = endpoints.and_then(|endpoints| endpoints.overflow.as_ref()) else {
+            return;
+        };
+
+        let now = self.session.upstream.process.now();
+        let sample = overflow::Sample {
+            ending,
+            waited: now.saturating_duration_since(since),
+            was_placed: true,
+        };
+        let public = self
+            .session
+            .downstream
+            .public
+            .as_ref()
+            .map(|_| self.session.affinity);
+        overflow.on_sample(&self.endpoint.labels.cluster, sample, public, now);
     }
 
     /// Reports the head of the response, or why there is none.
@@ -82,6 +111,7 @@ impl<'f> Feedback<'f> {
         let ejection = &self.target.policy().ejection;
         let now = upstream.process.now();
         let sample = sample(outcome, now.saturating_duration_since(began));
+        self.is_error = matches!(sample, Sample::Failure(_));
         self.endpoint.load.observe(sample, now);
 
         if ejection.enabled

@@ -1,12 +1,15 @@
-//! The protocol that a Service declares for a port. Pure.
+//! The protocol that a Service declares for a port.
 
-use tombolo_clusterset::ServicePort;
+use crate::export::ServicePort;
 
 /// What the Service says about a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AppProtocol {
+pub enum AppProtocol {
+    /// HTTP/1, HTTP/2 or gRPC without TLS.
     Http,
+    /// Any other protocol.
     Other,
+    /// It says nothing.
     Unknown,
 }
 
@@ -19,11 +22,15 @@ fn declared(port: &ServicePort) -> String {
     word.to_ascii_lowercase()
 }
 
-pub(crate) fn is_http2(port: &ServicePort) -> bool {
+/// Whether the port is declared as HTTP/2 or gRPC.
+#[must_use]
+pub fn is_http2(port: &ServicePort) -> bool {
     matches!(declared(port).as_str(), "http2" | "grpc" | "kubernetes.io/h2c")
 }
 
-pub(crate) fn app_protocol(port: &ServicePort) -> AppProtocol {
+/// The declared protocol of `port`.
+#[must_use]
+pub fn app_protocol(port: &ServicePort) -> AppProtocol {
     match declared(port).as_str() {
         "http" | "http2" | "grpc" | "kubernetes.io/h2c" | "kubernetes.io/ws" => AppProtocol::Http,
         "tcp" | "tls" | "https" | "kubernetes.io/wss" | "linkerd.io/opaque" | "linkerd.io/tcp" | "mongo"
@@ -40,7 +47,7 @@ mod tests {
     fn a_port_tells_its_protocol() {
         let port = |name: &str, app_protocol: &str| ServicePort {
             name: name.to_owned(),
-            protocol: tombolo_clusterset::endpoint::Protocol::Tcp,
+            protocol: crate::endpoint::Protocol::Tcp,
             port: 80,
             app_protocol: app_protocol.to_owned(),
         };

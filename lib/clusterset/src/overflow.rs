@@ -1,0 +1,197 @@
+//! Moves calls away from a cluster that does not serve them in time, as far as another one does.
+//!
+//! [`crate::select`] draws a cluster for each call by the ready pods. A cluster that loses far more calls than usual gets a
+//! *window*: a limit of concurrent calls, as in TCP. The calls beyond it overflow to other clusters, which have windows too. A
+//! call that fits nowhere goes to the preferred cluster, as it would without the others.
+
+#[cfg(test)]
+mod tests;
+mod usual;
+mod window;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+
+use self::usual::{Suspicion, Usual};
+use self::window::{Role, Window};
+
+/// A client that leaves sooner has not waited for the server. Outlier detection deals with quick failures.
+const PATIENCE_MIN: Duration = Duration::from_millis(200);
+
+/// The windows end when no call has overflowed for so long, and for so many calls.
+const CALM_AFTER: Duration = Duration::from_secs(30);
+const CALM_AFTER_CALLS: u32 = 30;
+
+/// A cluster that can take calls now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place<K> {
+    /// Its name.
+    pub cluster: K,
+    /// Its ready pods.
+    pub ready: usize,
+    /// Whether the calls go there while nothing has failed.
+    pub is_preferred: bool,
+    /// Whether its share is only a guess from its pods. Late answers then suffice to limit it.
+    pub is_on_trial: bool,
+}
+
+/// How a call has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// It got an answer.
+    Answer,
+    /// It got a server error or a rejection. That gives no cluster a window.
+    Error,
+    /// It was abandoned, timed out or broke.
+    Loss,
+    /// It says nothing about the cluster.
+    Unknown,
+}
+
+/// One ended call.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    /// How it has ended.
+    pub ending: Ending,
+    /// How long its client has waited.
+    pub waited: Duration,
+    /// False for the later calls of a connection that was placed once.
+    pub was_placed: bool,
+}
+
+/// What one process knows about its calls to one service port.
+#[derive(Debug)]
+pub struct Overflow<K> {
+    usual: Usual,
+    suspicions: BTreeMap<K, Suspicion>,
+    windows: BTreeMap<K, Window>,
+    /// When a call last overflowed, and the calls since.
+    unrest: Option<(Instant, u32)>,
+}
+
+impl<K: Ord + Clone> Overflow<K> {
+    /// The place of a new call for which `places[drawn]` was drawn. `places` are in the order of preference.
+    pub fn place(&mut self, places: &[Place<K>], drawn: usize, now: Instant, rng: &mut impl Rng) -> usize {
+        let first = &places[drawn];
+        if first.is_on_trial && !self.windows.contains_key(&first.cluster) {
+            self.windows
+                .insert(first.cluster.clone(), Window::open(Role::Trial, now));
+            self.unrest = Some((now, 0));
+        }
+
+        let window = self.windows.get_mut(&first.cluster);
+        let fits = window
+            .is_none_or(|window| window.role == Role::Receiver || window.has_room(&self.usual, now, rng));
+        let chosen = match fits {
+            true => drawn,
+            false => self.other_place(places, drawn, now, rng),
+        };
+
+        if let Some(window) = self.windows.get_mut(&places[chosen].cluster) {
+            window.on_call(now);
+        }
+        self.end_if_calm(fits, now);
+        chosen
+    }
+
+    /// A call to `cluster` has ended.
+    pub fn on_sample(&mut self, cluster: &K, mut sample: Sample, now: Instant) {
+        if sample.ending == Ending::Loss && sample.waited < PATIENCE_MIN {
+            sample.ending = Ending::Unknown;
+        }
+        self.usual.learn_patience(sample);
+
+        let window = self.windows.get_mut(cluster);
+        let is_source = window.as_ref().is_some_and(|window| window.role == Role::Source);
+
+        // Losses that a move does not avoid become usual sooner.
+        let is_futile = is_source
+            && self
+                .suspicions
+                .iter()
+                .any(|(other, one)| other != cluster && one.is_raised());
+        if is_futile {
+            self.usual.doubt();
+        }
+
+        let suspicion = match self.suspicions.get_mut(cluster) {
+            Some(suspicion) => suspicion,
+            None => self.suspicions.entry(cluster.clone()).or_default(),
+        };
+        self.usual.learn(sample, suspicion);
+        suspicion.on_sample(sample, &self.usual, now);
+
+        let has_failed = suspicion.is_confirmed(now);
+        let Some(window) = window else {
+            if has_failed {
+                self.windows
+                    .insert(cluster.clone(), Window::open(Role::Source, now));
+                self.unrest = Some((now, 0));
+            }
+            return;
+        };
+
+        // Without a queue, the losses may have been chance, or their cause may be gone.
+        let is_in_doubt = is_source && !window.has_queued;
+        if is_in_doubt && suspicion.is_cleared() {
+            window.reopen();
+        }
+
+        let is_unusual = if is_in_doubt {
+            has_failed
+        } else {
+            suspicion.is_raised()
+        };
+        if sample.ending == Ending::Loss && !is_unusual {
+            sample.ending = Ending::Unknown;
+        }
+        window.on_sample(sample, &self.usual, now);
+        if has_failed && window.role == Role::Receiver {
+            window.role = Role::Trial;
+        }
+    }
+
+    /// Forgets the clusters that cannot take calls. They begin anew when they return.
+    pub fn keep_only(&mut self, places: &[Place<K>]) {
+        let is_kept = |cluster: &K| places.len() > 1 && places.iter().any(|place| place.cluster == *cluster);
+        self.windows.retain(|cluster, _| is_kept(cluster));
+        self.suspicions.retain(|cluster, _| is_kept(cluster));
+    }
+
+    fn other_place(&mut self, places: &[Place<K>], full: usize, now: Instant, rng: &mut impl Rng) -> usize {
+        for (at, place) in places.iter().enumerate().filter(|(at, _)| *at != full) {
+            let window = self.windows.entry(place.cluster.clone());
+            let window = window.or_insert_with(|| Window::of_receiver(place.ready, places[full].ready, now));
+            if window.has_room(&self.usual, now, rng) {
+                return at;
+            }
+        }
+
+        if places[full].is_preferred { full } else { 0 }
+    }
+
+    fn end_if_calm(&mut self, has_fitted: bool, now: Instant) {
+        self.unrest = match self.unrest {
+            _ if !has_fitted => Some((now, 0)),
+            Some((since, calls)) if now >= since + CALM_AFTER && calls >= CALM_AFTER_CALLS => {
+                self.windows.clear();
+                self.suspicions.clear();
+                None
+            }
+            unrest => unrest.map(|(since, calls)| (since, calls.saturating_add(1))),
+        };
+    }
+}
+
+impl<K> Default for Overflow<K> {
+    fn default() -> Self {
+        Self {
+            usual: Usual::default(),
+            suspicions: BTreeMap::new(),
+            windows: BTreeMap::new(),
+            unrest: None,
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! How many calls a cluster may have at once.
+//!
+//! A window doubles with prompt answers, and shrinks with late ones and with losses. Each answer makes room for the next call, so
+//! a cluster gets calls only as fast as it serves them. A window below one is the share of the calls that may try. So hundreds
+//! of callers can share one pod, as in Swift (Kumar et al., SIGCOMM 2020).
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+
+use super::usual::Usual;
+use super::{Ending, Sample};
+
+/// The share of the calls that still try a cluster which serves none of its own.
+const SOURCE_MIN: f32 = 1.0 / 64.0;
+
+/// The same for a cluster that serves none of the moved calls.
+const RECEIVER_MIN: f32 = 1.0 / 512.0;
+
+/// Even a quiet caller learns soon whether a small cluster can help.
+const FIRST_SHARE_MIN: f32 = 1.0 / 16.0;
+
+/// The most calls that are counted: more than a process can have.
+const SIZE_MAX: u16 = u16::MAX;
+
+/// A window keeps its size while calls queue for this part of the time that their clients can spare.
+const QUEUE_TARGET: f32 = 0.2;
+
+/// A loss takes back so many prompt answers, unless losses are usual.
+const LOSS_WEIGHT: f32 = 4.0;
+
+/// Why a cluster has a window.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It has lost its own calls.
+    Source,
+    /// It may not be able to serve its share.
+    Trial,
+    /// It gets calls of others. Its own always fit.
+    Receiver,
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    pub(super) role: Role,
+    /// Whether an answer has been very late.
+    pub(super) has_queued: bool,
+    size: f32,
+    shrunk_at: Instant,
+    since: Instant,
+    /// When the running calls began.
+    running: VecDeque<Instant>,
+    /// Adds up the fraction of `size`. Its start is random, so that callers do not try at the same time.
+    credit: Option<f32>,
+    /// The time of an answer without a queue, in seconds. Infinite before the first one.
+    fastest: f32,
+}
+
+impl Window {
+    /// It limits nothing until a call is late or lost.
+    pub(super) fn open(role: Role, now: Instant) -> Self {
+        Self::new(role, SIZE_MAX.into(), now)
+    }
+
+    /// It begins with half of its share of the pods.
+    pub(super) fn of_receiver(ready: usize, ready_in_source: usize, now: Instant) -> Self {
+        let share = ready as f32 / (ready + ready_in_source).max(1) as f32;
+        Self::new(Role::Receiver, FIRST_SHARE_MIN.max(share / 2.0), now)
+    }
+
+    fn new(role: Role, size: f32, now: Instant) -> Self {
+        Self {
+            role,
+            has_queued: false,
+            size,
+            shrunk_at: now,
+            since: now,
+            running: VecDeque::new(),
+            credit: None,
+            fastest: f32::INFINITY,
+        }
+    }
+
+    pub(super) fn reopen(&mut self) {
+        self.size = SIZE_MAX.into();
+    }
+
+    /// Whether a new call fits. Ask once for each call.
+    pub(super) fn has_room(&mut self, usual: &Usual, now: Instant, rng: &mut impl Rng) -> bool {
+        // A connection may never carry a call, or may have ended up elsewhere.
+        let expiry = Duration::from_secs_f32(2.0 * usual.patience());
+        let expired = self.running.partition_point(|began| now >= *began + expiry);
+        self.running.drain(..expired);
+
+        let credit = self.credit.get_or_insert_with(|| rng.random());
+        *credit += (self.size - self.running.len() as f32).clamp(0.0, 1.0);
+
+        let has_room = *credit >= 1.0;
+        *credit = credit.fract();
+        has_room
+    }
+
+    pub(super) fn on_call(&mut self, now: Instant) {
+        if self.running.len() < SIZE_MAX.into() {
+            self.running.push_back(now);
+        }
+    }
+
+    pub(super) fn on_sample(&mut self, sample: Sample, usual: &Usual, now: Instant) {
+        let used = self.running.len().max(1) as f32;
+        if sample.was_placed && now >= self.since + sample.waited {
+            self.running.pop_front();
+        }
+
+        let step = match sample.ending {
+            Ending::Answer => self.step_of_answer(sample.waited.as_secs_f32(), usual),
+            Ending::Loss if self.role != Role::Source && self.fastest.is_infinite() => -2.0 * LOSS_WEIGHT,
+            Ending::Loss => -LOSS_WEIGHT.min(0.5 * (1.0 - usual.loss()) / usual.loss()),
+            Ending::Error => -1.0,
+            Ending::Unknown => return,
+        };
+
+        self.has_queued |= sample.ending == Ending::Answer && step < -1.0;
+
+        // Below one call, the calls from before the last cut are no news.
+        let is_news = self.size >= 1.0 || now >= self.shrunk_at + sample.waited;
+        if step >= 0.0 {
+            if self.role == Role::Source && !self.has_queued {
+                self.size = self.size.max(1.0);
+            }
+            // Room that is not used has not been tested.
+            self.size = moved_by(self.size, step).min(self.size.max(2.0 * used + 4.0));
+        } else if is_news {
+            self.size = moved_by(self.size.min(used + 1.0), step).max(self.size_min());
+            self.shrunk_at = now;
+        }
+    }
+
+    /// 1 without a queue, and 0 at [`QUEUE_TARGET`].
+    fn step_of_answer(&mut self, waited: f32, usual: &Usual) -> f32 {
+        let patience = usual.patience();
+        self.fastest = self.fastest.min(waited);
+
+        // A cluster that has failed must be fast again. For the others, any answer is better than none.
+        let base = match self.role {
+            Role::Source => self.fastest.min(usual.latency().max(patience / 4.0)),
+            Role::Trial | Role::Receiver => self.fastest.min(patience / 2.0),
+        };
+        let queue = (waited - base) / (patience - base);
+        (1.0 - queue / QUEUE_TARGET).max(-2.0)
+    }
+
+    fn size_min(&self) -> f32 {
+        match self.role {
+            Role::Source => SOURCE_MIN,
+            Role::Trial | Role::Receiver => RECEIVER_MIN,
+        }
+    }
+}
+
+/// A step adds one call. Below one call, it doubles the size.
+fn moved_by(size: f32, steps: f32) -> f32 {
+    let level = steps + if size < 1.0 { size.log2() } else { size - 1.0 };
+    if level < 0.0 { level.exp2() } else { level + 1.0 }
+}
