@@ -1,16 +1,16 @@
-//! The commands for the tests of [`tombolo_chaos::network`], [`tombolo_chaos::discovery`] and [`tombolo_chaos::verdicts`].
+//! The commands for the generated tests.
 //! Each case has its own sandbox.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use tombolo_chaos::binaries::Binaries;
 use tombolo_chaos::discovery::{self, generated, operations};
 use tombolo_chaos::network::lab::Way;
 use tombolo_chaos::network::{self, capacity, crowd, differential, liveness};
-use tombolo_chaos::{report, sandbox, verdicts};
+use tombolo_chaos::{goodput, report, sandbox, verdicts};
 use tombolo_test_support::repository;
 
 /// Time limit of one case. Its parts have shorter limits, with better messages.
@@ -35,6 +35,7 @@ pub(crate) enum Subject {
     Network { is_calm: bool },
     Discovery,
     Verdicts,
+    Goodput,
 }
 
 impl Subject {
@@ -43,6 +44,7 @@ impl Subject {
             Self::Network { .. } => "network",
             Self::Discovery => "discovery",
             Self::Verdicts => "verdicts",
+            Self::Goodput => "goodput",
         }
     }
 }
@@ -88,6 +90,7 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
     let result = match subject {
         Subject::Network { is_calm } => network_case(case, is_calm, folder.path(), &binaries).await,
         Subject::Discovery => discovery_case(case, folder.path(), &binaries).await,
+        Subject::Goodput => goodput_case(case, folder.path(), &binaries).await,
         Subject::Verdicts => verdicts_case(case, folder.path(), &binaries).await,
     };
 
@@ -160,6 +163,25 @@ async fn verdicts_case(case: &str, folder: &Path, binaries: &Binaries) -> Result
         }
     };
     println!("{case}: {summary}");
+    Ok(())
+}
+
+async fn goodput_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
+    if let Some(count) = case.strip_prefix("simulated-") {
+        let plans = (0..seed(count)?).map(goodput::plan::Plan::of);
+        let fault = |plan| Some(format!("\n{}\n  {plan:?}", goodput::simulated::run(&plan).err()?));
+
+        let faults: String = plans.filter_map(fault).collect();
+        ensure!(faults.is_empty(), faults);
+        return Ok(());
+    }
+
+    let plan = goodput::plan::Plan::of(seed(case)?);
+    let result = goodput::real::run(&verdicts::lab::Lab::new(folder, binaries)?, &plan).await;
+    println!(
+        "{case}: {}\n  {plan:?}",
+        result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
+    );
     Ok(())
 }
 

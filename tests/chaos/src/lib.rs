@@ -9,7 +9,7 @@
 //!   [`cluster_observer`], [`resources`].
 //! - [`stories`] has the steps of each story. [`harness`] runs them.
 //! - [`network`] compares Tombolo with plain TCP on generated links. [`discovery`] runs brokers and agents on such links.
-//! - [`verdicts`] compares the reports of drains and drills with what clients count.
+//! - [`verdicts`] compares the reports of drains and drills with what clients count. [`goodput`] checks that a failover helps.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -22,6 +22,7 @@ mod command;
 pub mod discovery;
 pub mod figures;
 pub mod fleet;
+pub mod goodput;
 pub mod harness;
 pub mod http;
 pub mod layout;

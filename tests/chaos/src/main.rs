@@ -61,6 +61,8 @@ enum Command {
     Discovery(cases::Args),
     /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
     Verdicts(cases::Args),
+    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes
+    Goodput(cases::Args),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -112,6 +114,7 @@ fn main() -> Result<ExitCode> {
         Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
         Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
         Command::Verdicts(cases) => cases::run(Subject::Verdicts, cases),
+        Command::Goodput(cases) => cases::run(Subject::Goodput, cases),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }

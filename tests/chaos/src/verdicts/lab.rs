@@ -15,7 +15,7 @@ use super::plan::{Breakage, Caller, Place, Plan, Restriction};
 use crate::binaries::Binaries;
 use crate::command;
 
-const PORT: u16 = 9000;
+pub(crate) const PORT: u16 = 9000;
 
 /// Time limit of a start, and of a change on its way to all processes.
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
@@ -55,11 +55,7 @@ impl Lab {
     /// Starts the clusters of `plan`, and makes west the cheapest.
     pub(super) async fn start(&self, plan: &Plan) -> Result<()> {
         for place in plan.places() {
-            std::fs::create_dir_all(self.manifests(place))?;
-            std::fs::write(
-                self.manifests(place).with_file_name("cluster.toml"),
-                cluster_toml(place, plan),
-            )?;
+            self.configure(place, &cluster_toml(place, plan.is_distant, plan.is_meshed))?;
 
             let mut objects = vec![object(
                 "v1",
@@ -90,6 +86,19 @@ impl Lab {
         Ok(())
     }
 
+    /// Adds a near cluster whose servers have no sidecars.
+    pub(crate) fn add_cluster(&self, place: Place) -> Result<()> {
+        self.configure(place, &cluster_toml(place, false, false))
+    }
+
+    fn configure(&self, place: Place, toml: &str) -> Result<()> {
+        std::fs::create_dir_all(self.manifests(place))?;
+        Ok(std::fs::write(
+            self.manifests(place).with_file_name("cluster.toml"),
+            toml,
+        )?)
+    }
+
     /// Applies the policy of a breakage that a sidecar causes.
     pub(super) fn apply_policy(&self, place: Place, breakage: Breakage) -> Result<()> {
         let (kind, field, value) = match breakage {
@@ -109,7 +118,11 @@ impl Lab {
 
     /// Where `caller` reaches the service.
     pub(super) async fn address(&self, caller: Caller) -> Result<SocketAddr> {
-        let command = format!("get imports --cluster {} -o json", caller.place.name());
+        self.address_in(caller.place, caller.has_sidecar).await
+    }
+
+    pub(crate) async fn address_in(&self, place: Place, has_sidecar: bool) -> Result<SocketAddr> {
+        let command = format!("get imports --cluster {} -o json", place.name());
         let ip = until("the import has an address", async || {
             let imports: Value = serde_json::from_str(&self.must(&command).await?)?;
             let ip = imports["items"][0]["ips"][0].as_str().context("no address")?;
@@ -117,11 +130,11 @@ impl Lab {
         });
 
         let [a, b, c, d] = ip.await?.octets();
-        Ok(([a, b, c + 16 * u8::from(caller.has_sidecar), d], PORT).into())
+        Ok(([a, b, c + 16 * u8::from(has_sidecar), d], PORT).into())
     }
 
     /// Runs a command that must succeed, and returns its output.
-    pub(super) async fn must(&self, words: &str) -> Result<String> {
+    pub(crate) async fn must(&self, words: &str) -> Result<String> {
         let output = self.command(words).output().await?;
         ensure!(
             output.status.success(),
@@ -166,7 +179,7 @@ impl Lab {
         self.folder.join("sites").join(place.name()).join("manifests")
     }
 
-    fn apply(&self, place: Place, name: &str, objects: &[Value]) -> Result<()> {
+    pub(crate) fn apply(&self, place: Place, name: &str, objects: &[Value]) -> Result<()> {
         let new = self.folder.join("new");
         std::fs::write(
             &new,
@@ -180,7 +193,7 @@ impl Lab {
 }
 
 /// The first result of `attempt`. The error has the last failure.
-pub(super) async fn until<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(crate) async fn until<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + SETTLE_LIMIT;
 
     loop {
@@ -201,15 +214,15 @@ pub(super) fn gateway_addresses(place: Place) -> [SocketAddr; 2] {
     [2, 20].map(|host| ([127, network(place), 0, host], 7443).into())
 }
 
-fn network(place: Place) -> u8 {
+pub(crate) fn network(place: Place) -> u8 {
     11 + place as u8
 }
 
-fn cluster_toml(place: Place, plan: &Plan) -> String {
+fn cluster_toml(place: Place, is_distant: bool, is_meshed: bool) -> String {
     let name = place.name();
     let net = format!("127.{}", network(place));
     let [gateway, relay] = gateway_addresses(place);
-    let distance = match plan.is_distant {
+    let distance = match is_distant {
         true => format!(r#", advertise = ["{relay}"], transport = "h2""#),
         false => String::new(),
     };
@@ -238,13 +251,13 @@ inbound = [{{ listen = "{net}.2.1:{PORT}", target = "{net}.1.1:{PORT}" }}]
 "#
     );
 
-    match plan.is_meshed && place != Place::Home {
+    match is_meshed && place != Place::Home {
         true => client + &server,
         false => client,
     }
 }
 
-fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
+pub(crate) fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
     let mut object =
         json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}});
     object["spec"] = spec;
