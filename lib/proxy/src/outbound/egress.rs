@@ -59,6 +59,13 @@ impl Outside<'_> {
 
     /// Why the call is refused. None if it is not.
     pub(super) fn refusal(self, policies: &Policies, call: &Call<'_>, way: &Way<'_>) -> Option<String> {
+        if let Way::Uncertain(entry) = way {
+            return Some(format!(
+                "DNS does not answer, so it is unknown whether {} belongs to {entry}, whose calls must pass an egress gateway",
+                self.to
+            ));
+        }
+
         let policy = &policies.egress()?.object;
         let host = count::shown_host(call);
         let port = self.to.port();
@@ -71,7 +78,7 @@ impl Outside<'_> {
                 "{policy} allows only registered hosts, and DNS has no address for {host}; add {} to `addresses` of its ServiceEntry",
                 self.to.ip()
             )),
-            Way::Inside | Way::Listed(_) | Way::Unlisted => None,
+            Way::Inside | Way::Listed(_) | Way::Unlisted | Way::Uncertain(_) => None,
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Answer {
     pub canonical: Option<Arc<str>>,
     /// Whether a further question would be useless, because the answer is newer than that of the client.
     pub is_recent: bool,
+    /// Whether the resolver has failed or is silent. The name may have other addresses by now.
+    pub is_uncertain: bool,
 }
 
 /// A fact that is missing.

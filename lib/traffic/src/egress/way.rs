@@ -4,6 +4,7 @@
 //! 2. A listed call gets the TLS, the gateway and the endpoints of its entry, in every mode.
 //! 3. The mode decides only about unlisted calls.
 //! 4. The client chooses the name. So a call goes to the called address only if its name leads there.
+//! 5. While DNS cannot tell whether a call needs a gateway, the call is refused.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tombolo_clusterset::{ServiceKey, ServiceName};
 use super::facts::{Answer, Facts, Question};
 use super::{EgressPolicies, ListedPort, host_name};
 use crate::hosts::service_domain_name;
+use crate::name::ObjectName;
 
 /// A request, or a connection without HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub enum Way<'p> {
     Refused,
     /// The mode is `Registered`, and its listed name has no address.
     Unresolved,
+    /// It may belong to this entry, which has a gateway, and DNS does not answer.
+    Uncertain(&'p ObjectName),
 }
 
 /// The entry of a call.
@@ -124,20 +128,10 @@ pub fn way<'p>(
         facts,
     };
 
-    if let Some((entry, host)) = decision.named_entry()?
-        && !decision.is_for_proxy(entry, &host)?
-    {
-        return decision.by_name(entry, host);
-    }
-    if let Some(listing) = decision.by_address()? {
-        return Ok(Way::Listed(listing));
-    }
-
-    Ok(match policies.egress() {
-        None => Way::Unlisted,
-        Some(_) if facts.is_inside()? => Way::Inside,
-        Some(egress) if egress.is_enforced => Way::Refused,
-        Some(_) => Way::Unlisted,
+    let way = decision.by_known_answers()?;
+    Ok(match decision.gateway_in_doubt(&way) {
+        Some(entry) if !facts.is_inside()? => Way::Uncertain(&entry.object),
+        _ => way,
     })
 }
 
@@ -150,6 +144,58 @@ struct Decision<'p, 'c> {
 type NamedEntry<'p> = (&'p ListedPort, ServiceName);
 
 impl<'p> Decision<'p, '_> {
+    fn by_known_answers(&self) -> Result<Way<'p>, Question> {
+        if let Some((entry, host)) = self.named_entry()?
+            && !self.is_for_proxy(entry, &host)?
+        {
+            return self.by_name(entry, host);
+        }
+        if let Some(listing) = self.by_address()? {
+            return Ok(Way::Listed(listing));
+        }
+
+        Ok(match self.policies.egress() {
+            None => Way::Unlisted,
+            Some(_) if self.facts.is_inside()? => Way::Inside,
+            Some(egress) if egress.is_enforced => Way::Refused,
+            Some(_) => Way::Unlisted,
+        })
+    }
+
+    /// An entry whose gateway `way` may avoid only because DNS has failed. The facts have only the answers that `way` depends on.
+    fn gateway_in_doubt(&self, way: &Way<'_>) -> Option<&'p ListedPort> {
+        let is_of_other_server = match way {
+            Way::Unlisted => false,
+            Way::Listed(listing) if listing.entry.gateway.is_none() => {
+                matches!(listing.evidence, Evidence::Resolution | Evidence::NameThere(_))
+                    || self.has_own_entry()
+            }
+            _ => return None,
+        };
+
+        let uncertain = |name: &Arc<str>| self.facts.answers.get(name).filter(|answer| answer.is_uncertain);
+        let may_be_alias = || {
+            let alias = self
+                .call
+                .name
+                .and_then(|name| service_domain_name(name, self.policies.caller()));
+            alias
+                .and_then(|alias| uncertain(&alias))
+                .is_some_and(|answer| answer.canonical.is_none())
+        };
+        // A host with known addresses has hardly moved to that of another listed server.
+        let may_have_address = |entry: &ListedPort| {
+            let mut answers = entry
+                .resolvable_hosts()
+                .filter_map(|(_, spelling)| uncertain(&spelling));
+            answers.any(|answer| answer.addresses.is_empty() || !is_of_other_server)
+        };
+
+        let entries = self.policies.listings().at(self.call.to.port());
+        let mut gated = entries.filter(|entry| entry.gateway.is_some() && entry.concerns(self.call.protocol));
+        gated.find(|entry| may_have_address(entry) || may_be_alias())
+    }
+
     fn named_entry(&self) -> Result<Option<NamedEntry<'p>>, Question> {
         let Some(name) = self.call.name else {
             return Ok(None);

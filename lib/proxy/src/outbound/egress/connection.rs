@@ -242,7 +242,7 @@ impl<'c> Connection<'c> {
         let compiled = self.outside.policies()?;
         let call = Call::nameless(self.outside.to);
         match self.outside.way(&compiled.policies, &call).await {
-            Way::Refused => Ok(None),
+            Way::Refused | Way::Uncertain(_) => Ok(None),
             Way::Unlisted if self.attention.has_effects => Ok(None),
             Way::Listed(listing) if self.attention.has_effects && listing.evidence == Evidence::Range => {
                 Ok(None)

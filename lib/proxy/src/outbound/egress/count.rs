@@ -42,7 +42,7 @@ impl Outside<'_> {
                 return row.add(self.upstream);
             }
             Way::Unlisted => Outcome::Unlisted,
-            Way::Refused | Way::Unresolved => Outcome::Refused,
+            Way::Refused | Way::Unresolved | Way::Uncertain(_) => Outcome::Refused,
         };
 
         self.log(egress, call, outcome);

@@ -186,7 +186,7 @@ async fn path_of(
 
     let way = outside.way(policies, &call).await;
     match &way {
-        Way::Refused | Way::Unresolved => return Ok(None),
+        Way::Refused | Way::Unresolved | Way::Uncertain(_) => return Ok(None),
         Way::Listed(listing) if listing.is_for_requests(&call) => return Ok(None),
         Way::Inside | Way::Listed(_) | Way::Unlisted => {}
     }

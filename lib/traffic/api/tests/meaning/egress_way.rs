@@ -22,6 +22,7 @@ fn dns(name: &str) -> (&'static [&'static str], &str) {
         "db.vendor.example" => (&["192.0.2.2", "2001:db8::2"], "db.vendor.example"),
         "my_bucket.files.example" | "files.shop.svc" => (&["192.0.2.3"], "my_bucket.files.example"),
         "inner.vendor.example" => (&[POD], "inner.vendor.example"),
+        "silent-since.example" => (&["192.0.2.5"], "silent-since.example"),
         "plain.example" => (&["198.51.100.9"], "plain.example"),
         // A search domain has a wildcard.
         "dotted.vendor.example" if !name.ends_with('.') => (&["192.0.2.99"], "any.corp.example"),
@@ -52,6 +53,7 @@ fn decide(policies: &Policies, to: &str, protocol: EgressProtocol, name: &str) -
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
             canonical: (!canonical.is_empty()).then(|| canonical.into()),
             is_recent,
+            is_uncertain: name.starts_with("silent"),
             ..Answer::default()
         }
     };
@@ -62,6 +64,7 @@ fn decide(policies: &Policies, to: &str, protocol: EgressProtocol, name: &str) -
             Ok(Way::Listed(listing)) => {
                 return format!("{} {:?}", listing.entry.object.name, listing.evidence);
             }
+            Ok(Way::Uncertain(entry)) => return format!("{} Uncertain", entry.name),
             Ok(other) => return format!("{other:?}"),
             Err(Question::Names(names)) => (names, false),
             Err(Question::NamesAgain(names)) => (names, true),
@@ -416,4 +419,36 @@ fn fields_without_an_effect_on_a_host_are_reported() {
     let spec =
         json!({ "hosts": [host, "*.vendor.example"], "ports": [{ "number": 5432, "protocol": "TCP" }] });
     assert_eq!(read(ServiceEntry, "a", &spec).1.all()[0].path, "spec.hosts[1]");
+}
+
+#[test]
+fn no_call_avoids_its_gateway_while_dns_is_silent() {
+    let none = json!({});
+    let objects = [
+        entry(
+            "gated-new",
+            "silent.example",
+            &[(5432, "TCP"), (80, "HTTP")],
+            &none,
+        ),
+        entry("gated-old", "silent-since.example", &[(6379, "TCP")], &none),
+        entry("direct", "silent-too.example", &[(3306, "TCP")], &none),
+        entry("plain", "plain.example", &[(5432, "TCP"), (6379, "TCP")], &none),
+    ];
+    let policies = Policies::new(&objects, "shop".parse().unwrap());
+
+    for (to, protocol, name, expected) in [
+        ("192.0.2.77:5432", Tcp, "", "gated-new Uncertain"),
+        ("198.51.100.9:5432", Tcp, "", "gated-new Uncertain"),
+        ("10.0.0.1:5432", Tcp, "", "Unlisted"),
+        ("192.0.2.5:6379", Tcp, "", "gated-old Resolution"),
+        ("192.0.2.77:6379", Tcp, "", "gated-old Uncertain"),
+        ("192.0.2.200:6379", Tcp, "", "gated-old Resolution"),
+        ("192.0.2.77:3306", Tcp, "", "Unlisted"),
+        ("192.0.2.77:80", Http, "silent.example", "gated-new Name"),
+        ("192.0.2.77:80", Http, "silent-alias", "gated-new Uncertain"),
+        ("192.0.2.77:80", Http, "www.other.example", "Unlisted"),
+    ] {
+        assert_eq!(decide(&policies, to, protocol, name), expected, "{to} {name}");
+    }
 }

@@ -91,7 +91,10 @@ impl Record {
     }
 
     pub(super) fn answer(&self) -> Answer {
-        self.answer.clone()
+        Answer {
+            is_uncertain: self.has_failed || self.is_silent,
+            ..self.answer.clone()
+        }
     }
 
     /// Whether the last question has brought addresses.
@@ -152,7 +155,7 @@ impl Record {
             addresses: addresses.into(),
             former,
             canonical: canonical.map(|name| name.trim_end_matches('.').to_ascii_lowercase().into()),
-            is_recent: false,
+            ..Answer::default()
         };
     }
 }
