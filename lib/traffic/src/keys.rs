@@ -95,13 +95,9 @@ impl Authorities {
     }
 
     /// The certificates as roots of trust. The TLS library asks no list about a root, so revoked intermediates are left out here.
-    #[must_use]
-    pub fn roots(&self) -> RootCertStore {
-        self.roots_at(None)
-    }
-
     /// With `now`, expired ones are left out too. So are those that a left-out one has issued.
-    fn roots_at(&self, now: Option<UnixTime>) -> RootCertStore {
+    #[must_use]
+    pub fn roots_at(&self, now: Option<UnixTime>) -> RootCertStore {
         let parsed = self.certificates.iter();
         let parsed = parsed.map(|der| (der, parse_x509_certificate(der).ok().map(|(_, parsed)| parsed)));
         let is_withdrawn = |one: &X509Certificate<'_>| {

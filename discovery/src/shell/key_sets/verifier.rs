@@ -22,7 +22,7 @@ struct ServerVerifier {
 pub(super) fn client_config(authorities: Authorities) -> Result<Arc<ClientConfig>, Failure> {
     let provider = Arc::new(default_provider());
     let usual =
-        WebPkiServerVerifier::builder_with_provider(authorities.roots().into(), Arc::clone(&provider))
+        WebPkiServerVerifier::builder_with_provider(authorities.roots_at(None).into(), Arc::clone(&provider))
             .build()?;
 
     let config = ClientConfig::builder_with_provider(provider)

@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use arc_swap::ArcSwapOption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tombolo_traffic::keys::{AltName, Authorities};
@@ -15,13 +16,23 @@ use webpki::EndEntityCert;
 /// Checks a chain as usual, but accepts other names than the one in the handshake.
 #[derive(Debug)]
 pub(crate) struct Verifier {
+    /// Checks the signatures of handshakes, and without `own` also chains.
     usual: Arc<WebPkiServerVerifier>,
-    /// The same for the further orders of the revocation lists.
-    with_other_lists: Vec<Arc<WebPkiServerVerifier>>,
+    /// For `own`. Made at the first handshake, and again when an authority has expired.
+    chains: ArcSwapOption<ChainVerifiers>,
     /// Those that a policy names. A server may show one of their certificates itself.
     own: Option<Authorities>,
     /// The certificate needs one of them. Empty: the name in the handshake.
     names: Vec<AltName>,
+}
+
+/// Checks chains against the authorities that have not expired.
+#[derive(Debug)]
+struct ChainVerifiers {
+    /// One for each order of the revocation lists. Empty if no authority is left.
+    all: Vec<Arc<WebPkiServerVerifier>>,
+    /// The last second in which they hold, since the Unix epoch.
+    until: u64,
 }
 
 impl Verifier {
@@ -29,29 +40,54 @@ impl Verifier {
         Self::build(roots, None, names)
     }
 
-    /// Also applies the revocation lists of `authorities`.
+    /// Also applies the revocation lists of `authorities`, and their expiry.
     pub(crate) fn of_authorities(authorities: &Authorities, names: Vec<AltName>) -> io::Result<Arc<Self>> {
-        Self::build(authorities.roots(), Some(authorities), names)
+        Self::build(authorities.roots_at(None), Some(authorities), names)
     }
 
     fn build(roots: RootCertStore, own: Option<&Authorities>, names: Vec<AltName>) -> io::Result<Arc<Self>> {
-        let roots = Arc::new(roots);
-        let verifier = |lists| {
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), default_provider().into())
-                .with_crls(lists)
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(io::Error::other)
-        };
-        let mut orders = own.map(Authorities::list_orders).unwrap_or_default().into_iter();
+        let lists = own.map(Authorities::revocation_lists).unwrap_or_default();
 
         Ok(Arc::new(Self {
-            usual: verifier(orders.next().unwrap_or_default())?,
-            with_other_lists: orders.map(verifier).collect::<Result<_, _>>()?,
+            usual: chain_verifier(Arc::new(roots), lists).map_err(io::Error::other)?,
+            chains: ArcSwapOption::empty(),
             own: own.cloned(),
             names,
         }))
     }
+
+    fn chains(&self, own: &Authorities, now: UnixTime) -> Result<Arc<ChainVerifiers>, Error> {
+        if let Some(known) = self
+            .chains
+            .load_full()
+            .filter(|known| now.as_secs() <= known.until)
+        {
+            return Ok(known);
+        }
+
+        let roots = Arc::new(own.roots_at(Some(now)));
+        let orders = own.list_orders().into_iter().filter(|_| !roots.is_empty());
+        let all: Result<_, _> = orders
+            .map(|lists| chain_verifier(Arc::clone(&roots), lists))
+            .collect();
+        let chains = Arc::new(ChainVerifiers {
+            all: all.map_err(|error| Error::General(error.to_string()))?,
+            until: own.next_expiry(now).unwrap_or(u64::MAX),
+        });
+
+        self.chains.store(Some(Arc::clone(&chains)));
+        Ok(chains)
+    }
+}
+
+fn chain_verifier(
+    roots: Arc<RootCertStore>,
+    lists: Vec<CertificateRevocationListDer<'static>>,
+) -> Result<Arc<WebPkiServerVerifier>, VerifierBuilderError> {
+    WebPkiServerVerifier::builder_with_provider(roots, default_provider().into())
+        .with_crls(lists)
+        .allow_unknown_revocation_status()
+        .build()
 }
 
 fn has_name(certificate: &EndEntityCert<'_>, name: &AltName) -> bool {
@@ -80,13 +116,16 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verify = |verifier: &WebPkiServerVerifier| {
-            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp, now)
-        };
-        let mut verdict = verify(&self.usual);
-        for other in &self.with_other_lists {
-            if verdict.as_ref().is_err_and(Authorities::may_be_of_namesake) {
-                verdict = verify(other);
+        let chains = self.own.as_ref().map(|own| self.chains(own, now)).transpose()?;
+        let verifiers = chains
+            .as_ref()
+            .map_or(std::slice::from_ref(&self.usual), |chains| &chains.all);
+
+        let mut verdict = Err(CertificateError::Expired.into());
+        for verifier in verifiers {
+            verdict = verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp, now);
+            if !verdict.as_ref().is_err_and(Authorities::may_be_of_namesake) {
+                break;
             }
         }
 

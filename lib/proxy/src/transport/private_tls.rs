@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use tombolo_traffic::keys::AltName;
+use tombolo_traffic::keys::{AltName, Authorities};
 use tombolo_traffic::model::HostTrust;
 
 use super::alt_names::Verifier;
@@ -60,7 +60,7 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
     let names = names(trust)?;
     let verifier = match (&trust.keys.authorities, &trust.authorities) {
         (Some(own), _) => Verifier::of_authorities(own, names)?,
-        (None, Some(path)) => Verifier::new(authorities(path)?, names)?,
+        (None, Some(path)) => Verifier::of_authorities(&authorities(path)?, names)?,
         (None, None) => Verifier::new(public_roots()?, names)?,
     };
 
@@ -107,12 +107,17 @@ fn names(trust: &HostTrust) -> io::Result<Vec<AltName>> {
     Ok(names)
 }
 
-fn authorities(path: &str) -> io::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| unusable(path, error))?;
+fn authorities(path: &str) -> io::Result<Authorities> {
+    let certificates = certificates(path)?;
+    for certificate in &certificates {
+        let added = RootCertStore::empty().add(certificate.clone());
+        added.map_err(|error| unusable(path, error))?;
     }
-    Ok(roots)
+
+    Ok(Authorities {
+        certificates: certificates.iter().map(|der| der.to_vec()).collect(),
+        revocation_lists: Arc::default(),
+    })
 }
 
 fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tombolo_traffic::keys::{AltName, BackendTls};
@@ -46,11 +47,15 @@ impl BackendClient {
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        let config = match &policy.client {
+        let mut config = match &policy.client {
             Some(pair) => builder
                 .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified)))),
             None => builder.with_no_client_auth(),
         };
+        // A resumed session skips the verifier, so it would outlive its authority.
+        if policy.authorities.is_some() {
+            config.resumption = Resumption::disabled();
+        }
 
         Ok(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),

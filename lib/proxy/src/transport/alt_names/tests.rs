@@ -152,7 +152,7 @@ fn authorities_of_one_name_each_have_their_own_list() {
 }
 
 #[test]
-fn a_revoked_or_expired_authority_in_the_bundle_lets_no_client_in() {
+fn a_revoked_or_expired_authority_in_the_bundle_lets_no_peer_in() {
     let root = authority("root");
     let intermediate = |serial: u64, last_year| {
         let mut params = CertificateParams::default();
@@ -172,8 +172,19 @@ fn a_revoked_or_expired_authority_in_the_bundle_lets_no_client_in() {
 
     assert_eq!(accepted(&authorities, issued(&valid, 7).der()), [true; 3]);
     assert_eq!(accepted(&authorities, issued(&revoked, 7).der()), [false; 3]);
-    let [of_client, ..] = accepted(&authorities, issued(&expired, 7).der());
-    assert!(!of_client);
+    assert_eq!(accepted(&authorities, issued(&expired, 7).der()), [false; 3]);
+
+    // The only authority expires while the verifier is in use.
+    let verifier =
+        Verifier::of_authorities(&read(json!({ "ca.crt": expired.pem() })).unwrap(), Vec::new()).unwrap();
+    let server = issued(&expired, 7);
+    let accepts_at = |time| {
+        let now = UnixTime::since_unix_epoch(time);
+        verifier
+            .verify_server_cert(server.der(), &[], &HOST.try_into().unwrap(), &[], now)
+            .is_ok()
+    };
+    assert_eq!([NOW / 2, NOW].map(accepts_at), [true, false]);
 }
 
 #[test]
