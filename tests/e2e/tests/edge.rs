@@ -1,5 +1,6 @@
 //! Clients outside the clusterset call Gateways: curl as the client, and nginx as the backend.
 
+mod affinity;
 mod browser;
 mod changes;
 mod clients;

@@ -108,7 +108,12 @@ impl Handler for Requests {
     async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
         let mut record = self.record();
         match self.find_target(&mut exchange.head, &mut record).await {
-            Ok(target) => self.forwarder.forward(exchange, &target, &mut record).await,
+            Ok(target) => {
+                let session = self.forwarder.session_of(record.client);
+                self.forwarder
+                    .forward(&session, exchange, &target, &mut record)
+                    .await
+            }
             Err(answer) => exchange.answer(*answer, &mut record).await,
         }
     }

@@ -1,5 +1,6 @@
 //! The requests of one client: each is recorded, routed, and forwarded or answered.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -102,19 +103,29 @@ impl Requests {
         drop(router);
 
         match target {
-            Ok(target) => self.forward(exchange, &target, record).await,
+            Ok(target) => self.forward(session, exchange, &target, record).await,
             Err(answer) => exchange.answer(*answer, record).await,
         }
+    }
+
+    /// The session for a request of `client`, which may be behind a trusted proxy.
+    pub(crate) fn session_of(&self, client: SocketAddr) -> Cow<'_, Session> {
+        let mut session = Cow::Borrowed(&self.session);
+
+        if client != self.session.client {
+            session.to_mut().affinity = self.outbound.affinity(client);
+        }
+        session
     }
 
     /// Sends a request to its target, with the faults and the copies that its rule wants.
     pub(crate) async fn forward(
         &self,
+        session: &Session,
         exchange: &mut Exchange<'_>,
         target: &Target<'_>,
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
-        let session = &self.session;
         if record.labels.service.as_ref() != Some(&target.port.id.service) {
             record.labels.service = Some(target.port.id.service.clone());
         }
