@@ -253,6 +253,12 @@ impl Cache {
             effects.addresses.insert(import.clone());
             effects.dirty.insert(WorkItem::Service(import.clone()));
         }
+        if self.initial_reported
+            && changed.before.as_ref().and_then(CachedService::edge) != now.and_then(CachedService::edge)
+        {
+            effects.dirty.extend(self.policy_statuses_of_edges());
+        }
+
         let foreign = |seen: Option<&CachedService>| match seen {
             Some(CachedService::Foreign { manifest, .. }) => Some(manifest.clone()),
             _ => None,

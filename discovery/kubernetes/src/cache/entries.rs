@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
 use tombolo_clusterset::endpoint::IpFamily;
 use tombolo_discovery::manifest::{ExportManifest, ServiceManifest, SliceManifest};
 
-use crate::api::well_known::{LEAVING, MANAGED_BY, NODE_REGION, NODE_ZONE, TOMBOLO};
+use crate::api::well_known::{EDGE_LABEL, LEAVING, MANAGED_BY, NODE_REGION, NODE_ZONE, TOMBOLO};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport, about};
 use crate::notices::has_notice;
 use crate::objects::{
@@ -29,6 +29,8 @@ pub enum CachedService {
         manifest: Box<ServiceManifest>,
         /// The pods that it selects; None without a selector.
         pods: Option<Box<SelectedPods>>,
+        /// The Gateway for which the edge controller has made it.
+        edge: Option<Box<str>>,
     },
     /// A Service that Tombolo created.
     Own(Box<Observed<OwnService>>),
@@ -48,8 +50,29 @@ impl CachedService {
         Ok(Some(Self::Foreign {
             manifest: Box::new(observe::service(service)?),
             pods: pods.map(Box::new),
+            edge: edge_of(service).map(Box::from),
         }))
     }
+
+    /// The Gateway that it belongs to.
+    pub(super) fn edge(&self) -> Option<&str> {
+        match self {
+            Self::Foreign { edge, .. } => edge.as_deref(),
+            Self::Own(_) => None,
+        }
+    }
+}
+
+/// An ingress gateway for Istio's Gateways has no owner, and the name of its Service.
+fn edge_of(service: &Service) -> Option<&str> {
+    let own_name = service.metadata.labels.as_ref()?.get(EDGE_LABEL)?;
+    let mut owners = service.metadata.owner_references.iter().flatten();
+
+    Some(
+        owners
+            .find(|owner| owner.kind == "Gateway")
+            .map_or(own_name, |owner| &owner.name),
+    )
 }
 
 /// A cached EndpointSlice.

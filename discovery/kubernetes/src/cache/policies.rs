@@ -166,6 +166,18 @@ impl Cache {
         self.statuses_of(|state| state.names(service))
     }
 
+    /// The work items for the status of all policies that target a Gateway.
+    pub(super) fn policy_statuses_of_edges(&self) -> impl Iterator<Item = WorkItem> {
+        self.statuses_of(|state| !state.gateways().is_empty())
+    }
+
+    /// Whether no edge serves this Gateway. The agent may not read Gateways, but each served one has a Service.
+    #[must_use]
+    pub fn lacks_edge(&self, namespace: &Namespace, gateway: &str) -> bool {
+        let mut services = self.services.in_namespace(namespace.as_str());
+        services.all(|(_, service)| service.edge() != Some(gateway))
+    }
+
     fn statuses_of(&self, is_wanted: impl Fn(&PolicyState) -> bool) -> impl Iterator<Item = WorkItem> {
         let all = self.policies.iter();
         let all = all.flat_map(|(kind, store)| store.iter().map(|(id, policy)| (*kind, id, policy)));

@@ -1,6 +1,8 @@
 //! The status of traffic policies: that of routes as Gateway API defines it, and conditions of Tombolo's own kinds. Objects of Istio
 //! that can refuse calls because of a problem have a condition while it lasts. Pure.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, shortened_list};
@@ -39,6 +41,8 @@ pub struct PolicyState {
     backends: Vec<Reference>,
     /// The services in `targetRefs`.
     targets: Vec<ServiceKey>,
+    /// The names of the Gateways there.
+    gateways: Vec<String>,
     status: Value,
 }
 
@@ -60,6 +64,8 @@ pub struct Review<'a> {
     pub warnings: &'a [String],
     /// What is wrong between the policy and others.
     pub findings: &'a [Finding],
+    /// A Gateway in `targetRefs` that the edge does not serve.
+    pub missing_gateway: Option<&'a str>,
     /// None if the policy protects no pods.
     pub enforcement: Option<&'a Enforcement>,
 }
@@ -109,6 +115,11 @@ impl PolicyState {
                 .iter()
                 .filter_map(|target| read_target(target, namespace))
                 .collect(),
+            gateways: targets
+                .iter()
+                .filter(|target| target["kind"] == "Gateway")
+                .filter_map(|target| target["name"].as_str().map(str::to_owned))
+                .collect(),
             status: data.get("status").cloned().unwrap_or_default(),
         })
     }
@@ -119,6 +130,12 @@ impl PolicyState {
         let mut all = self.parents.iter().chain(&self.backends);
         self.targets.contains(service)
             || all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
+    }
+
+    /// The Gateways that it targets. They are in its own namespace.
+    #[must_use]
+    pub fn gateways(&self) -> &[String] {
+        &self.gateways
     }
 
     /// The status that the policy should have. None if it has it. `exists` tells whether there is a service with a port of this
@@ -142,9 +159,9 @@ impl PolicyState {
         } else {
             let enforced = review.enforcement.map(|pods| (ENFORCED, enforced(pods)));
             let missing = self
-                .missing_target(&exists)
+                .missing_target(review, &exists)
                 .map(|verdict| (RESOLVED_REFS, verdict));
-            let verdicts = [(ACCEPTED, accepted(review))]
+            let verdicts = [(ACCEPTED, self.accepted_unless_overruled(review))]
                 .into_iter()
                 .chain(enforced)
                 .chain(missing);
@@ -242,11 +259,35 @@ impl PolicyState {
         }
     }
 
-    /// The policy stays accepted, because it must be able to come before its Service.
+    /// A policy that has lost only some of its services stays accepted, and its message names them.
+    fn accepted_unless_overruled(&self, review: Review<'_>) -> Verdict {
+        let lost = review
+            .findings
+            .iter()
+            .filter(|finding| finding.defect == Defect::Overruled);
+        let services = BTreeSet::from_iter(&self.targets).len();
+
+        match accepted(review) {
+            (true, _, message) if lost.count() >= services.max(1) => (
+                false,
+                "Conflicted",
+                format!("{message}; move its settings into that object"),
+            ),
+            verdict => verdict,
+        }
+    }
+
+    /// The policy stays accepted, because it must be able to come before its target.
     fn missing_target(
         &self,
+        review: Review<'_>,
         exists: &impl Fn(&ServiceKey, Option<u16>, Option<&str>) -> bool,
     ) -> Option<Verdict> {
+        if let Some(name) = review.missing_gateway {
+            let message = format!("there is no Gateway {name} that Tombolo serves in this namespace");
+            return Some((false, "TargetNotFound", message));
+        }
+
         let missing = self.targets.iter().find(|service| !exists(service, None, None))?;
         Some((false, "TargetNotFound", format!("there is no service {missing}")))
     }
@@ -297,7 +338,7 @@ fn is_about_backend(finding: &Finding) -> bool {
     finding.defect == Defect::MissingSubset
 }
 
-/// The service that an entry of `targetRefs` names. None for Gateways and routes, which the agent does not know.
+/// The service that an entry of `targetRefs` names. None for Gateways and routes.
 fn read_target(target: &Value, namespace: &str) -> Option<ServiceKey> {
     if !matches!(target["kind"].as_str(), None | Some("Service" | "ServiceImport")) {
         return None;
@@ -365,6 +406,7 @@ mod tests {
         problem: None,
         warnings: &[],
         findings: &[],
+        missing_gateway: None,
         enforcement: None,
     };
 
@@ -441,6 +483,7 @@ mod tests {
             problem: Some("spec.rules is wrong"),
             warnings: &[],
             findings: &[],
+            missing_gateway: None,
             enforcement: None,
         };
         let named =
@@ -527,6 +570,7 @@ mod tests {
             problem: None,
             warnings: &warnings,
             findings: &[],
+            missing_gateway: None,
             enforcement: None,
         };
         let second = next(&route(&web, &web, &status), review, 2).unwrap();
@@ -584,6 +628,7 @@ mod tests {
             problem: Some("spec.retry is not a field here"),
             warnings: &[],
             findings: &[],
+            missing_gateway: None,
             enforcement: None,
         };
         let next = |state: &PolicyState| state.next_status(Kind::TrafficPolicy, refused, |_, _, _| true, now);

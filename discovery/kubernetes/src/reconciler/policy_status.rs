@@ -48,7 +48,9 @@ impl Reconciler {
         if enforcement.is_some() && !self.cache.confirmations.is_known() {
             return None;
         }
+        let mut gateways = state.gateways().iter().map(String::as_str);
         let review = Review {
+            missing_gateway: gateways.find(|gateway| self.cache.lacks_edge(&name.namespace, gateway)),
             problem,
             warnings: &warnings,
             findings: self.findings.by_policy.get(name).map_or(&[], Vec::as_slice),

@@ -672,7 +672,6 @@ fn status_of_a_policy_names_problems_and_conflicts() {
     test.apply_policy("c", &spec);
     test.review_policies();
     test.run_until_idle(0);
-    let conflict =
-        "Accepted: has no effect on calls to shop/web, because TrafficPolicy/shop/a counts instead";
+    let conflict = "Conflicted: has no effect on calls to shop/web, because TrafficPolicy/shop/a counts instead; move its settings into that object";
     assert_eq!(test.policy_statuses(), ["Accepted: ", problem, conflict]);
 }

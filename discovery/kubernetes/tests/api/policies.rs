@@ -112,6 +112,27 @@ fn policies_tell_whether_sidecars_use_them() {
     east.until("a backend that has come", &reasons("True ResolvedRefs"), of_route);
     let accepted = vec!["Accepted True Accepted".to_owned()];
     east.until("a target that has come", &accepted, of_policy);
+
+    east.apply(&timeout("second"));
+    east.until(
+        "the loser of two policies",
+        &vec!["Accepted False Conflicted".to_owned()],
+        |east| conditions(east, "trafficpolicy/second", "conditions[*]"),
+    );
+
+    early["spec"] = json!({
+        "targetRefs": [{"kind": "Gateway", "name": "door"}], "rateLimits": [{"requests": 5, "per": "10s"}],
+    });
+    east.apply(&early);
+    east.until("a missing Gateway", &reasons("False TargetNotFound"), of_policy);
+
+    let owner =
+        json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "name": "door", "uid": "1"});
+    east.apply(&json!({
+        "apiVersion": "v1", "kind": "Service", "spec": {"ports": [{"port": 80}]},
+        "metadata": {"name": "door-tombolo", "namespace": SHOP, "labels": {"tombolo.io/edge": "door-tombolo"}, "ownerReferences": [owner]},
+    }));
+    east.until("a Gateway that has come", &accepted, of_policy);
     replica.stop_agent();
 }
 

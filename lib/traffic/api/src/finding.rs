@@ -44,6 +44,8 @@ pub enum Defect {
     },
     /// A backend is a subset that no policy defines.
     MissingSubset,
+    /// Another object counts instead for one service.
+    Overruled,
     /// Anything else.
     Other,
 }
@@ -54,7 +56,7 @@ impl Defect {
         match self {
             Self::UnknownField { meant } => meant == Some(field),
             Self::UnsupportedField { alternatives } => alternatives.contains(&field),
-            Self::MissingSubset | Self::Other => false,
+            Self::MissingSubset | Self::Overruled | Self::Other => false,
         }
     }
 }

@@ -83,7 +83,10 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
         findings.push((conflict.loser, finding));
     }
     let conflicts = conflicts.into_iter().map(|conflict| {
-        let finding = warning(conflict.sentence());
+        let finding = Finding {
+            defect: Defect::Overruled,
+            ..warning(conflict.sentence())
+        };
         (conflict.loser, finding)
     });
     findings.extend(conflicts);
