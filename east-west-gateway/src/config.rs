@@ -21,7 +21,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(3600);
 #[serde(deny_unknown_fields)]
 pub struct Section {
     /// Address for incoming tunnels: UDP (QUIC) and TCP (TLS and HTTP/2) on the same port. Unused with
-    /// `outbound_only`.
+    /// `outbound_only` outside Kubernetes.
     pub listen: SocketAddr,
     /// The addresses that other clusters dial; the agent publishes them. Default: `listen`. If `listen` is an
     /// unspecified address, the agent gets the addresses from Kubernetes.

@@ -199,7 +199,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let endpoint = EndpointConfig {
         metrics: tunnel_metrics,
         waits_for_udp: takeover.has_predecessor,
-        ..endpoint_config(&context.site, &section)
+        ..endpoint_config(&context.site, &section, own_ports)
     };
     let listen = endpoint.listen;
     let bind = || Endpoint::bind(endpoint.clone(), identity.clone(), seams.clone(), handler.clone());
@@ -305,8 +305,9 @@ fn identity_config(site: &ClusterSite, agent: &AgentConnection, snapshots: &Snap
     }
 }
 
-fn endpoint_config(site: &ClusterSite, section: &Section) -> EndpointConfig {
-    let listen = (!section.outbound_only).then_some(section.listen);
+fn endpoint_config(site: &ClusterSite, section: &Section, is_in_pod: bool) -> EndpointConfig {
+    // Sidecars in pods reach other clusters only through this listener.
+    let listen = (!section.outbound_only || is_in_pod).then_some(section.listen);
 
     EndpointConfig {
         profile: LinkProfile::from(section.profile),
