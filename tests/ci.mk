@@ -7,7 +7,7 @@ local+control-planes unit+sim api-servers+programs:
 
 .PHONY: local
 local: ## All of these but the last two, which need Kubernetes
-	$(call timed,unit+sim e2e istio-replay chaos network discovery verdicts,exit 1)
+	$(call timed,unit+sim e2e istio-replay chaos network discovery verdicts goodput,exit 1)
 
 # Install what the tests need, from Debian.
 .PHONY: tools
@@ -96,6 +96,10 @@ discovery: build ## Brokers and agents on bad links; DISCOVERY_SEEDS="0 1 2"
 .PHONY: verdicts
 verdicts: build ## Drains and drills, beside real counts; VERDICTS_SEEDS="0 1"
 	$(VERDICTS_TEST) $(VERDICTS_SEEDS)
+
+.PHONY: goodput
+goodput: build ## A failover serves more calls; GOODPUT_SEEDS="0 1"
+	$(GOODPUT_TEST) simulated-200 $(GOODPUT_SEEDS)
 
 # The programs that the tests against API servers need.
 .PHONY: control-planes

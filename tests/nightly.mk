@@ -29,7 +29,7 @@ NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own.
 NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_SEED_PARTS) discovery-seeds-0 \
-    discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd capacity liveness soak search integrations authorities kubernetes flat \
+    discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 goodput-seeds crowd capacity liveness soak search integrations authorities kubernetes flat \
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
     scale drains real-verdicts platforms policies cilium balancers recovery production access shared-network flagger istio earlier \
     earlier-brokers macos dist-test bench-smoke
@@ -103,6 +103,11 @@ verdicts-seeds: verdicts-seeds-0 verdicts-seeds-100 ## 200 seeds of the same tes
 verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
 	seq $* $$(($* + 99)) | $(RELEASED) xargs -P 2 -n 50 $(VERDICTS_TEST)
 	$(if $(filter 0,$*),$(RELEASED) $(VERDICTS_TEST) healthy)
+
+.PHONY: goodput-seeds
+goodput-seeds: build release ## 2,000 simulated and 60 real seeds of the same test as `goodput`
+	$(RELEASED) $(GOODPUT_TEST) simulated-2000
+	seq 0 59 | $(RELEASED) xargs -P 4 -n 15 $(GOODPUT_TEST)
 
 .PHONY: crowd
 crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others

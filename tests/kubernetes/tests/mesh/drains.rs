@@ -28,12 +28,17 @@ const NOTICE: Duration = Duration::from_secs(30);
 
 /// Starts the clusters, and the server in the first one.
 fn start(specs: &[ClusterSpec]) -> (Testbed, Installation) {
+    let (testbed, installation) = start_clusters(specs);
+    start_server(testbed.cluster("c1"), IN_ONE);
+    (testbed, installation)
+}
+
+fn start_clusters(specs: &[ClusterSpec]) -> (Testbed, Installation) {
     let nginx = tools_image(&["nginx:debian"], "/usr/sbin/nginx".as_ref()).expect("the image is built");
     let (testbed, installation) = start_joined(specs, "--mesh");
     let loaded = testbed.in_each(|cluster| cluster.load_image(&nginx));
     loaded.expect("the image is loaded");
     run(testbed.cluster("c2"), &["create", "namespace", "shop"]);
-    start_server(testbed.cluster("c1"), IN_ONE);
     (testbed, installation)
 }
 
@@ -227,6 +232,24 @@ fn end_a_node(specs: &[ClusterSpec]) {
     remote.iter().chain([&local]).for_each(assert_no_failure);
 }
 
+/// Starts five servers without sidecars. Each refuses more than 20 requests a second.
+fn start_weak_servers(cluster: &Cluster, status: &str) {
+    let limited = format!("location / {{ limit_req zone=all burst=10 nodelay; try_files /none @ok; }} location @ok {{ return {status} ok; }}");
+    let manifest = include_str!("drains.yaml")
+        .replace("mesh: enabled", "mesh: disabled")
+        .replace("DaemonSet", "Deployment")
+        .replace("access_log off;", "access_log off; limit_req_zone $server_port zone=all:1m rate=20r/s;")
+        .replace("return @STATUS@ ok;", &limited);
+
+    apply(cluster, &manifest);
+    scale(cluster, 5);
+}
+
+fn scale(cluster: &Cluster, pods: usize) {
+    kubectl(cluster, &format!("scale deployment/web --namespace=shop --replicas={pods}"));
+    kubectl(cluster, "rollout status deployment/web --namespace=shop --timeout=120s");
+}
+
 /// Two clusters. The first has this number of nodes.
 fn one_network(nodes: usize) -> [ClusterSpec; 2] {
     let [one, two] = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns());
@@ -255,4 +278,32 @@ fn calls_leave_a_node_before_its_end_in_one_network() {
 #[ignore = "`make drains` runs it"]
 fn calls_leave_a_node_before_its_end_through_gateways() {
     end_a_node(&one_network(2).map(ClusterSpec::apart));
+}
+
+#[test]
+#[ignore = "`make drains` runs it"]
+fn a_service_that_returns_with_one_pod_is_not_overloaded() {
+    let (testbed, _installation) = start_clusters(&one_network(1).map(ClusterSpec::apart));
+    let one = testbed.cluster("c1");
+    start_weak_servers(one, IN_ONE);
+    start_weak_servers(testbed.cluster("c2"), IN_TWO);
+
+    let options = "--rate 25/s --header 'Connection: close'";
+    let callers = [("outsiders", "disabled"), ("callers", "enabled")]
+        .map(|(namespace, mesh)| Callers::with_options(one, namespace, mesh, options, CLUSTERSET_NAME));
+
+    scale(one, 0);
+    callers.iter().for_each(|callers| callers.await_answers(&[IN_TWO]));
+    let before = callers.each_ref().map(Callers::count);
+    scale(one, 1);
+
+    for (callers, before) in callers.iter().zip(before) {
+        callers.await_count(before + 800);
+        let statuses = &callers.statuses()[before..];
+        let [returned, away] = [IN_ONE, IN_TWO].map(|wanted| statuses.iter().filter(|status| *status == wanted).count());
+
+        let failed = statuses.len() - returned - away;
+        println!("{returned} calls have returned, {away} have not, and {failed} have failed");
+        assert!(returned > 0 && 50 * failed < statuses.len());
+    }
 }
