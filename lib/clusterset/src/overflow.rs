@@ -104,6 +104,9 @@ impl<K: Ord + Clone> Overflow<K> {
         self.usual.learn_patience(sample);
 
         let window = self.windows.get_mut(cluster);
+        if sample.ending == Ending::Error && window.is_none() {
+            return;
+        }
         let is_source = window.as_ref().is_some_and(|window| window.role == Role::Source);
 
         // Losses that a move does not avoid become usual sooner.
@@ -134,17 +137,17 @@ impl<K: Ord + Clone> Overflow<K> {
         };
 
         // Without a queue, the losses may have been chance, or their cause may be gone.
-        let is_in_doubt = is_source && !window.has_queued;
-        if is_in_doubt && suspicion.is_cleared() {
+        let is_in_doubt = window.is_in_doubt(now);
+        if is_source && is_in_doubt && suspicion.is_cleared() {
             window.reopen();
         }
 
-        let is_unusual = if is_in_doubt {
-            has_failed
-        } else {
-            suspicion.is_raised()
+        let is_usual = match sample.ending {
+            Ending::Loss if !is_in_doubt => !suspicion.is_raised(),
+            Ending::Loss | Ending::Error => !has_failed,
+            Ending::Answer | Ending::Unknown => false,
         };
-        if sample.ending == Ending::Loss && !is_unusual {
+        if is_usual {
             sample.ending = Ending::Unknown;
         }
         window.on_sample(sample, &self.usual, now);

@@ -22,7 +22,7 @@ impl Caller {
         }
     }
 
-    /// How many of 200 calls each cluster gets while its calls end so.
+    /// How many of 200 calls each cluster gets while its calls end so. Every tenth request is slow everywhere.
     fn call(&mut self, endings: [Ending; 3]) -> [usize; 3] {
         let places = [0, 1, 2].map(|cluster| Place {
             cluster,
@@ -32,10 +32,14 @@ impl Caller {
         });
         let mut calls = [0; 3];
 
-        for _ in 0..200 {
+        for number in 0..200 {
             let cluster = self.overflow.place(&places, 0, self.now, &mut self.rng);
             let ending = endings[cluster];
-            let waited = Duration::from_millis(if ending == Loss { 3_000 } else { 200 });
+            let waited = Duration::from_millis(match ending {
+                Loss => 3_000,
+                _ if number % 10 == 9 => 2_500,
+                _ => 200,
+            });
 
             self.now += waited;
             self.overflow.on_sample(

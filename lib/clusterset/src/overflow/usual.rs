@@ -117,13 +117,13 @@ impl Suspicion {
                 self.since = self.since.filter(|_| self.evidence > 0.0);
                 self.losses = 0.0;
             }
-            Ending::Loss => {
+            Ending::Loss | Ending::Error => {
                 let likelihood = f32::midpoint(1.0, usual.loss()) / usual.loss();
                 self.evidence = (self.evidence + likelihood.ln()).min(EVIDENCE_NEEDED);
                 self.since.get_or_insert(now);
                 self.losses = (self.losses + 1.0).min(RUN_MAX);
             }
-            Ending::Error | Ending::Unknown => {}
+            Ending::Unknown => {}
         }
     }
 }

@@ -27,6 +27,9 @@ const SIZE_MAX: u16 = u16::MAX;
 /// A window keeps its size while calls queue for this part of the time that their clients can spare.
 const QUEUE_TARGET: f32 = 0.2;
 
+/// A queue explains losses for so long.
+const QUEUE_MEMORY: Duration = Duration::from_secs(60);
+
 /// A loss takes back so many prompt answers, unless losses are usual.
 const LOSS_WEIGHT: f32 = 4.0;
 
@@ -44,8 +47,10 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) role: Role,
-    /// Whether an answer has been very late.
-    pub(super) has_queued: bool,
+    /// When answers were last very late.
+    queued_at: Option<Instant>,
+    /// The times of the latest answers. A queue delays them all, and a slow request only one.
+    latest: [f32; 3],
     size: f32,
     shrunk_at: Instant,
     since: Instant,
@@ -72,7 +77,8 @@ impl Window {
     fn new(role: Role, size: f32, now: Instant) -> Self {
         Self {
             role,
-            has_queued: false,
+            queued_at: None,
+            latest: [f32::INFINITY; 3],
             size,
             shrunk_at: now,
             since: now,
@@ -80,6 +86,12 @@ impl Window {
             credit: None,
             fastest: f32::INFINITY,
         }
+    }
+
+    /// Whether no queue explains the losses of a cluster that has calls of its own.
+    pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
+        let is_tested = self.role == Role::Source || (self.role == Role::Trial && self.fastest.is_finite());
+        is_tested && self.queued_at.is_none_or(|at| now >= at + QUEUE_MEMORY)
     }
 
     pub(super) fn reopen(&mut self) {
@@ -116,17 +128,18 @@ impl Window {
         let step = match sample.ending {
             Ending::Answer => self.step_of_answer(sample.waited.as_secs_f32(), usual),
             Ending::Loss if self.role != Role::Source && self.fastest.is_infinite() => -2.0 * LOSS_WEIGHT,
-            Ending::Loss => -LOSS_WEIGHT.min(0.5 * (1.0 - usual.loss()) / usual.loss()),
-            Ending::Error => -1.0,
+            Ending::Loss | Ending::Error => -LOSS_WEIGHT.min(0.5 * (1.0 - usual.loss()) / usual.loss()),
             Ending::Unknown => return,
         };
 
-        self.has_queued |= sample.ending == Ending::Answer && step < -1.0;
+        if sample.ending == Ending::Answer && step < -1.0 {
+            self.queued_at = Some(now);
+        }
 
         // Below one call, the calls from before the last cut are no news.
         let is_news = self.size >= 1.0 || now >= self.shrunk_at + sample.waited;
         if step >= 0.0 {
-            if self.role == Role::Source && !self.has_queued {
+            if self.role == Role::Source && self.is_in_doubt(now) {
                 self.size = self.size.max(1.0);
             }
             // Room that is not used has not been tested.
@@ -147,8 +160,11 @@ impl Window {
             Role::Source => self.fastest.min(usual.latency().max(patience / 4.0)),
             Role::Trial | Role::Receiver => self.fastest.min(patience / 2.0),
         };
-        let queue = (waited - base) / (patience - base);
-        (1.0 - queue / QUEUE_TARGET).max(-2.0)
+        let step = |waited: f32| (1.0 - (waited - base) / (patience - base) / QUEUE_TARGET).max(-2.0);
+
+        self.latest = [waited, self.latest[0], self.latest[1]];
+        let of_queue = step(self.latest.into_iter().fold(waited, f32::min));
+        step(waited).max(of_queue.min(0.0))
     }
 
     fn size_min(&self) -> f32 {

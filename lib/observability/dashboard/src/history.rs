@@ -245,11 +245,14 @@ impl History {
                 .entry(calling.clone())
                 .or_insert_with(|| (*most).clone());
             if by_cluster.get(before).is_none_or(|calls| *calls == 0) {
+                let reason = reason_to_leave(&self.state, &calling, before);
                 let (from, caller, service) = calling;
                 let caller = if caller.is_empty() { "clients" } else { &caller };
                 events.push((
                     "failover",
-                    format!("Calls of {caller} in {from} to {service} moved from {before} to {most}."),
+                    format!(
+                        "Calls of {caller} in {from} to {service} moved from {before} to {most}.{reason}"
+                    ),
                 ));
                 *before = (*most).clone();
             }
@@ -257,6 +260,30 @@ impl History {
         self.serving
             .retain(|(_, _, service), _| self.state.services.contains_key(service));
         events
+    }
+}
+
+/// A further sentence about why calls have left `cluster`. Empty if nothing is wrong there.
+fn reason_to_leave(state: &State, (from, _, service): &Calling, cluster: &ClusterId) -> String {
+    let link = state.links.get(&(from.clone(), cluster.clone()));
+    let endpoints = state
+        .services
+        .get(service)
+        .and_then(|clusters| clusters.get(cluster));
+    let has_errors = |(edge, seen): (&Edge, &EdgeTraffic)| {
+        edge.service == *service && edge.to.as_ref() == Some(cluster) && seen.recent.errors > 0
+    };
+
+    if state.drained.contains_key(cluster) {
+        format!(" The cluster {cluster} is drained.")
+    } else if let Some(link) = link.filter(|link| link.state != "up") {
+        format!(" The link to {cluster} is {}.", link.state)
+    } else if endpoints.is_some_and(|endpoints| endpoints.ready == 0) {
+        format!(" No pod is ready in {cluster}.")
+    } else if state.edges.iter().any(has_errors) {
+        format!(" Calls to {cluster} failed or timed out.")
+    } else {
+        String::new()
     }
 }
 
@@ -397,7 +424,7 @@ pub(crate) mod tests {
             (6, "The link from east to west is back."),
             (
                 4,
-                "Calls of shop/web in east to shop/cart moved from west to north.",
+                "Calls of shop/web in east to shop/cart moved from west to north. The link to west is down.",
             ),
             (2, "The link from east to west is down."),
         ];

@@ -12,6 +12,9 @@ const FRAMED_OPENINGS: [&[u8]; 2] = [b"PRI * HTTP/2", b"\x16\x03"];
 /// Another protocol follows this response.
 const UPGRADE: &[u8] = b"HTTP/1.1 101";
 
+/// How server errors and rejections begin.
+const ERRORS: [&[u8]; 2] = [b"HTTP/1.1 5", b"HTTP/1.1 429"];
+
 /// A longer body may take its time, also from a healthy server.
 const SHORT_BODY_MAX: usize = 1 << 20;
 
@@ -24,6 +27,8 @@ pub(super) struct Exchange {
     pub(super) outcome: CallOutcome,
     /// From the client's last bytes to the outcome.
     pub(super) waited: Duration,
+    /// Whether the answer is a server error or a rejection.
+    pub(super) is_error: bool,
 }
 
 /// The exchanges of one flow.
@@ -34,6 +39,7 @@ pub(super) struct Exchanges {
     /// The bytes that a begun answer still lacks.
     missing: usize,
     is_head_request: bool,
+    is_error: bool,
     has_begun: bool,
     is_half_closed: bool,
     /// Whether no further exchange can begin.
@@ -60,6 +66,9 @@ impl Exchanges {
             (Party::Client, Event::End | Event::Reset) => CallOutcome::Abandoned,
             (Party::Server, Event::Data(data)) => {
                 self.is_last |= self.sent.is_some() && data.starts_with(UPGRADE);
+                if self.missing == 0 {
+                    self.is_error = ERRORS.iter().any(|start| data.starts_with(start));
+                }
                 self.missing = match self.missing {
                     0 if self.sent.is_some() && !self.is_head_request => missing_after(data).unwrap_or(0),
                     missing => missing.saturating_sub(data.len()),
@@ -79,7 +88,11 @@ impl Exchanges {
 
         let sent = self.sent.take()?;
         let waited = now().saturating_duration_since(sent);
-        Some(Exchange { outcome, waited })
+        Some(Exchange {
+            outcome,
+            waited,
+            is_error: self.is_error,
+        })
     }
 
     /// Whether `event` shows that the flow will have no exchanges.

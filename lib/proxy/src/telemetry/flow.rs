@@ -212,17 +212,21 @@ impl<'t> FlowRecord<'t> {
     }
 
     fn exchange_ended(&self, call: &Call<'_>, exchange: Exchange) {
-        let Exchange { outcome, waited } = exchange;
+        let Exchange {
+            outcome,
+            waited,
+            is_error,
+        } = exchange;
         let cluster = &call.record.labels.cluster;
         tracing::trace!(flow = %self.info.callee, ?cluster, ?outcome, ?waited, "exchange ended");
         self.telemetry.metrics.called(&self.info, outcome);
 
         if let (Some(overflow), Some(cluster)) = (&self.overflow, cluster) {
             let sample = Sample {
-                ending: if outcome == CallOutcome::Served {
-                    Ending::Answer
-                } else {
-                    Ending::Loss
+                ending: match outcome {
+                    CallOutcome::Served if is_error => Ending::Error,
+                    CallOutcome::Served => Ending::Answer,
+                    CallOutcome::Failed | CallOutcome::Abandoned => Ending::Loss,
                 },
                 waited,
                 was_placed: !call.has_outcome.swap(true, Ordering::Relaxed),

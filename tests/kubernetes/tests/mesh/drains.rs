@@ -234,11 +234,16 @@ fn end_a_node(specs: &[ClusterSpec]) {
 
 /// Starts five servers without sidecars. Each refuses more than 20 requests a second.
 fn start_weak_servers(cluster: &Cluster, status: &str) {
-    let limited = format!("location / {{ limit_req zone=all burst=10 nodelay; try_files /none @ok; }} location @ok {{ return {status} ok; }}");
+    let limited = format!(
+        "location / {{ limit_req zone=all burst=10 nodelay; try_files /none @ok; }} location @ok {{ return {status} ok; }}"
+    );
     let manifest = include_str!("drains.yaml")
         .replace("mesh: enabled", "mesh: disabled")
         .replace("DaemonSet", "Deployment")
-        .replace("access_log off;", "access_log off; limit_req_zone $server_port zone=all:1m rate=20r/s;")
+        .replace(
+            "access_log off;",
+            "access_log off; limit_req_zone $server_port zone=all:1m rate=20r/s;",
+        )
         .replace("return @STATUS@ ok;", &limited);
 
     apply(cluster, &manifest);
@@ -246,8 +251,14 @@ fn start_weak_servers(cluster: &Cluster, status: &str) {
 }
 
 fn scale(cluster: &Cluster, pods: usize) {
-    kubectl(cluster, &format!("scale deployment/web --namespace=shop --replicas={pods}"));
-    kubectl(cluster, "rollout status deployment/web --namespace=shop --timeout=120s");
+    kubectl(
+        cluster,
+        &format!("scale deployment/web --namespace=shop --replicas={pods}"),
+    );
+    kubectl(
+        cluster,
+        "rollout status deployment/web --namespace=shop --timeout=120s",
+    );
 }
 
 /// Two clusters. The first has this number of nodes.
@@ -293,14 +304,17 @@ fn a_service_that_returns_with_one_pod_is_not_overloaded() {
         .map(|(namespace, mesh)| Callers::with_options(one, namespace, mesh, options, CLUSTERSET_NAME));
 
     scale(one, 0);
-    callers.iter().for_each(|callers| callers.await_answers(&[IN_TWO]));
+    callers
+        .iter()
+        .for_each(|callers| callers.await_answers(&[IN_TWO]));
     let before = callers.each_ref().map(Callers::count);
     scale(one, 1);
 
     for (callers, before) in callers.iter().zip(before) {
         callers.await_count(before + 800);
         let statuses = &callers.statuses()[before..];
-        let [returned, away] = [IN_ONE, IN_TWO].map(|wanted| statuses.iter().filter(|status| *status == wanted).count());
+        let [returned, away] =
+            [IN_ONE, IN_TWO].map(|wanted| statuses.iter().filter(|status| *status == wanted).count());
 
         let failed = statuses.len() - returned - away;
         println!("{returned} calls have returned, {away} have not, and {failed} have failed");
