@@ -276,8 +276,8 @@ impl Sender<'_> {
         let state = self.guard.state();
 
         let tunnel = self.guard.tunnel();
-        let is_slow = tunnel.carrier.turns().is_some();
-        let is_call = is_slow
+        let has_turns = tunnel.carrier.turns().is_some();
+        let is_call = has_turns
             && !self
                 .burst
                 .is_transfer(piece.len(), tunnel.rtt_min(), Instant::now());
@@ -302,7 +302,7 @@ impl Sender<'_> {
             self.guard.on_sent(allowed);
         }
 
-        if is_slow {
+        if has_turns {
             self.burst.on_written(Instant::now());
         }
         Ok(())

@@ -24,6 +24,7 @@ use crate::shell::paced::PacedStream;
 use crate::shell::read_ahead::ReadAhead;
 use crate::shell::{quic, tcp_options};
 use crate::tunnel::{Tunnel, greet};
+use crate::turns::Turns;
 
 /// Why a tunnel could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -258,6 +259,7 @@ async fn connect_quic(inner: &Inner, address: SocketAddr, expect: &ClusterId) ->
     Ok((
         chain,
         Carrier::Quic {
+            turns: Turns::of_quic(),
             connection,
             flow_control,
             socket,

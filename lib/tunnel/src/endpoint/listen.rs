@@ -27,6 +27,7 @@ use crate::shell::quic::{self, QuicEndpoint};
 use crate::shell::read_ahead::ReadAhead;
 use crate::shell::tcp_options;
 use crate::tunnel::greet;
+use crate::turns::Turns;
 
 /// With port 0: how many ports are tried. One that is free for TCP may be in use for UDP.
 const PORTS_TRIED: u32 = 16;
@@ -146,6 +147,7 @@ pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs:
                 Ok((
                     chain,
                     Carrier::Quic {
+                        turns: Turns::of_quic(),
                         connection,
                         flow_control,
                         socket,

@@ -29,6 +29,7 @@ pub(crate) enum Carrier {
         connection: quinn::Connection,
         flow_control: FlowControl,
         socket: Arc<QuicSocket>,
+        turns: Turns,
     },
     H2(H2Carrier),
 }
@@ -119,7 +120,9 @@ impl Carrier {
     /// The queue in which transfers must wait now, if any.
     pub(crate) fn turns(&self) -> Option<&Turns> {
         match self {
-            Self::Quic { .. } => None,
+            // A reader that stops would keep its turn.
+            _ if self.flow_control() == FlowControl::Fixed => None,
+            Self::Quic { turns, .. } => Some(turns),
             Self::H2(connection) => connection.turns(),
         }
     }

@@ -181,7 +181,7 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
-            turns: Turns::default(),
+            turns: Turns::of_http2(),
             opener: Opener::Client(requests),
             incoming: Mutex::new(incoming),
             pings,
@@ -220,7 +220,7 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
-            turns: Turns::default(),
+            turns: Turns::of_http2(),
             opener,
             incoming: Mutex::new(incoming),
             pings,
@@ -246,10 +246,9 @@ impl H2Carrier {
         self.batch.bytes()
     }
 
-    /// None while the connection is fast. With fixed windows, a reader that stops would keep its turn.
+    /// None while the connection is fast.
     pub(crate) fn turns(&self) -> Option<&Turns> {
-        let is_slow = self.batch.bytes() < BATCH_USUAL;
-        (is_slow && self.flow_control == FlowControl::Credit).then_some(&self.turns)
+        (self.batch.bytes() < BATCH_USUAL).then_some(&self.turns)
     }
 
     /// The handle for PING frames. Only the first caller gets it.

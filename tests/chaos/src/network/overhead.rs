@@ -103,10 +103,16 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
 
 /// Measures once the gateways have dialled the tunnels for the pool.
 async fn idle_bytes(lab: &Lab, plan: &Plan) -> Result<Bound> {
-    sleep(IDLE_AFTER).await;
-
     let without_dials = loop {
         let before = lab.tunnels_opened().await?;
+
+        // A new QUIC tunnel finishes its search for the MTU after its first keepalive.
+        sleep(if plan.gateways.transport == "quic" {
+            KEEPALIVE_PERIOD + IDLE_AFTER
+        } else {
+            IDLE_AFTER
+        })
+        .await;
         let gb = monthly_gb(KEEPALIVE_PERIOD).await?;
         if lab.tunnels_opened().await? == before {
             break gb;
