@@ -129,7 +129,7 @@ pub fn way<'p>(
     };
 
     let way = decision.by_known_answers()?;
-    Ok(match decision.gateway_in_doubt(&way) {
+    Ok(match decision.gateway_in_doubt(&way)? {
         Some(entry) if !facts.is_inside()? => Way::Uncertain(&entry.object),
         _ => way,
     })
@@ -163,26 +163,17 @@ impl<'p> Decision<'p, '_> {
     }
 
     /// An entry whose gateway `way` may avoid only because DNS has failed. The facts have only the answers that `way` depends on.
-    fn gateway_in_doubt(&self, way: &Way<'_>) -> Option<&'p ListedPort> {
+    fn gateway_in_doubt(&self, way: &Way<'_>) -> Result<Option<&'p ListedPort>, Question> {
         let is_of_other_server = match way {
             Way::Unlisted => false,
             Way::Listed(listing) if listing.entry.gateway.is_none() => {
                 matches!(listing.evidence, Evidence::Resolution | Evidence::NameThere(_))
                     || self.has_own_entry()
             }
-            _ => return None,
+            _ => return Ok(None),
         };
 
         let uncertain = |name: &Arc<str>| self.facts.answers.get(name).filter(|answer| answer.is_uncertain);
-        let may_be_alias = || {
-            let alias = self
-                .call
-                .name
-                .and_then(|name| service_domain_name(name, self.policies.caller()));
-            alias
-                .and_then(|alias| uncertain(&alias))
-                .is_some_and(|answer| answer.canonical.is_none())
-        };
         // A host with known addresses has hardly moved to that of another listed server.
         let may_have_address = |entry: &ListedPort| {
             let mut answers = entry
@@ -192,8 +183,33 @@ impl<'p> Decision<'p, '_> {
         };
 
         let entries = self.policies.listings().at(self.call.to.port());
-        let mut gated = entries.filter(|entry| entry.gateway.is_some() && entry.concerns(self.call.protocol));
-        gated.find(|entry| may_have_address(entry) || may_be_alias())
+        let gated = entries.filter(|entry| entry.gateway.is_some() && entry.concerns(self.call.protocol));
+        for entry in gated {
+            if may_have_address(entry) || self.may_be_alias()? {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the name may be that of an ExternalName Service, about which DNS has not answered.
+    fn may_be_alias(&self) -> Result<bool, Question> {
+        let Some(name) = self.call.name else {
+            return Ok(false);
+        };
+        let alias = service_domain_name(name, self.policies.caller());
+        let answer = alias.and_then(|alias| self.facts.answers.get(&alias));
+        if !answer.is_some_and(|answer| answer.is_uncertain && answer.canonical.is_none()) {
+            return Ok(false);
+        }
+
+        // A public site with one dot looks like a Service, but an alias is never its own canonical name.
+        let own = self.facts.answer(&name.into())?;
+        let is_canonical = own
+            .canonical
+            .as_ref()
+            .is_some_and(|canonical| canonical.eq_ignore_ascii_case(name));
+        Ok(!is_canonical)
     }
 
     fn named_entry(&self) -> Result<Option<NamedEntry<'p>>, Question> {

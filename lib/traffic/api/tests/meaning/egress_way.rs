@@ -435,7 +435,7 @@ fn no_call_avoids_its_gateway_while_dns_is_silent() {
         entry("direct", "silent-too.example", &[(3306, "TCP")], &none),
         entry("plain", "plain.example", &[(5432, "TCP"), (6379, "TCP")], &none),
     ];
-    let policies = Policies::new(&objects, "shop".parse().unwrap());
+    let policies = world::policies(&objects, "shop");
 
     for (to, protocol, name, expected) in [
         ("192.0.2.77:5432", Tcp, "", "gated-new Uncertain"),
