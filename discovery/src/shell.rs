@@ -1,5 +1,6 @@
 //! I/O: files, sockets, timers and tasks.
 
+mod advertised;
 pub mod agent;
 pub mod background;
 pub mod broker_channel;

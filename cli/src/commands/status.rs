@@ -1,5 +1,6 @@
 //! `tombolo status`: the health of the clusterset. The exit code is 1 if there is a problem.
 
+mod advertised;
 mod brokers;
 mod drains;
 mod external;

@@ -25,6 +25,7 @@ use tombolo_wire::local::{
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
+use super::advertised::report_unresolved;
 use super::agent::{Agent, Blockers, Files};
 use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
@@ -216,7 +217,8 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let known = known_brokers(&membership, &section.brokers);
     let (brokers_sender, wanted) = watch::channel(known);
     let brokers = start_lookups(&mut tasks, "broker-names", wanted, NameCache::default());
-    let (_fixed_list, wanted) = watch::channel(advertised.list);
+    let (_fixed_list, wanted) = watch::channel(advertised.list.clone());
+    let configured = advertised.list;
     let advertised = start_lookups(&mut tasks, "gateway-names", wanted, advertised.resolved);
 
     let session = Session {
@@ -310,10 +312,20 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         &metrics,
         &seams,
     );
+    let (name_problems_sender, name_problems) = watch::channel(Vec::new());
+    let reporting = report_unresolved(configured, advertised.clone(), name_problems_sender);
+    tasks.essential("unresolved-names", until_drain(shutdown.clone(), reporting));
+
     let (lost_restrictions, restore_problems) = watch::channel(Vec::new());
     sources.splice(
         ..0,
-        [platform_problems, key_problems, store_problems, restore_problems],
+        [
+            platform_problems,
+            key_problems,
+            store_problems,
+            restore_problems,
+            name_problems,
+        ],
     );
     let collecting = collect_problems(sources, all_problems);
     tasks.essential("problems", until_drain(shutdown.clone(), collecting));

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tombolo_clusterset::{ClusterId, Lease, shortened_list};
 use tombolo_wire::v1;
 
-use super::{Broker, Group, ProcessInfo, pods, services};
+use super::{Broker, Group, ProcessInfo, advertised, pods, services};
 use crate::operator::view::{BrokerFailure, From, View, now_unix_ms};
 use crate::output::{Tone, format_duration, paint};
 
@@ -264,6 +264,8 @@ fn member_findings(view: &View) -> Vec<Finding> {
             "make at least one gateway reachable: in Kubernetes check the Service tombolo-gateway, elsewhere set `gateway.advertise`",
         ));
     }
+    let members: Vec<_> = view.records.members.values().map(|member| &member.view).collect();
+    findings.extend(advertised::findings(&members));
     findings.extend(unreachable(&view.unreachable));
     findings
 }
