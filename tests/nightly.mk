@@ -31,7 +31,7 @@ NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_SEED_PARTS) discovery-seeds-0 \
     discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 crowd capacity liveness soak search integrations authorities kubernetes flat \
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
-    scale drains real-verdicts platforms policies cilium balancers recovery production access shared-network flagger istio earlier \
+    scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
     earlier-brokers macos dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -44,9 +44,11 @@ $(CARGO_DENY):
 	    cargo install --locked --quiet cargo-deny --version $(CARGO_DENY_VERSION) --root $(CACHE)/cargo-deny-$(CARGO_DENY_VERSION)
 
 .PHONY: licences
-licences: $(CARGO_DENY) ## Licences, sources and bans of dependencies
+licences: $(CARGO_DENY) ## Licences, sources, bans and security advisories of dependencies
 	cargo fetch --locked --quiet # cargo-deny reads every crate of the lock file, those of other systems too
 	$(CARGO_DENY) --offline check bans licenses sources
+	@if timeout 120 $(CARGO_DENY) fetch db; then $(CARGO_DENY) --offline check advisories; \
+	else echo "warning: advisories were NOT checked, because their database cannot be reached" >&2; fi
 
 .PHONY: vet-large
 vet-large: ## `go vet` for the modules that are too large for `make check`
@@ -222,8 +224,8 @@ real-verdicts: programs release ## Drills, a closing drain, a dead node and the 
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture verdicts::
 
 .PHONY: platforms
-platforms: control-planes ## The installation against API servers that imitate AKS, EKS, GKE, Kind and k3s
-	cargo test --workspace --locked --test install -- --ignored --test-threads=4 platforms::
+platforms: control-planes ## The installation against API servers that imitate AKS, EKS, GKE, Kind and k3s, and as GitOps tools apply it
+	cargo test --workspace --locked --test install -- --ignored --test-threads=4 platforms:: gitops::manifests_with_the_policy
 
 .PHONY: policies
 policies: programs release ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names; needs root
@@ -237,6 +239,10 @@ cilium: control-planes ## Cilium's own service logic keeps the gateway when an e
 .PHONY: balancers
 balancers: programs release ## An upgrade under traffic, behind load balancers that behave like those of AKS, GKE and EKS; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture cloud::balancers::
+
+.PHONY: own-dns
+own-dns: programs release ## `verify` where pods ask Tombolo's DNS themselves, privileged namespaces are forbidden, and a cluster is drained; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::own_dns::
 
 .PHONY: recovery
 recovery: programs release ## A lost hub is restored by the runbook, and a restored copy of a member takes no calls; needs root

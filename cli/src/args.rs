@@ -17,7 +17,7 @@ mod up;
 use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::address::HostPort;
 
 use crate::policies::request::Caller;
@@ -156,7 +156,13 @@ pub(crate) enum Command {
     /// Try names, calls and a failover between Kubernetes clusters. The servers and clients run in a
     /// temporary namespace
     #[command(mut_arg("contexts", |arg| arg.help("Kubeconfig context of a member; at least two")))]
-    Verify(Clusters),
+    Verify {
+        #[command(flatten)]
+        clusters: Clusters,
+        /// Use this namespace instead. It must exist in each cluster, and have no pods
+        #[arg(long)]
+        namespace: Option<Namespace>,
+    },
     /// Remove a cluster from the clusterset immediately and revoke its trust
     Evict {
         /// Id of the cluster
@@ -207,7 +213,7 @@ pub(crate) enum Command {
         /// Files with requests and expected results
         #[arg(required = true, value_name = "FILE")]
         tests: Vec<PathBuf>,
-        /// Use the traffic policies in these files and folders; default: those of the running clusterset
+        /// Use the traffic policies in these files and folders, or - for standard input; default: those of the running clusterset
         #[arg(short, long = "file", num_args = 1.., value_name = "PATH", conflicts_with = "contexts")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -215,9 +221,12 @@ pub(crate) enum Command {
     },
     /// Translate policies of Linkerd and SMI, and Istio's Telemetry
     Convert {
-        /// Files and folders to read
+        /// Files and folders to read; - is standard input
         #[arg(short, long = "file", required = true, num_args = 1.., value_name = "PATH")]
         files: Vec<PathBuf>,
+        /// Namespace of the objects that name none; default: default
+        #[arg(short, long)]
+        namespace: Option<Namespace>,
     },
     /// Rehearse a failure under measured traffic
     #[command(subcommand)]
@@ -234,7 +243,7 @@ pub(crate) enum Command {
         /// The cluster.toml to check; default: all clusters in --data-dir
         #[arg(long, value_name = "FILE", conflicts_with_all = ["contexts", "namespace"])]
         config: Option<PathBuf>,
-        /// Check only these manifest files and folders; no clusterset is needed
+        /// Check only these manifest files and folders, or - for standard input; no clusterset is needed
         #[arg(short, long = "file", num_args = 1.., value_name = "PATH", conflicts_with_all = ["config", "contexts", "namespace"])]
         files: Vec<PathBuf>,
         /// Instead of the sidecars, check what would become of the cluster's Istio objects; it need not have joined
@@ -246,6 +255,8 @@ pub(crate) enum Command {
     /// Write the state and logs of a Kubernetes cluster into one archive. It has versions and findings, but
     /// no keys, tokens or headers
     BugReport(BugReport),
+    /// Print the version of this command
+    Version,
     /// Print a shell completion script
     Completions {
         /// The shell
@@ -268,6 +279,9 @@ pub(crate) enum Command {
     /// Run a server or a client of `verify`
     #[command(hide = true, subcommand)]
     VerifyPod(VerifyPod),
+    /// Make the key of the webhook, and let the API server trust it
+    #[command(hide = true)]
+    WebhookKey { namespace: Namespace },
     /// Serve sample backends for the endpoints of a manifest directory
     #[command(hide = true)]
     SampleBackends(RoleArgs),

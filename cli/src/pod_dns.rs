@@ -6,7 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RData, RecordType};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::net::lookup_host;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tombolo_clusterset::Namespace;
+use tombolo_install::objects::DNS_SERVICE;
 use tombolo_install::probe_pod::NameResult;
 use tombolo_kubernetes::Resolver;
 
@@ -34,6 +37,25 @@ pub(crate) fn pod_resolver() -> Resolver {
             }
         })
     })
+}
+
+/// The same check for pods that ask the Service of Tombolo's DNS servers in `namespace`.
+pub(crate) fn service_resolver(namespace: &Namespace) -> Resolver {
+    let service = format!("{DNS_SERVICE}.{namespace}.svc");
+
+    Resolver::new(move |name| {
+        let service = service.clone();
+        Box::pin(async move {
+            let answer = timeout(RESOLVER_TIMEOUT, ask_service(&service, name)).await;
+            let answer = answer.unwrap_or_else(|_| Err(anyhow!("no answer")));
+            answer.map_err(|error| format!("the DNS server {service} returned an error: {error:#}"))
+        })
+    })
+}
+
+async fn ask_service(service: &str, name: &str) -> Result<()> {
+    let server = lookup_host((service, DNS_PORT)).await?.next();
+    texts(server.context("it has no address")?, name).await.map(drop)
 }
 
 /// Queries the pod's resolver until it returns TXT records for `name`.

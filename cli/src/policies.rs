@@ -5,6 +5,7 @@ pub(crate) mod edge;
 pub(crate) mod files;
 pub(crate) mod preview;
 pub(crate) mod request;
+mod standard_input;
 pub(crate) mod verdict;
 
 use std::path::{Path, PathBuf};
@@ -87,6 +88,10 @@ fn files(path: &Path) -> Result<Vec<ManifestFile>> {
 }
 
 fn file(path: &Path) -> Result<ManifestFile> {
+    if path == Path::new("-") {
+        return standard_input::file();
+    }
+
     let content = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     Ok(ManifestFile {

@@ -1,5 +1,7 @@
 //! Runs the server roles: sets up logging and signals, then calls the `run` function of the role's crate.
 
+pub(crate) mod webhook_key;
+
 use std::future::Future;
 use std::net::IpAddr;
 use std::path::Path;
@@ -21,10 +23,10 @@ use tombolo_discovery::platform::PlatformEvent;
 use tombolo_discovery::shell::directory;
 use tombolo_edge_rules::feed::LAUNCH_VARIABLE;
 use tombolo_install::objects::DNS_SERVICE;
-use tombolo_kubernetes::{Kubernetes, PrepareError, Tunnels};
+use tombolo_kubernetes::{Kubernetes, PrepareError, Resolver, Tunnels};
 
 use crate::local::PARENT_VARIABLE;
-use crate::pod_dns::pod_resolver;
+use crate::pod_dns::{pod_resolver, service_resolver};
 use crate::policies::request::Caller;
 use crate::sample;
 use crate::site::{Site, file_layout};
@@ -64,12 +66,17 @@ pub(crate) async fn agent(config: &Path) -> Result<()> {
             manifests: directory.manifests.clone(),
             ranges: directory.ranges(),
         },
-        PlatformSection::Kubernetes(_) => {
+        PlatformSection::Kubernetes(section) => {
+            // With upstreams, calling pods ask Tombolo's DNS servers themselves.
+            let resolver = match site.dns.upstreams.is_empty() {
+                true => pod_resolver(),
+                false => service_resolver(&section.system_namespace),
+            };
             let tunnels = Tunnels {
                 port: (!site.gateway.outbound_only).then(|| site.gateway.listen.port()),
             };
             return run("agent", &cluster, |seams, shutdown| {
-                kubernetes_agent(config, tunnels, seams, shutdown)
+                kubernetes_agent(config, tunnels, resolver, seams, shutdown)
             })
             .await;
         }
@@ -84,13 +91,14 @@ pub(crate) async fn agent(config: &Path) -> Result<()> {
 async fn kubernetes_agent(
     config: tombolo_discovery::Config,
     tunnels: Tunnels,
+    resolver: Resolver,
     seams: Seams,
     shutdown: Shutdown,
 ) -> Result<()> {
     let client = tombolo_kubernetes::client().await?;
     let pod = tombolo_kubernetes::own_pod()?;
     let platform = match Kubernetes::prepare(client, pod, &config, tunnels, &seams, &shutdown).await {
-        Ok(platform) => platform.with_resolver(pod_resolver()),
+        Ok(platform) => platform.with_resolver(resolver),
         Err(PrepareError::Drained) => return Ok(()),
         Err(error) => return Err(error.into()),
     };

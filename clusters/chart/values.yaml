@@ -29,6 +29,8 @@ nodeSelector: { kubernetes.io/os: linux }
 tolerations: []
 # Of the pods with agent, gateway and DNS server. A podAntiAffinity replaces the default, which prefers different nodes.
 affinity: {}
+# Whether these pods wait for a second node. For clusters that add nodes on demand; `join` sets it on EKS Auto Mode and GKE Autopilot.
+requireSpread: false
 # Keeps applications from preempting these pods, the edge controller and the pods of Gateways. The class `tombolo` is a part of the
 # installation; another one must exist. Empty: no class.
 priorityClassName: tombolo

@@ -1,5 +1,6 @@
 # EKS Auto Mode: a Network Load Balancer straight to the pods.
 
+requireSpread: true
 # The load balancer needs minutes to register a new pod, and sends connections to a removed one for up to two minutes.
 minReadySeconds: 180
 gateway:

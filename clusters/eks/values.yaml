@@ -13,7 +13,8 @@ gateway:
     service.beta.kubernetes.io/aws-load-balancer-attributes: "load_balancing.cross_zone.enabled=true"
     service.beta.kubernetes.io/aws-load-balancer-enable-tcp-udp-listener: "true"
     # Bounds hold for each host. With UDP clients keep their addresses anyway, with gateway.protocols [TCP] only by this.
-    service.beta.kubernetes.io/aws-load-balancer-target-group-attributes: "preserve_client_ip.enabled=true"
+    # A listener for both protocols ends the connections of a stopping pod after the delay, by default 300 s.
+    service.beta.kubernetes.io/aws-load-balancer-target-group-attributes: "preserve_client_ip.enabled=true,deregistration_delay.timeout_seconds=3600"
     # Health is asked over TCP also where the traffic is UDP.
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-protocol: "tcp"
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-port: "7443"

@@ -66,7 +66,7 @@ pub(crate) struct ExplainRequest {
     /// A header of the request, for example 'x-canary: true'; repeatable
     #[arg(long = "header", value_name = "NAME: VALUE", value_parser = parse_header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Use the traffic policies in these files and folders; default: those of the cluster
+    /// Use the traffic policies in these files and folders, or - for standard input; default: those of the cluster
     #[arg(short, long = "file", num_args = 1.., value_name = "PATH")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]

@@ -92,6 +92,9 @@ pub(crate) struct Install {
     /// List every permission and the reason for it
     #[arg(long, group = "job")]
     pub(crate) explain_rbac: bool,
+    /// Version of Kubernetes that the manifests are for, such as 1.35. Before 1.36, the mesh needs other objects; default: 1.36
+    #[arg(long = "kube-version", value_name = "VERSION", value_parser = parse_minor)]
+    pub(crate) kube_minor: Option<u32>,
     /// Id of the cluster
     #[arg(long)]
     pub(crate) cluster: Option<ClusterId>,
@@ -178,6 +181,13 @@ pub(crate) struct BrokerKube {
     /// Namespace of the brokers
     #[arg(long = "tombolo-namespace", alias = "namespace", default_value = tombolo_install::brokers::DEFAULT_NAMESPACE)]
     pub(crate) namespace: Label,
+}
+
+/// The minor number of a version of Kubernetes, such as `1.35` or `v1.35.2-eks-f69f56f`.
+fn parse_minor(text: &str) -> Result<u32, String> {
+    let rest = text.trim_start_matches('v').strip_prefix("1.");
+    let minor = rest.and_then(|rest| rest.split(['.', '-', '+']).next()?.parse().ok());
+    minor.ok_or_else(|| "write it like 1.35 or v1.35.2".to_owned())
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {

@@ -37,7 +37,7 @@ pub(crate) struct Counted {
 pub(crate) enum Access {
     /// List the recent callers that access rules would reject. Nothing is applied
     Preview {
-        /// Files and folders with the rules. An object replaces the one of its name in the cluster
+        /// Files and folders with the rules; - is standard input. An object replaces the one of its name in the cluster
         #[arg(short, long = "file", required = true, num_args = 1.., value_name = "PATH")]
         files: Vec<PathBuf>,
         #[command(flatten)]

@@ -4,13 +4,19 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use tombolo_traffic_tools::convert::convert;
+use tombolo_clusterset::Namespace;
+use tombolo_traffic_tools::convert::{convert, set_missing_namespaces};
 
 use crate::output::{print_line, warn};
 use crate::policies::documents;
 
-pub(crate) fn run(files: &[PathBuf]) -> Result<ExitCode> {
-    let converted = convert(&documents(files)?);
+pub(crate) fn run(files: &[PathBuf], namespace: Option<&Namespace>) -> Result<ExitCode> {
+    let mut documents = documents(files)?;
+    if let Some(namespace) = namespace {
+        set_missing_namespaces(&mut documents, namespace);
+    }
+
+    let converted = convert(&documents);
     for note in &converted.notes {
         warn(note);
     }

@@ -31,6 +31,7 @@ mod test;
 mod token;
 mod trust;
 mod up;
+mod version;
 
 use std::process::ExitCode;
 
@@ -117,13 +118,16 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         #[cfg(target_os = "linux")]
         Command::NodeAgent { namespaces, .. } => roles::node_agent(namespaces).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
+        Command::WebhookKey { namespace } => roles::webhook_key::run(&namespace).await?,
         Command::Token(command) => token::run(&target, command).await?,
         Command::Operator(command) => operators::run(&target, command).await?,
         Command::Join(args) => return join::run(&target, *args).await,
         Command::Leave(args) => leave::run(&target, args).await?,
         Command::Install(args) => kubernetes::install::run(&target, *args).await?,
         Command::Upgrade(args) => return kubernetes::upgrade::run(&target, args).await,
-        Command::Verify(clusters) => return kubernetes::verify::run(&target, &clusters).await,
+        Command::Verify { clusters, namespace } => {
+            return kubernetes::verify::run(&target, &clusters, namespace.as_ref()).await;
+        }
         Command::VerifyPod(command) => kubernetes::verify_pod::run(command).await?,
         #[cfg(target_os = "linux")]
         Command::Capture(args) => capture::run(args).await?,
@@ -157,7 +161,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             files,
             clusters,
         } => return test::run(&target, &tests, &files, &clusters).await,
-        Command::Convert { files } => return convert::run(&files),
+        Command::Convert { files, namespace } => return convert::run(&files, namespace.as_ref()),
         Command::Drill(command) => return drill::run(&target, command).await,
         Command::Ca(command) => ca::run(&target, command).await?,
         Command::Trust(command) => trust::run(&target, command).await?,
@@ -175,6 +179,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
         Command::Check { config, .. } => return check::run(&target, config).await,
         Command::BugReport(args) => bug_report::run(args).await?,
+        Command::Version => version::run(&target)?,
         Command::Completions { shell } => completions::run(shell)?,
     }
     Ok(ExitCode::SUCCESS)

@@ -19,6 +19,7 @@ use crate::interrupt::interrupted;
 use crate::layout::ClusterAddresses;
 use crate::operator::admin::{Admin, read};
 use crate::operator::counting::{ClusterAccess, Process, clusters};
+use crate::operator::targets::{unknown_service, unmeshed_namespace};
 use crate::output::{eprint_line, warn, write_line};
 
 /// Most sidecars of one cluster that are tapped. Each needs a connection through the API server.
@@ -42,18 +43,22 @@ pub(crate) async fn run(target: &Target, args: Tap) -> Result<()> {
         slower_than_ms: args.slower_than.map(|least| least.as_secs_f64() * 1e3),
     };
     let path = format!("{}?{}", tap::PATH, serde_urlencoded::to_string(filter)?);
+    let clusters = clusters(target, &args.clusters).await?;
     let mut all = Vec::new();
-    for cluster in clusters(target, &args.clusters).await? {
-        all.extend(sidecars(&cluster, &args).await?);
+    for cluster in &clusters {
+        all.extend(sidecars(cluster, &args).await?);
     }
-    match &args.callers {
-        _ if !all.is_empty() => {}
-        Some(callers) => bail!("no pod of {callers} has a sidecar; see `tombolo get meshed`"),
-        None => bail!(
-            "no pod of {} has a sidecar; --callers NAMESPACE asks the sidecars of its callers",
-            args.service
-        ),
+
+    match (
+        unknown_service(target, &clusters, &args.service).await?,
+        all.is_empty(),
+    ) {
+        (Some(reason), true) => bail!("{reason}; check the name"),
+        (None, true) => bail!(why_no_sidecar(target, &clusters, &args).await?),
+        (Some(reason), false) => warn(&format!("{reason}; unless it is a Gateway, check the name")),
+        (None, false) => {}
     }
+
     let mut open = Vec::new();
     let mut failures = Vec::new();
     for (sidecar, opened) in all
@@ -84,6 +89,20 @@ pub(crate) async fn run(target: &Target, args: Tap) -> Result<()> {
         _ = join_all(following) => bail!("no sidecar is left; if pods were replaced, run the command again"),
         () = interrupted() => Ok(()),
     }
+}
+
+async fn why_no_sidecar(target: &Target, clusters: &[ClusterAccess], args: &Tap) -> Result<String> {
+    let summary = match &args.callers {
+        Some(callers) => format!("no pod of {callers} has a sidecar; see `tombolo get meshed`"),
+        None => format!(
+            "no pod of {} has a sidecar; --callers NAMESPACE asks the sidecars of its callers",
+            args.service
+        ),
+    };
+
+    let namespace = args.callers.as_ref().unwrap_or(&args.service.namespace);
+    let reasons = unmeshed_namespace(target, clusters, namespace).await?;
+    Ok([vec![summary], reasons].concat().join("\n"))
 }
 
 /// The sidecars of `cluster` that see the calls.

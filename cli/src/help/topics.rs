@@ -107,7 +107,7 @@ pub(super) const GROUPS: &[Group] = &[
     },
     Group {
         title: "Set up your shell",
-        names: &["completions"],
+        names: &["completions", "version"],
     },
     Group {
         title: "Server roles",
@@ -222,7 +222,7 @@ pub(super) const TOPICS: &[Topic] = &[
     Topic::new("cluster set", ALL, &["east --weight 200 --label jurisdiction=eu"]),
     Topic::new("test", ALL, &["tests.yaml -f manifests/"]),
     Topic::new("access preview", LOCAL_OUTPUT, &["-f access.yaml --context east"]),
-    Topic::new("convert", NONE, &["-f linkerd/"]),
+    Topic::new("convert", NONE, &["-f linkerd/", "-f - -n shop"]),
     Topic::new(
         "grant set",
         BROKERS,
@@ -254,6 +254,7 @@ pub(super) const TOPICS: &[Topic] = &[
     Topic::new("trust list", ALL, &[""]),
     Topic::new("trust remove", ALL, &["example.org"]),
     Topic::new("completions", NONE, &["bash"]),
+    Topic::new("version", OUTPUT, &[""]),
     Topic::new("broker", NONE, &["--config broker.toml"]),
     Topic::new(
         "broker add",

@@ -14,6 +14,7 @@ pub(crate) mod local;
 pub(crate) mod pods;
 mod records;
 pub(crate) mod stragglers;
+pub(crate) mod targets;
 pub(crate) mod view;
 
 pub(crate) use broker::{BrokerConnector, CALL_TIMEOUT, certificate_and_roots, status_error};

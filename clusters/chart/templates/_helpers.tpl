@@ -40,6 +40,12 @@ limits:
 {{- end }}
 {{- end }}
 
+{{/* The labels of the objects that depend on gateway.protocols. protocols.yaml reads the last one. */}}
+{{- define "tombolo.gatewayLabels" -}}
+{{ include "tombolo.labels" . }}
+tombolo.io/gateway-ports: {{ len .Values.gateway.protocols | quote }}
+{{- end }}
+
 {{/* A TOML array of strings. */}}
 {{- define "tombolo.tomlArray" -}}
 [{{ range $at, $text := . }}{{ if $at }}, {{ end }}{{ $text | quote }}{{ end }}]

@@ -4,7 +4,7 @@ metadata:
   name: tombolo
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- include "tombolo.labels" $ | nindent 4 }}
+    {{- include "tombolo.gatewayLabels" $ | nindent 4 }}
 data:
   cluster.toml: |
     {{- include "tombolo.clusterToml" . | nindent 4 }}

@@ -31,7 +31,7 @@ metadata:
   name: tombolo
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- include "tombolo.labels" $ | nindent 4 }}
+    {{- include "tombolo.gatewayLabels" $ | nindent 4 }}
     app.kubernetes.io/component: cluster
 spec:
   {{- if not (kindIs "invalid" .Values.replicas) }}
@@ -102,6 +102,18 @@ spec:
             matchLabels:
               {{- include "tombolo.selector" . | nindent 14 }}
           matchLabelKeys: [pod-template-hash]
+        {{- if .Values.requireSpread }}
+        # An autoscaler adds a node only for a pod that fits nowhere.
+        - maxSkew: 1
+          minDomains: 2
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              {{- include "tombolo.selector" . | nindent 14 }}
+          matchLabelKeys: [pod-template-hash]
+        {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}

@@ -5,6 +5,12 @@ apiVersion: v1
 kind: Namespace
 metadata:
   labels:
+{{- if eq (default "" .Values.gateway.loadBalancerClass) "service.k8s.aws/nlb" }}
+    elbv2.k8s.aws/pod-readiness-gate-inject: enabled
+{{- end }}
+{{- if eq (default "" .Values.gateway.loadBalancerClass) "eks.amazonaws.com/nlb" }}
+    eks.amazonaws.com/pod-readiness-gate-inject: enabled
+{{- end }}
     app.kubernetes.io/name: tombolo
     app.kubernetes.io/part-of: tombolo
     app.kubernetes.io/version: "{{ .Chart.AppVersion }}"

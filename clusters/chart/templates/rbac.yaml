@@ -542,3 +542,95 @@ subjects:
   name: tombolo-edge
   namespace: "{{ .Release.Namespace }}"
 {{- end }}
+{{- if include "tombolo.keyInCluster" . }}
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-webhook-key
+  namespace: "{{ .Release.Namespace }}"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-webhook-key
+rules:
+- apiGroups:
+  - admissionregistration.k8s.io
+  resourceNames:
+  - tombolo-sidecar
+  resources:
+  - mutatingwebhookconfigurations
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-webhook-key
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: tombolo-webhook-key
+subjects:
+- kind: ServiceAccount
+  name: tombolo-webhook-key
+  namespace: "{{ .Release.Namespace }}"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-webhook-key
+  namespace: "{{ .Release.Namespace }}"
+rules:
+- apiGroups:
+  - ""
+  resourceNames:
+  - tombolo-webhook
+  resources:
+  - secrets
+  verbs:
+  - get
+- apiGroups:
+  - ""
+  resources:
+  - secrets
+  verbs:
+  - create
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-webhook-key
+  namespace: "{{ .Release.Namespace }}"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: tombolo-webhook-key
+subjects:
+- kind: ServiceAccount
+  name: tombolo-webhook-key
+  namespace: "{{ .Release.Namespace }}"
+{{- end }}

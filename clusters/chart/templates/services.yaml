@@ -8,7 +8,7 @@ metadata:
   name: tombolo-gateway
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- include "tombolo.labels" $ | nindent 4 }}
+    {{- include "tombolo.gatewayLabels" $ | nindent 4 }}
     app.kubernetes.io/component: gateway
   {{- with .Values.gateway.annotations }}
   annotations:

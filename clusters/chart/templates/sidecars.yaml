@@ -4,16 +4,22 @@
 true
 {{- end }}
 {{- end }}
+{{- define "tombolo.keyInCluster" }}
+{{- if and (include "tombolo.webhook" .) (not (lookup "v1" "Namespace" "" "kube-system")) -}}
+true
+{{- end }}
+{{- end }}
 {{- if include "tombolo.webhook" . }}
 {{- $installed := (lookup "v1" "Secret" .Release.Namespace "tombolo-webhook").data | default dict }}
 {{- $certificate := get $installed "tls.crt" }}
 {{- $key := get $installed "tls.key" }}
-{{- if not (and $certificate $key) }}
+{{- if not (or (and $certificate $key) (include "tombolo.keyInCluster" .)) }}
 {{- $name := printf "tombolo-mesh.%s.svc" .Release.Namespace }}
 {{- $made := genSelfSignedCertWithKey "tombolo-mesh" nil (list $name) 36500 (genPrivateKey "ecdsa") }}
 {{- $certificate = b64enc $made.Cert }}
 {{- $key = b64enc $made.Key }}
 {{- end }}
+{{- if $key }}
 ---
 apiVersion: v1
 data:
@@ -29,6 +35,7 @@ metadata:
   name: tombolo-webhook
   namespace: "{{ .Release.Namespace }}"
 type: kubernetes.io/tls
+{{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
@@ -44,7 +51,9 @@ webhooks:
 - admissionReviewVersions:
   - v1
   clientConfig:
+{{- if $key }}
     caBundle: {{ $certificate }}
+{{- end }}
     service:
       name: tombolo-mesh
       namespace: "{{ .Release.Namespace }}"
@@ -115,7 +124,9 @@ webhooks:
 - admissionReviewVersions:
   - v1
   clientConfig:
+{{- if $key }}
     caBundle: {{ $certificate }}
+{{- end }}
     service:
       name: tombolo-mesh
       namespace: "{{ .Release.Namespace }}"
@@ -187,7 +198,9 @@ webhooks:
 - admissionReviewVersions:
   - v1
   clientConfig:
+{{- if $key }}
     caBundle: {{ $certificate }}
+{{- end }}
     service:
       name: tombolo-mesh
       namespace: "{{ .Release.Namespace }}"

@@ -76,6 +76,8 @@ pub struct BrokerOptions {
     pub pod_settings: PodSettings,
     /// `priorityClassName` of the pods.
     pub priority_class: Option<String>,
+    /// Whether each broker waits for a node of its own.
+    pub require_spread: bool,
     /// Size of each disk, as a Kubernetes quantity.
     pub storage: String,
     /// StorageClass of the disks; `None`: the default class.
@@ -262,7 +264,7 @@ fn broker_meta(options: &BrokerOptions, name: &str) -> ObjectMeta {
     meta(Some(options.namespace.as_str()), name, Some("broker"))
 }
 
-fn group_labels() -> BTreeMap<String, String> {
+pub(crate) fn group_labels() -> BTreeMap<String, String> {
     let pairs = [
         ("app.kubernetes.io/name", NAME),
         ("app.kubernetes.io/component", "broker"),

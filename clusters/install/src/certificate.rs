@@ -17,6 +17,15 @@ use tombolo_clusterset::mesh::MESH_SERVICE;
 pub(crate) const CERTIFICATE_KEY: &str = "tls.crt";
 pub(crate) const PRIVATE_KEY: &str = "tls.key";
 
+/// Where the webhook gets its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WebhookKey {
+    /// The objects contain it. The installer must be able to read it back, or each run would replace it.
+    Given(WebhookCertificate),
+    /// A pod makes it, so that rendered manifests are always the same and have no secret.
+    MadeInCluster,
+}
+
 /// A certificate and its private key, as PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WebhookCertificate {

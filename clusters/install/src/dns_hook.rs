@@ -69,6 +69,8 @@ pub struct Servers {
     /// The Service of all pods, for the time in which none is ready. Only a resolver that keeps the order of its servers gets it,
     /// because it also leads to pods of lost nodes. None if the installation does not have it.
     pub fallback: Option<IpAddr>,
+    /// The internal load balancers, for a resolver outside the cluster. None if the installation does not have them.
+    pub internal: Option<IpAddr>,
 }
 
 /// A change of one key in a ConfigMap in [`NAMESPACE`].
@@ -175,13 +177,19 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
                 plan.change("coredns", "Corefile", Some(old), Some(new));
             }
         }
-        ClusterDns::KubeDns => {
+        ClusterDns::CloudDns if state.platform == Platform::GkeAutopilot => {
+            plan.advice = Some(format!("{INTERNAL_BALANCERS}\n{FORWARDING_ZONE}"));
+        }
+        ClusterDns::CloudDns if dns.internal.is_none() => plan.advice = Some(cloud_dns_steps(None)),
+        // GKE turns each stub domain into a forwarding zone of Cloud DNS, which reaches no ClusterIP.
+        ClusterDns::KubeDns | ClusterDns::CloudDns => {
+            let internal = dns.internal.filter(|_| state.platform == Platform::Gke);
             let old = state.stub_domains.as_deref();
             plan.change(
                 "kube-dns",
                 "stubDomains",
                 old,
-                Some(kube_dns::with_stub(old, dns.ready)?),
+                Some(kube_dns::with_stub(old, internal.unwrap_or(dns.ready))?),
             );
         }
         ClusterDns::EksAddon => {
@@ -190,7 +198,6 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
                 plan.advice = Some(eks_addon(&corefile));
             }
         }
-        ClusterDns::CloudDns => plan.advice = Some(CLOUD_DNS.to_owned()),
         ClusterDns::EksAuto => plan.advice = Some(eks_auto(dns.ready)),
         ClusterDns::Unknown => plan.advice = Some(unknown(dns.ready)),
     }
@@ -251,7 +258,7 @@ pub fn revert(state: &DnsState) -> Result<Plan, HookError> {
         let new = corefile::without_block("ConfigMap node-local-dns", old)?;
         plan.change("node-local-dns", "Corefile", Some(old), Some(new));
     }
-    if detect(state) == ClusterDns::CloudDns {
+    if detect(state) == ClusterDns::CloudDns && plan.edits.is_empty() {
         plan.advice = Some("delete the forwarding zone for clusterset.local in Cloud DNS: gcloud dns managed-zones delete tombolo-CLUSTER".to_owned());
     }
     Ok(plan)
@@ -314,13 +321,26 @@ fn eks_addon(corefile: &str) -> String {
     )
 }
 
-/// Instructions for clusters that use Cloud DNS.
-pub const CLOUD_DNS: &str = "\
-This cluster uses Cloud DNS, which has no ConfigMap. Create a forwarding zone to internal load balancers:
+/// Instructions for GKE Standard with Cloud DNS, while names do not resolve. `internal` is the address of the internal load balancers.
+#[must_use]
+pub fn cloud_dns_steps(internal: Option<IpAddr>) -> String {
+    match internal {
+        None => INTERNAL_BALANCERS.to_owned(),
+        Some(address) => format!(
+            "Cloud DNS should forward {DOMAIN} to {address}. Check that both Services tombolo-dns-internal-* have this address, and that \
+             the cluster has no other zone of this name. Then run this command again"
+        ),
+    }
+}
+
+const INTERNAL_BALANCERS: &str = "\
+This cluster uses Cloud DNS, which reaches Tombolo only through internal load balancers:
   1. reserve an address: gcloud compute addresses create tombolo-dns --region REGION --subnet SUBNET --purpose SHARED_LOADBALANCER_VIP
   2. run this command again with --values FILE, where FILE contains
-       dns: { internal: { enabled: true, address: THE_ADDRESS, annotations: { networking.gke.io/load-balancer-type: Internal } } }
-  3. gcloud dns managed-zones create tombolo-CLUSTER --dns-name clusterset.local. --visibility private \\
+       dns: { internal: { enabled: true, address: THE_ADDRESS, annotations: { networking.gke.io/load-balancer-type: Internal } } }";
+
+/// On Autopilot, nobody may write a stub domain.
+const FORWARDING_ZONE: &str = "  3. gcloud dns managed-zones create tombolo-CLUSTER --dns-name clusterset.local. --visibility private \\
        --gkeclusters projects/PROJECT/locations/LOCATION/clusters/CLUSTER \\
        --description Tombolo --forwarding-targets THE_ADDRESS --private-forwarding-targets THE_ADDRESS";
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use crate::objects::FIELD_MANAGER;
+use crate::object::FIELD_MANAGER;
 use crate::platform::Platform;
 
 /// The class of the AWS Load Balancer Controller.
@@ -16,6 +16,13 @@ pub(crate) const AUTO_MODE_CLASS: &str = "eks.amazonaws.com/nlb";
 pub(crate) const AWS_PREFIX: &str = "service.beta.kubernetes.io/aws-load-balancer-";
 /// Chooses the load balancer of a Service without a class.
 pub(crate) const AWS_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-type";
+
+/// For each class, the label of a Namespace with which its pods are ready only once the load balancer has registered them. Disruption
+/// budgets ignore `minReadySeconds`, so node drains need it.
+pub(crate) const READINESS_GATES: [(&str, &str); 2] = [
+    (CONTROLLER_CLASS, "elbv2.k8s.aws/pod-readiness-gate-inject"),
+    (AUTO_MODE_CLASS, "eks.amazonaws.com/pod-readiness-gate-inject"),
+];
 
 /// What a Service of the type LoadBalancer gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

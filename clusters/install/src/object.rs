@@ -6,6 +6,9 @@ use serde_json::Value;
 
 /// Name of most objects.
 pub const NAME: &str = "tombolo";
+/// Field manager of `join` and `upgrade`. Use it for `kubectl apply --server-side` of the chart too, so that
+/// fields removed in a newer version are deleted.
+pub const FIELD_MANAGER: &str = "tombolo-install";
 
 /// A Kubernetes object, ready to apply.
 #[derive(Debug, Clone, PartialEq)]

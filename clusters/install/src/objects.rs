@@ -24,19 +24,19 @@ pub(crate) use security::{container_security, pod_security};
 pub use sidecars::FIRST_MINOR_WITH_POLICY;
 pub use tombolo_injection::parts::{RULES, SIDECAR};
 
+pub(crate) use sidecars::webhook::secret as webhook_secret;
 pub(crate) use sidecars::{
     POD_SECURITY, POLICY as SIDECAR_POLICY, WEBHOOK_DOMAIN, WEBHOOK_SECRET, policy_names,
 };
 pub use templates::RenderError;
 
-pub use crate::object::{NAME, Object};
+pub use crate::object::{FIELD_MANAGER, NAME, Object};
 
+use crate::certificate::WebhookKey;
+use crate::load_balancer::READINESS_GATES;
 use crate::options::InstallOptions;
 use sidecars::Injection;
 
-/// Field manager of `join` and `upgrade`. Use it for `kubectl apply --server-side` of the chart too, so that
-/// fields removed in a newer version are deleted.
-pub const FIELD_MANAGER: &str = "tombolo-install";
 /// The Secret with the join token.
 pub const JOIN_SECRET: &str = "tombolo-join";
 /// The Secret with the cluster's identity, written by the agent.
@@ -69,7 +69,14 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
     all.extend(access::agent(own_namespace));
     all.extend(templates::CONFIG.render(options)?);
     let webhook = options.webhook.as_ref().filter(|_| options.mesh);
-    all.extend(webhook.map(|certificate| sidecars::webhook::secret(own_namespace, certificate)));
+    match webhook {
+        Some(WebhookKey::Given(certificate)) => all.push(webhook_secret(own_namespace, certificate)),
+        Some(WebhookKey::MadeInCluster) => {
+            all.extend(access::webhook_key(own_namespace));
+            all.extend(templates::WEBHOOK_KEY.render(options)?);
+        }
+        None => {}
+    }
     all.extend(templates::SERVICES.render(options)?);
     all.extend(templates::NETWORK_POLICY.render(options)?);
     all.extend(templates::DEPLOYMENT.render(options)?);
@@ -96,6 +103,37 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
         all.extend(sidecars::policies(&injection, webhook));
     }
     Ok(all)
+}
+
+/// The objects of the chart, for tools that may apply them on the client's side.
+///
+/// # Errors
+/// As [`objects`].
+pub fn manifests(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
+    Ok([objects(options)?, templates::PROTOCOLS.render(options)?].concat())
+}
+
+/// What [`manifests`] adds to [`objects`], by name.
+pub(crate) fn protocols_policy_names() -> [Object; 2] {
+    validating_policy_names("tombolo-protocols")
+}
+
+/// The objects that make the key of the webhook in the cluster, in the order for deleting.
+fn webhook_key_names(namespace: &str) -> Vec<Object> {
+    let mut all = vec![Object::named(
+        "apps/v1",
+        "Deployment",
+        Some(namespace),
+        access::WEBHOOK_KEY_ACCOUNT,
+    )];
+    all.extend(access::webhook_key(namespace));
+    all.extend(validating_policy_names(access::WEBHOOK_KEY_ACCOUNT));
+    all
+}
+
+fn validating_policy_names(name: &str) -> [Object; 2] {
+    ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
+        .map(|kind| Object::named("admissionregistration.k8s.io/v1", kind, None, name))
 }
 
 /// The ConfigMap with the options for the next `upgrade`. Not used with Helm, which stores its own values.
@@ -193,7 +231,23 @@ pub(crate) fn edge_names(namespace: &str) -> Vec<Object> {
 /// The Namespace of an installation.
 #[must_use]
 pub fn namespace(options: &InstallOptions) -> Object {
-    restricted_namespace(options.namespace.as_str())
+    member_namespace(
+        options.namespace.as_str(),
+        options.gateway.load_balancer_class.as_deref(),
+    )
+}
+
+/// The Namespace for gateways behind a load balancer of `class`.
+fn member_namespace(name: &str, class: Option<&str>) -> Object {
+    let mut namespace = restricted_namespace(name);
+
+    if let Some((_, label)) = READINESS_GATES
+        .into_iter()
+        .find(|(known, _)| class == Some(known))
+    {
+        namespace.value["metadata"]["labels"][label] = "enabled".into();
+    }
+    namespace
 }
 
 /// A Namespace that enforces the pod security profile `restricted`.

@@ -12,7 +12,7 @@ use tombolo_clusterset::{ClusterId, Label, NameError};
 use tombolo_daemon::address::HostPort;
 use tombolo_trust::{JoinToken, TokenError};
 
-use crate::certificate::WebhookCertificate;
+use crate::certificate::WebhookKey;
 use crate::values::{JoinValues, Layers, MeshValues, Resources, Values, ValuesError};
 use crate::versions;
 pub use families::Families;
@@ -108,6 +108,8 @@ pub struct InstallOptions {
     pub tolerations: Vec<Toleration>,
     /// `affinity` of the pods.
     pub affinity: Affinity,
+    /// Whether the pods must run on different nodes.
+    pub require_spread: bool,
     /// `priorityClassName` of the pods, also of those of Gateways.
     pub priority_class: Option<String>,
     /// Further labels and annotations of the pods.
@@ -134,8 +136,8 @@ pub struct InstallOptions {
     pub edge: bool,
     /// With a node agent: the directory of the nodes with the network namespaces of pods. Only with the service mesh.
     pub node_agent: Option<String>,
-    /// Certificate of the webhook that adds sidecars to pods in Kubernetes before 1.36. None: an admission policy adds them.
-    pub webhook: Option<WebhookCertificate>,
+    /// Key of the webhook that adds sidecars to pods in Kubernetes before 1.36. None: an admission policy adds them.
+    pub webhook: Option<WebhookKey>,
     /// Resource requests and limits of the containers.
     pub resources: Resources,
     /// Token and brokers to join with. `None` if the Secret is created in another way.
@@ -196,6 +198,7 @@ impl InstallOptions {
             node_selector,
             tolerations,
             affinity,
+            require_spread,
             priority_class_name,
             pod_labels,
             pod_annotations,
@@ -271,6 +274,7 @@ impl InstallOptions {
                 .map(toleration)
                 .collect::<Result<_, _>>()?,
             affinity: pods::affinity(&affinity)?,
+            require_spread,
             priority_class: priority_class(priority_class_name)?,
             pod_metadata: PodMetadata::new(pod_labels, pod_annotations)?,
             local_first,

@@ -495,6 +495,34 @@ pub const MESH_INSTALLER: &[Permission] = &[
     },
 ];
 
+/// Permissions of the pod that makes the key of the webhook. Only rendered manifests for Kubernetes before 1.36 have it.
+pub const WEBHOOK_KEY: &[Permission] = &[
+    Permission {
+        scope: Scope::Cluster,
+        group: "admissionregistration.k8s.io",
+        resources: &["mutatingwebhookconfigurations"],
+        names: &["tombolo-sidecar"],
+        verbs: &["get", "patch"],
+        why: "lets the API server trust the certificate; an admission policy forbids other changes",
+    },
+    Permission {
+        scope: Scope::Own,
+        group: "",
+        resources: &["secrets"],
+        names: &["tombolo-webhook"],
+        verbs: &["get"],
+        why: "reads the certificate",
+    },
+    Permission {
+        scope: Scope::Own,
+        group: "",
+        resources: &["secrets"],
+        names: &[],
+        verbs: &["create"],
+        why: "creates the Secret with the key; an admission policy forbids other Secrets",
+    },
+];
+
 /// Further permissions for an installation with the node agent. Its namespace does not exist yet when they are granted.
 pub const NODE_AGENT_INSTALLER: &[Permission] = &[
     Permission {
@@ -674,6 +702,7 @@ mod tests {
             .chain(INSTALLER)
             .chain(MESH_INSTALLER)
             .chain(CAPTURE_PROBE)
+            .chain(WEBHOOK_KEY)
             .chain([&PRIORITY_CLASS])
             .chain(NODE_AGENT_INSTALLER)
             .chain(EDGE)

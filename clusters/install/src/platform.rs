@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use crate::cloud::Cloud;
 
 /// The AWS Load Balancer Controller installs this definition.
-const AWS_CONTROLLER: &str = "targetgroupbindings.elbv2.k8s.aws";
+pub(crate) const AWS_CONTROLLER: &str = "targetgroupbindings.elbv2.k8s.aws";
 /// EKS installs this definition with Auto Mode, before the first node exists.
 const AUTO_MODE: &str = "nodeclasses.eks.amazonaws.com";
 /// GKE installs this definition with Autopilot.
@@ -117,6 +117,19 @@ impl Platform {
             Self::Kind => Some(Cloud::Kind),
             Self::K3s { .. } | Self::OpenShift | Self::Other => None,
         }
+    }
+
+    /// Whether it has only the nodes that its pods need, so that replicas share one unless they refuse to.
+    #[must_use]
+    pub const fn adds_nodes_on_demand(self) -> bool {
+        matches!(
+            self,
+            Self::GkeAutopilot
+                | Self::Eks {
+                    has_auto_mode: true,
+                    ..
+                }
+        )
     }
 
     /// The values of a new installation. None if the defaults of the chart fit.

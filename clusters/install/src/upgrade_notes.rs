@@ -192,6 +192,24 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 5, 0),
         needs_mesh: true,
+        change: "restarted edges and sidecars refuse a server whose private authority has expired",
+        remedy: "to keep reaching it, renew the authority in its ConfigMap, Secret or file",
+    },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: true,
+        change: "while DNS fails for a host with an egress gateway, restarted sidecars refuse the outside calls to its port that may be for it",
+        remedy: "to keep such calls working, let DNS answer for each host of these ServiceEntries, if only with NXDOMAIN",
+    },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: true,
+        change: "behind a trusted proxy, restarted edges hash the address of the client instead of that of the proxy",
+        remedy: "to keep all clients of a proxy on one endpoint, hash a header that the proxy sets",
+    },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: true,
         change: "at the path of a probe, restarted sidecars give only the status to callers that mTLS or access rules would refuse, and \
                  refuse other queries",
         remedy: "to keep serving such callers, set `mtls: Permissive` for the port, and allow the path in an access rule",

@@ -73,6 +73,8 @@ pub(crate) struct Values {
     pub(crate) tolerations: Vec<Value>,
     pub(crate) affinity: Value,
     #[serde(default)]
+    pub(crate) require_spread: bool,
+    #[serde(default)]
     pub(crate) priority_class_name: String,
     pub(crate) pod_labels: BTreeMap<String, String>,
     pub(crate) pod_annotations: BTreeMap<String, String>,
@@ -226,7 +228,11 @@ impl Layers {
     /// # Errors
     /// Never: the built-in files are valid.
     pub fn new(platform: Option<Platform>) -> Result<Self, ValuesError> {
-        let defaults = Self(parse("clusters/chart/values.yaml", DEFAULTS)?);
+        let mut defaults = Self(parse("clusters/chart/values.yaml", DEFAULTS)?);
+        if platform.is_some_and(Platform::adds_nodes_on_demand) {
+            defaults.0["requireSpread"] = true.into();
+        }
+
         match platform.and_then(Platform::values) {
             Some(file) => defaults.over(file.path, file.text),
             None => Ok(defaults),

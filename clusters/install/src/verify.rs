@@ -6,6 +6,8 @@ pub mod causes;
 pub(crate) mod objects;
 pub mod trials;
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::apps::v1::Deployment;
 
 use crate::probe_pod::PodSettings;
@@ -24,6 +26,12 @@ pub struct Member {
     pub id: String,
     /// Whether it can add sidecars.
     pub has_mesh: bool,
+    /// Whether its sidecars need no privileges.
+    pub has_node_agent: bool,
+    /// Tombolo's DNS Service, if calling pods ask it themselves.
+    pub nameserver: Option<IpAddr>,
+    /// Whether it sends a part of its own calls to other clusters. A failover cannot be measured then.
+    pub is_drained: bool,
     /// The settings of Tombolo's own pods there.
     pub pod_settings: PodSettings,
 }
@@ -38,6 +46,9 @@ impl Member {
             number,
             id: id.to_owned(),
             has_mesh: pod.containers.iter().any(|container| container.name == "mesh"),
+            has_node_agent: false,
+            nameserver: None,
+            is_drained: false,
             pod_settings,
         })
     }

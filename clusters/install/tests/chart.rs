@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
-use tombolo_bed::Program;
+use tombolo_bed::{ControlPlane, Options, Program, Version};
 use tombolo_clusterset::Label;
-use tombolo_install::certificate::WebhookCertificate;
-use tombolo_install::objects::objects;
+use tombolo_install::certificate::{WebhookCertificate, WebhookKey};
+use tombolo_install::objects::manifests;
 use tombolo_install::options::InstallOptions;
 use tombolo_install::values::Layers;
 use tombolo_test_support::repository;
@@ -38,7 +38,8 @@ fn by_key(values: impl IntoIterator<Item = Value>) -> Objects {
     values.into_iter().map(|value| (key(&value), value)).collect()
 }
 
-fn helm_objects(files: &[PathBuf], kubernetes: &str) -> Objects {
+/// The output of `helm template`. With `plane`, Helm can look objects up, as in an installation.
+pub(crate) fn render(files: &[PathBuf], kubernetes: &str, plane: Option<&ControlPlane>) -> String {
     let mut helm = Command::new(Program::Helm.path().expect("helm"));
     helm.args([
         "template",
@@ -49,6 +50,10 @@ fn helm_objects(files: &[PathBuf], kubernetes: &str) -> Objects {
         "--namespace",
         NAMESPACE,
     ]);
+    if let Some(plane) = plane {
+        helm.args(["--dry-run=server", "--kubeconfig"])
+            .arg(plane.kubeconfig());
+    }
     for file in files {
         helm.arg("--values").arg(file);
     }
@@ -58,13 +63,20 @@ fn helm_objects(files: &[PathBuf], kubernetes: &str) -> Objects {
         .expect("helm runs");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{files:?}: {errors}");
-    let text = String::from_utf8(output.stdout).expect("UTF-8");
-    let documents: Vec<Value> = serde_saphyr::from_multiple(&text).expect("YAML");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+fn helm_objects(files: &[PathBuf], kubernetes: &str) -> Objects {
+    parse(&render(files, kubernetes, None))
+}
+
+pub(crate) fn parse(text: &str) -> Objects {
+    let documents: Vec<Value> = serde_saphyr::from_multiple(text).expect("YAML");
     // Templates with an unmet condition render to nothing.
     by_key(documents.into_iter().filter(|document| !document.is_null()))
 }
 
-fn own_objects(files: &[PathBuf], webhook: Option<WebhookCertificate>) -> Objects {
+fn own_objects(files: &[PathBuf], webhook: Option<WebhookKey>) -> Objects {
     let mut layers = Layers::new(None).expect("the defaults");
     for file in files {
         let text = fs::read_to_string(file).expect("a file of values");
@@ -73,7 +85,7 @@ fn own_objects(files: &[PathBuf], webhook: Option<WebhookCertificate>) -> Object
     let mut options = InstallOptions::new(Label::parse(NAMESPACE).expect("a name"), layers).expect("options");
     options.webhook = webhook;
     by_key(
-        objects(&options)
+        manifests(&options)
             .expect("objects")
             .into_iter()
             .map(|object| object.value),
@@ -87,10 +99,20 @@ fn certificate(helm: &Objects) -> Option<WebhookCertificate> {
     WebhookCertificate::stored(&serde_json::from_value(secret).expect("a Secret"))
 }
 
-/// A certificate that the chart has made for the webhook.
+/// A certificate that the chart has made for the webhook. With a cluster, it gives the same objects as `join`.
 pub(crate) fn certificate_of_the_chart() -> WebhookCertificate {
-    let mesh = repository().join("clusters/chart/ci/mesh.yaml");
-    certificate(&helm_objects(&[mesh], WITHOUT_POLICY)).expect("a certificate")
+    let files = [repository().join("clusters/chart/ci/mesh.yaml")];
+    let options = Options {
+        version: Version::Oldest,
+        ..Options::default()
+    };
+    let plane = ControlPlane::start(options).expect("a control plane");
+    plane.get(&["namespace", "kube-system"]).expect("a namespace");
+
+    let helm = parse(&render(&files, WITHOUT_POLICY, Some(&plane)));
+    let made = certificate(&helm).expect("a certificate");
+    compare(&files, &helm, Some(WebhookKey::Given(made.clone())));
+    made
 }
 
 fn check(files: &[PathBuf]) {
@@ -98,10 +120,14 @@ fn check(files: &[PathBuf]) {
 }
 
 fn check_with(files: &[PathBuf], kubernetes: &str) {
-    let helm = helm_objects(files, kubernetes);
-    let ours = own_objects(files, certificate(&helm));
+    let key = (kubernetes == WITHOUT_POLICY).then_some(WebhookKey::MadeInCluster);
+    compare(files, &helm_objects(files, kubernetes), key);
+}
+
+fn compare(files: &[PathBuf], helm: &Objects, webhook: Option<WebhookKey>) {
+    let ours = own_objects(files, webhook);
     let names = |objects: &Objects| objects.keys().cloned().collect::<Vec<_>>();
-    assert_eq!(names(&helm), names(&ours), "{files:?}");
+    assert_eq!(names(helm), names(&ours), "{files:?}");
     for (key, object) in &ours {
         let found = differences("", &helm[key], object);
         assert!(found.is_empty(), "{files:?}: {key:?}: {found:#?}");

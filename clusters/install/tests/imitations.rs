@@ -9,7 +9,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tombolo_bed::{Options, Version};
 
-use crate::test_cluster::{COREFILE, TestCluster, client};
+use crate::test_cluster::{CLOUD_DNS, COREFILE, TestCluster, client};
 
 /// A platform, as far as its API server shows it.
 pub(crate) struct Imitation {
@@ -97,7 +97,16 @@ pub(crate) fn eks() -> Imitation {
 /// balancer is internal by default).
 pub(crate) fn eks_with_controller() -> Imitation {
     let mut imitation = eks();
-    let additions = [definition("targetgroupbindings", "elbv2.k8s.aws"), ebs_driver()];
+    let name = "aws-load-balancer-controller";
+    let metadata =
+        json!({ "name": name, "namespace": "kube-system", "labels": { "app.kubernetes.io/name": name } });
+    let pod = json!({ "serviceAccountName": name, "containers": [{ "name": name, "image": name }] });
+    let additions = [
+        definition("targetgroupbindings", "elbv2.k8s.aws"),
+        ebs_driver(),
+        json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata }),
+        json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod }),
+    ];
     imitation.objects.extend(additions);
     imitation.serves = |service| {
         matches!(class(service), None | Some("service.k8s.aws/nlb"))
@@ -140,6 +149,17 @@ pub(crate) fn gke() -> Imitation {
             is_known && has_only_tcp(service)
         },
     }
+}
+
+/// GKE Standard with Cloud DNS. Source: GKE's page `about-cloud-dns` (kube-dns keeps running, pods ask the metadata server, and each
+/// stub domain becomes a forwarding zone). Such a zone reaches only addresses of the VPC, and a ClusterIP is none.
+pub(crate) fn gke_with_cloud_dns() -> Imitation {
+    let mut imitation = gke();
+    let metadata = json!({ "name": CLOUD_DNS, "namespace": "kube-system" });
+    imitation
+        .objects
+        .push(json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata }));
+    imitation
 }
 
 /// GKE Autopilot before its first node. Source: `is_autopilot` of Google's asmcli (the definition).

@@ -4,6 +4,7 @@
 mod capture;
 mod chart;
 mod command;
+mod gitops;
 mod imitations;
 mod istio;
 mod lifecycle;
@@ -15,6 +16,7 @@ mod owners;
 mod platforms;
 mod pod_settings;
 mod sidecars;
+mod targets;
 mod test_cluster;
 mod verify;
 mod webhook;

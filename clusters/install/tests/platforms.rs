@@ -33,6 +33,13 @@ async fn assert_no_brokers(cluster: &TestCluster) {
     );
 }
 
+/// Gateways need two nodes, and brokers three.
+async fn assert_spread(cluster: &TestCluster) {
+    let field = ".items[*].spec.template.spec.topologySpreadConstraints[*].minDomains";
+    let query = format!("get deployments,statefulsets -A -o jsonpath={{{field}}}");
+    assert_eq!(cluster.kubectl(&query).await, "2 3");
+}
+
 /// The StorageClass of the first broker's claim.
 async fn disk_class(cluster: &TestCluster) -> String {
     let claim = "pvc/data-tombolo-broker-1-0 -n tombolo-brokers";
@@ -133,6 +140,18 @@ async fn eks_with_the_controller_needs_the_name_of_a_class() {
     join_with_load_balancer(cluster, &user, IMAGE).await;
     let pause = "get deployment tombolo -n tombolo-system -o jsonpath={.spec.minReadySeconds}";
     assert_eq!(cluster.kubectl(pause).await, "180");
+    let gated = cluster
+        .kubectl("get namespaces -l elbv2.k8s.aws/pod-readiness-gate-inject=enabled -o name")
+        .await;
+    assert_eq!(gated.trim(), "namespace/tombolo-system");
+
+    // Its definition stays.
+    cluster
+        .kubectl("delete pod aws-load-balancer-controller -n kube-system")
+        .await;
+    user.join("--dry-run")
+        .await
+        .expect(true, &["EKS without the AWS Load Balancer Controller"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,6 +166,7 @@ async fn eks_auto_mode_needs_a_class_and_the_dns_settings_of_pods() {
     create_advised_class(cluster, &user, &refusal).await;
 
     let joined = join_with_load_balancer(cluster, &user, IMAGE).await;
+    assert_spread(cluster).await;
     let dns = "get service tombolo-dns -n tombolo-system -o jsonpath={.spec.clusterIP}";
     joined.expect(
         true,
@@ -238,6 +258,10 @@ async fn gke_works_at_once() {
     let cluster = &platform.cluster;
     let user = User::administrator(cluster);
 
+    user.install_broker("--pull-secret registry")
+        .await
+        .expect(false, &["tombolo-brokers/registry does not exist"]);
+    assert_no_brokers(cluster).await;
     user.install_broker("").await.expect(true, &["GKE Standard"]);
 
     let joined = join_with_load_balancer(cluster, &user, IMAGE).await;
@@ -245,6 +269,28 @@ async fn gke_works_at_once() {
         true,
         &["ConfigMap kube-system/kube-dns, key stubDomains", RESOLVES],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "`make platforms` runs it"]
+async fn gke_with_cloud_dns_needs_internal_load_balancers_and_no_zone() {
+    let platform = imitations::gke_with_cloud_dns().start().await;
+    let cluster = &platform.cluster;
+    let user = User::administrator(cluster);
+
+    let joined = join_with_load_balancer(cluster, &user, IMAGE).await;
+    joined.expect(true, &["Server Failure", "gcloud compute addresses create"]);
+    assert!(!joined.text.contains("managed-zones"), "{}", joined.text);
+
+    user.write(
+        "dns.yaml",
+        &joined
+            .between("FILE contains\n", "\n")
+            .replace("THE_ADDRESS", "10.128.0.53"),
+    );
+    let again = user.join("--values dns.yaml").await;
+    again.expect(true, &[RESOLVES]);
+    assert!(!again.text.contains("Cloud DNS"), "{}", again.text);
 }
 
 /// Autopilot denies all writes of ConfigMaps and Roles in `kube-system`: terraform-google-kubernetes-engine#2348, cert-manager#3713.
@@ -265,6 +311,7 @@ async fn gke_autopilot_joins_without_permissions_in_kube_system() {
     let user = User::new(cluster, &cluster.installer_kubeconfig().await);
 
     let joined = join_with_load_balancer(cluster, &user, IMAGE).await;
+    assert_spread(cluster).await;
     joined.expect(
         true,
         &[

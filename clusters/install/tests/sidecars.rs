@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tombolo_bed::{ControlPlane, Options, Version};
-use tombolo_install::certificate::WebhookCertificate;
+use tombolo_install::certificate::{WebhookCertificate, WebhookKey};
 use tombolo_install::options::DEFAULT_NAMESPACE;
 use tombolo_test_support::within;
 
@@ -76,7 +76,7 @@ impl Stage {
                 .unwrap();
         }
         let mut options = install_options(values);
-        options.webhook = certificate;
+        options.webhook = certificate.map(WebhookKey::Given);
         apply_admission(&plane, &options);
         let webhook = options
             .webhook

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -33,6 +33,8 @@ pub(crate) const COREFILE: &str = ".:53 {\n    errors\n    kubernetes cluster.lo
 pub(crate) const CONTEXT: &str = "kubernetes";
 /// Name of a node on which the capture probe fails.
 pub(crate) const WITHOUT_NFTABLES: &str = "without-nftables";
+/// Name of a ConfigMap in `kube-system`. If it exists, probe pods report what Cloud DNS would answer.
+pub(crate) const CLOUD_DNS: &str = "imitated-cloud-dns";
 /// Timeout for all operations. Only the API server takes time here.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -196,9 +198,13 @@ async fn simulate_kubelet(client: Client, brokers_answer: bool) {
             }] })
         } else if spec.restart_policy.as_deref() == Some("Never") {
             let arguments = spec.containers[0].args.clone().unwrap_or_default();
+            let mut report = probe_report(&arguments, brokers_answer);
+            if let Some(name) = &mut report.name {
+                imitate_cloud_dns(&client, name).await;
+            }
             json!({ "phase": "Succeeded", "containerStatuses": [{
                 "name": spec.containers[0].name, "ready": false, "image": "", "imageID": "", "restartCount": 0,
-                "state": { "terminated": { "exitCode": 0, "message": probe_report(&arguments, brokers_answer).message() } },
+                "state": { "terminated": { "exitCode": 0, "message": report.message() } },
             }] })
         } else {
             json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] })
@@ -212,6 +218,30 @@ async fn simulate_kubelet(client: Client, brokers_answer: bool) {
                 .await,
         );
     }
+}
+
+/// The name resolves only if its stub domain has the address of an internal load balancer.
+async fn imitate_cloud_dns(client: &Client, result: &mut NameResult) {
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
+    if maps.get_opt(CLOUD_DNS).await.expect("an answer").is_none() {
+        return;
+    }
+
+    let map = json!(maps.get_opt("kube-dns").await.expect("an answer"));
+    let services = Api::<Service>::namespaced(client.clone(), DEFAULT_NAMESPACE);
+    let service = json!(
+        services
+            .get_opt("tombolo-dns-internal-udp")
+            .await
+            .expect("an answer")
+    );
+
+    let is_internal =
+        service["metadata"]["annotations"]["networking.gke.io/load-balancer-type"] == "Internal";
+    let forwarded = json!({ "clusterset.local": [service["spec"]["loadBalancerIP"]] }).to_string();
+    result.server = "169.254.169.254:53".to_owned();
+    result.error =
+        (!is_internal || map["data"]["stubDomains"] != forwarded).then(|| "Server Failure".to_owned());
 }
 
 fn probe_report(arguments: &[String], brokers_answer: bool) -> ProbeReport {

@@ -14,6 +14,7 @@ mod end_to_end;
 mod first_use;
 mod manifests;
 mod observability;
+mod pipes;
 mod refusals;
 mod requests;
 mod restarts;

@@ -43,6 +43,10 @@ pub enum BalancerKind {
     /// As on AKS and GKE, they forward to each node that passes kube-proxy's health check. Azure notices a failure after 5 to 10 s.
     /// It then keeps the node's TCP connections, and moves its UDP flows (Azure Load Balancer health probes, "Probe down behavior").
     Nodes,
+    /// As on EKS by default, they check each node every 10 s. It fails after two checks, or as many as an annotation says
+    /// (`buildNLBHealthCheckConfiguration` of cloud-provider-aws). Its connections are then reset (AWS, "Health checks for Network Load
+    /// Balancer target groups").
+    ResettingNodes,
     /// As with the AWS Load Balancer Controller, they have a host name, and forward to pods (its `docs/deploy/pod_readiness_gate.md`
     /// and its issue 2366). A Network Load Balancer keeps a UDP flow on its target until the flow is idle.
     Pods {

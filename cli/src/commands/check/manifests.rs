@@ -12,7 +12,9 @@ use tombolo_discovery::shell::directory::read_once;
 use tombolo_edge_rules::{Document, Gateway, gateways, strays};
 use tombolo_install::istio::ROOT_NAMESPACE;
 use tombolo_install::meshed::coverage::{self, Backend};
+use tombolo_traffic::ObjectName;
 use tombolo_traffic_api::Object;
+use tombolo_traffic_tools::canary::{self, Route};
 
 use super::{Findings, policies};
 
@@ -63,6 +65,7 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
     policies::check(manifests, &location, findings);
     check_coverage(folder, manifests, findings);
     check_gateways(folder, manifests, findings);
+    check_canaries(folder, manifests, findings);
     for key in manifests
         .exports
         .keys()
@@ -148,6 +151,31 @@ fn check_gateways(folder: &Path, manifests: &Manifests, findings: &mut Findings)
                 advice,
             );
         }
+    }
+}
+
+fn check_canaries(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
+    let objects = manifests.policies.values().map(|policy| &policy.object);
+    let of_sidecars = objects
+        .filter(|object| canary::KINDS.contains(&object.name.kind))
+        .map(|object| Route::read(object.name.clone(), &object.spec));
+    let of_gateways = manifests.edge.values().filter_map(|document| {
+        let name = ObjectName {
+            kind: canary::KINDS
+                .into_iter()
+                .find(|kind| kind.as_str() == document.kind)?,
+            namespace: document.namespace.clone(),
+            name: document.name.as_str().into(),
+        };
+        Some(Route::read(name, &document.value()["spec"]))
+    });
+
+    for bypass in canary::bypasses(&Vec::from_iter(of_sidecars.chain(of_gateways))) {
+        findings.warning(
+            described(folder),
+            format!("{} {}", bypass.route, bypass.text()),
+            bypass.advice(),
+        );
     }
 }
 

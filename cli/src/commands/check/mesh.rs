@@ -7,7 +7,7 @@ use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::meshed::{Scope, explain_all, review_access, review_status};
+use tombolo_install::shell::meshed::{Scope, explain_all, review_access, review_canaries, review_status};
 use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
 
@@ -41,7 +41,13 @@ pub(super) async fn check(
     findings.record_check(format!("status of the policies of {context}"));
     let (mistakes, access_gaps) = review_access(cluster, &scope).await?;
     let (complaints, status_gaps) = review_status(cluster, &scope).await?;
-    let gaps = listed.gaps.into_iter().chain(access_gaps).chain(status_gaps);
+    let (bypasses, canary_gaps) = review_canaries(cluster, &scope).await?;
+    let gaps = listed
+        .gaps
+        .into_iter()
+        .chain(access_gaps)
+        .chain(status_gaps)
+        .chain(canary_gaps);
     for gap in gaps.collect::<BTreeSet<String>>() {
         findings.warning(context, gap, "ask for the permission");
     }
@@ -57,6 +63,13 @@ pub(super) async fn check(
             format!("{} in {context}", mistake.policy),
             mistake.text,
             mistake.advice,
+        );
+    }
+    for bypass in bypasses {
+        findings.warning(
+            format!("{} in {context}", bypass.route),
+            bypass.text(),
+            bypass.advice(),
         );
     }
     let blocked = explained.iter().flat_map(|one| {

@@ -8,7 +8,8 @@ use tombolo_install::shell::owners::Owners;
 use super::text_or_dash;
 use crate::args::{Counted, Target};
 use crate::operator::counting::clusters;
-use crate::output::{Tone, eprint_line, paint, print, table};
+use crate::operator::targets::unmeshed_namespace;
+use crate::output::{Tone, eprint_line, paint, print, table, warn};
 use crate::policies::preview::caller_text;
 
 /// One kind of call.
@@ -75,8 +76,9 @@ impl AccessItem {
 }
 
 pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
+    let clusters = clusters(target, &args.clusters).await?;
     let mut items = Vec::new();
-    for cluster in clusters(target, &args.clusters).await? {
+    for cluster in &clusters {
         let calls = cluster.calls(args.namespace.as_ref()).await?.calls;
         let owners = cluster.owners(&calls).await;
         items.extend(
@@ -86,7 +88,15 @@ pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
         );
     }
     if items.is_empty() {
-        eprint_line("no call has been counted yet; sidecars in pods report every 10 seconds");
+        let reasons = match &args.namespace {
+            Some(namespace) => unmeshed_namespace(target, &clusters, namespace).await?,
+            None => Vec::new(),
+        };
+
+        reasons.iter().for_each(|reason| warn(reason));
+        if reasons.is_empty() {
+            eprint_line("no call has been counted yet; sidecars in pods report every 10 seconds");
+        }
     }
     print(target.output, "access", &items, |items| as_table(items))
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 use tombolo_clusterset::reachability::verdict;
+use tombolo_clusterset::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, ExportRecord, Readiness, ServiceKey, ServicePort};
 
 use super::text_or_dash;
@@ -32,6 +33,8 @@ pub(crate) struct EndpointItem {
     pub(crate) hostname: Option<String>,
     /// `ready`, `terminating` or `not ready`.
     pub(crate) readiness: &'static str,
+    /// The part of its usual calls that its cluster accepts. Below 100 during a drain.
+    pub(crate) accepted_percent: u8,
     /// How each cluster treats the endpoint: `local`, `use`, `last resort`, `withdrawn` or `not imported`. A port
     /// that the Service does not have is not imported.
     pub(crate) verdicts: BTreeMap<String, &'static str>,
@@ -53,7 +56,9 @@ impl Endpoints {
                 .iter()
                 .map(|one| (one.cluster.to_string(), verdict_of(one, key, cluster)))
                 .collect();
-            items.extend(of_record(record, &verdicts));
+            let member = records.members.get(cluster);
+            let accepted_percent = member.map_or(ALL_PERCENT, |member| member.view.steering.accepted_percent);
+            items.extend(of_record(record, accepted_percent, &verdicts));
         }
         Self { items }
     }
@@ -68,7 +73,7 @@ impl Endpoints {
                 text_or_dash(&item.zone),
                 item.hostname.clone().unwrap_or_else(|| "-".to_owned()),
                 readiness_cell(item.readiness),
-                verdict_cell(&item.verdicts),
+                verdict_cell(&item.verdicts) + &drain_note(item.accepted_percent),
             ]
         });
         table(
@@ -87,7 +92,11 @@ impl Endpoints {
     }
 }
 
-fn of_record(record: &ExportRecord, verdicts: &BTreeMap<String, &'static str>) -> Vec<EndpointItem> {
+fn of_record(
+    record: &ExportRecord,
+    accepted_percent: u8,
+    verdicts: &BTreeMap<String, &'static str>,
+) -> Vec<EndpointItem> {
     let mut items = Vec::new();
     for slice in &record.export.slices {
         for port in &slice.ports {
@@ -110,6 +119,7 @@ fn of_record(record: &ExportRecord, verdicts: &BTreeMap<String, &'static str>) -
                     node: endpoint.node.clone(),
                     hostname: endpoint.hostname.as_ref().map(ToString::to_string),
                     readiness: readiness_word(endpoint.readiness),
+                    accepted_percent,
                     verdicts: verdicts.clone(),
                 });
             }
@@ -174,6 +184,14 @@ fn verdict_cell(verdicts: &BTreeMap<String, &'static str>) -> String {
     }
 }
 
+fn drain_note(accepted_percent: u8) -> String {
+    match accepted_percent {
+        ALL_PERCENT.. => String::new(),
+        0 => paint(Tone::Warn, " (drained)"),
+        percent => paint(Tone::Warn, &format!(" (drained to {percent} %)")),
+    }
+}
+
 fn verdict_word(verdict: &str) -> String {
     let tone = match verdict {
         "use" => Tone::Good,
@@ -233,6 +251,24 @@ mod tests {
                 .map(|(id, verdict)| (id.to_owned(), verdict))
                 .collect();
             assert_eq!(verdict_cell(&verdicts), expected);
+        }
+    }
+
+    #[test]
+    fn endpoints_of_a_drained_cluster_say_so() {
+        let observed = fixtures::west();
+        let mut records = BrokerRecords::from_agent(&observed.snapshot, &observed.inspect.records);
+
+        for (percent, expected) in [(0, "use (drained)\n"), (50, "use (drained to 50 %)\n")] {
+            records
+                .members
+                .get_mut("east")
+                .expect("a member")
+                .view
+                .steering
+                .accepted_percent = percent;
+            let table = Endpoints::of(&records, &[&observed]).table();
+            assert!(table.contains(expected) && table.ends_with("local"), "{table}");
         }
     }
 }

@@ -3,11 +3,12 @@
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde_json::json;
-use tombolo_install::objects::{installer_objects, objects};
+use tombolo_install::certificate::WebhookKey;
+use tombolo_install::objects::{FIRST_MINOR_WITH_POLICY, installer_objects, manifests};
 use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
-    PRIORITY_CLASS, Permission, Scope,
+    PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -42,14 +43,21 @@ pub(crate) async fn run(target: &Target, args: Install) -> Result<()> {
         // These options are required, but the installer account does not depend on them.
         layers = layers.over_value(json!({ "cluster": "any", "image": "any" }));
     }
-    let options = InstallOptions::new(args.namespace, layers)?;
+    let mut options = InstallOptions::new(args.namespace, layers)?;
+    match args.kube_minor {
+        Some(..FIRST_MINOR_WITH_POLICY) => options.webhook = Some(WebhookKey::MadeInCluster),
+        None if args.print && options.mesh => warn(
+            "these manifests need Kubernetes 1.36 or later; an older one would refuse all labelled pods. Pass --kube-version",
+        ),
+        Some(_) | None => {}
+    }
     if args.print && options.istio_kinds {
         warn(
             "the CRDs of Istio's kinds are left out, because they would replace those of Istio. To add the absent ones, run `tombolo install --print-istio-crds | kubectl create -f -`",
         );
     }
     let all = if args.print {
-        objects(&options)?
+        manifests(&options)?
     } else {
         installer_objects(&options)
     };
@@ -115,6 +123,7 @@ fn explain(target: &Target) -> Result<()> {
     let agent = AGENT.iter().map(row("agent"));
     let rows: Vec<Row> = agent
         .chain(EDGE.iter().map(row("edge controller")))
+        .chain(WEBHOOK_KEY.iter().map(row("webhook key")))
         .chain(
             INSTALLER
                 .iter()

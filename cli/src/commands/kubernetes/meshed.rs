@@ -6,6 +6,7 @@ use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
 use tombolo_install::meshed::{Installation, MeshedPod, State, pending};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{PodListing, Scope, list, wait};
+use tombolo_install::shell::targets::why_unmeshed;
 
 use super::progress::ProgressLines;
 use crate::args::{Meshed, Target};
@@ -66,6 +67,14 @@ pub(crate) async fn run(target: &Target, args: Meshed) -> Result<()> {
     };
     for gap in &listed.gaps {
         warn(gap);
+    }
+    if let Some(namespace) = scope
+        .namespace
+        .as_ref()
+        .filter(|_| args.wait && listed.pods.is_empty())
+        && let Some(reason) = why_unmeshed(&cluster, namespace).await?
+    {
+        bail!(reason);
     }
     if let Some(hint) = hint(&listed, cluster.context()) {
         eprint_line(&hint);

@@ -7,7 +7,8 @@ use anyhow::{Result, anyhow, bail};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
-use tombolo_clusterset::LinkState;
+use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::{LinkState, Namespace};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::verify::{Site, Verification};
 use tombolo_install::verify::causes::{Circumstances, likely_cause};
@@ -32,13 +33,17 @@ struct Item {
     cause: Option<String>,
 }
 
-pub(crate) async fn run(target: &Target, args: &Clusters) -> Result<ExitCode> {
+pub(crate) async fn run(target: &Target, args: &Clusters, namespace: Option<&Namespace>) -> Result<ExitCode> {
     if args.contexts.len() < 2 {
         bail!("name at least two members: tombolo verify --context east --context west");
     }
     let connect = |context| Cluster::connect(context, args.kubeconfig.as_deref());
     let clusters = try_join_all(args.contexts.iter().map(String::as_str).map(connect)).await?;
-    let verification = Verification::new(clusters, args.tombolo_namespace.as_str()).await?;
+    let existing = namespace.map(|namespace| namespace.as_str());
+    let mut verification = Verification::new(clusters, args.tombolo_namespace.as_str(), existing).await?;
+    for site in &mut verification.sites {
+        note_drain(site, args).await;
+    }
 
     // The handlers exist before the first object does.
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -63,6 +68,23 @@ pub(crate) async fn run(target: &Target, args: &Clusters) -> Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Asks the agent of `site` whether its cluster is drained.
+async fn note_drain(site: &mut Site, args: &Clusters) {
+    let id = &site.member.id;
+    let observed = match query_cluster(&site.cluster, &args.tombolo_namespace).await {
+        Ok(observed) => observed,
+        Err(error) => return warn(&format!("it is unknown whether {id} is drained: {error:#}")),
+    };
+
+    let own = observed.snapshot.clusters.get(&observed.cluster);
+    site.member.is_drained = own.is_some_and(|own| own.steering.accepted_percent < ALL_PERCENT);
+    if site.member.is_drained {
+        warn(&format!(
+            "{id} is drained, so its calls go to other clusters already, and its failover is not checked"
+        ));
+    }
 }
 
 /// Runs the checks, and finds the causes of those that fail.

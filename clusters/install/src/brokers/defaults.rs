@@ -1,4 +1,4 @@
-//! The load balancers of a new broker group on each platform.
+//! The settings of a new broker group on each platform.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,16 @@ use super::values::{BrokerValues, DEFAULT_COUNT};
 use crate::load_balancer::{AUTO_MODE_CLASS, AWS_PREFIX, AWS_TYPE, CONTROLLER_CLASS};
 use crate::platform::Platform;
 
-/// The values that `platform` adds to the `requested` ones. A user who has chosen the kind of load balancer gets none.
+/// The values that `platform` adds to the `requested` ones.
 pub(super) fn of_platform(platform: Platform, requested: &BrokerValues) -> BrokerValues {
+    BrokerValues {
+        require_spread: platform.adds_nodes_on_demand().then_some(true),
+        ..load_balancers(platform, requested)
+    }
+}
+
+/// A user who has chosen the kind of load balancer gets no values.
+fn load_balancers(platform: Platform, requested: &BrokerValues) -> BrokerValues {
     let Platform::Eks {
         has_controller,
         has_auto_mode,

@@ -54,6 +54,9 @@ pub struct BrokerValues {
     /// `priorityClassName` of the pods. Empty: none. Default: a class of their own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
+    /// Whether each broker waits for a node of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub require_spread: Option<bool>,
     /// Further labels of the pods.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pod_labels: BTreeMap<String, String>,
@@ -90,6 +93,7 @@ impl BrokerValues {
                 .collect(),
             tolerations: list(self.tolerations, given.tolerations),
             priority_class_name: given.priority_class_name.or(self.priority_class_name),
+            require_spread: given.require_spread.or(self.require_spread),
             pod_labels: self.pod_labels.into_iter().chain(given.pod_labels).collect(),
             pod_annotations: self
                 .pod_annotations
@@ -168,6 +172,7 @@ impl BrokerOptions {
             mut node_selector,
             tolerations,
             priority_class_name,
+            require_spread,
             pod_labels,
             pod_annotations,
         } = values;
@@ -202,6 +207,7 @@ impl BrokerOptions {
                 resources: resources.unwrap_or_else(default_requests),
             },
             priority_class: priority_class(priority_class_name.unwrap_or_else(|| NAME.to_owned()))?,
+            require_spread: require_spread.unwrap_or_default(),
             storage,
             storage_class,
             profile,

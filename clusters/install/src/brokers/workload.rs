@@ -6,8 +6,8 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMapVolumeSource, Container, ContainerPort, EmptyDirVolumeSource, HTTPGetAction,
     LocalObjectReference, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodAffinityTerm, PodAntiAffinity,
-    PodSpec, PodTemplateSpec, Probe, SecretVolumeSource, Volume, VolumeMount, VolumeResourceRequirements,
-    WeightedPodAffinityTerm,
+    PodSpec, PodTemplateSpec, Probe, SecretVolumeSource, TopologySpreadConstraint, Volume, VolumeMount,
+    VolumeResourceRequirements, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -117,6 +117,7 @@ fn pod(options: &BrokerOptions, id: u64) -> PodSpec {
         security_context: Some(pod_security()),
         priority_class_name: options.priority_class.clone(),
         affinity: Some(spread_over_nodes()),
+        topology_spread_constraints: options.require_spread.then(|| vec![own_node(options.count)]),
         node_selector: Some(pod_settings.node_selector.clone()).filter(|selector| !selector.is_empty()),
         tolerations: Some(pod_settings.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
         init_containers: Some(vec![container(
@@ -197,6 +198,20 @@ fn spread_over_nodes() -> Affinity {
             ..PodAntiAffinity::default()
         }),
         ..Affinity::default()
+    }
+}
+
+/// Requires a node for each of `count` brokers. For a required anti-affinity, Autopilot would demand more CPU. Zones stay a
+/// preference, because a broker must be able to start wherever its disk is.
+fn own_node(count: u8) -> TopologySpreadConstraint {
+    TopologySpreadConstraint {
+        max_skew: 1,
+        min_domains: Some(count.into()),
+        topology_key: "kubernetes.io/hostname".to_owned(),
+        when_unsatisfiable: "DoNotSchedule".to_owned(),
+        node_taints_policy: Some("Honor".to_owned()),
+        label_selector: Some(selector(group_labels())),
+        ..TopologySpreadConstraint::default()
     }
 }
 

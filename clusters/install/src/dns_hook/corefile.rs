@@ -11,7 +11,7 @@ pub const BLOCK_END: &str = "# END tombolo";
 /// failover.
 pub(super) fn block(dns: Servers, bind: Option<&str>) -> String {
     let bind = bind.map(|line| format!("    {line}\n")).unwrap_or_default();
-    let Servers { ready, fallback } = dns;
+    let Servers { ready, fallback, .. } = dns;
     let forward = match fallback {
         Some(fallback) => format!("{ready} {fallback} {{\n        policy sequential\n    }}"),
         None => ready.to_string(),

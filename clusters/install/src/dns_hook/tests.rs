@@ -4,6 +4,7 @@ use crate::platform::tests::{EKS_AUTO_MODE, EKS_BUILT_IN};
 const DNS: Servers = Servers {
     ready: address(53),
     fallback: Some(address(153)),
+    internal: None,
 };
 
 const fn address(last: u8) -> IpAddr {
@@ -15,6 +16,7 @@ fn single(last: u8) -> Servers {
     Servers {
         ready: address(last),
         fallback: None,
+        internal: None,
     }
 }
 
@@ -341,9 +343,10 @@ fn other_dns_servers_get_instructions() {
         assert_eq!(plan.edits, []);
         plan.advice.unwrap()
     };
-    assert!(of(Platform::Gke).contains("gcloud dns managed-zones create"));
+    assert!(of(Platform::Gke).contains("dns: { internal:") && !of(Platform::Gke).contains("managed-zones"));
+    assert!(of(Platform::GkeAutopilot).contains("gcloud dns managed-zones create"));
     assert!(
-        !of(Platform::Gke).contains("--networks"),
+        !of(Platform::GkeAutopilot).contains("--networks"),
         "each cluster needs its own zone"
     );
     assert!(of(EKS_AUTO_MODE).contains("nameservers: [\"10.96.0.53\"]"));

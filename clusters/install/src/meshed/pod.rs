@@ -168,8 +168,14 @@ fn waits_for(pod: &Pod) -> Option<String> {
     let is_running = |name: &str| {
         status(name).is_some_and(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))
     };
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+    let place = node
+        .map(|node| format!(" on the node {node}"))
+        .unwrap_or_default();
+    let rules = format!("the pod waits for its firewall rules{place}");
+
     for (container, what) in [
-        (RULES, "the pod waits for its firewall rules"),
+        (RULES, rules.as_str()),
         (SIDECAR, "the sidecar waits for its certificate or configuration"),
     ] {
         if is_running(container) {

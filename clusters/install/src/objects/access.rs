@@ -8,13 +8,15 @@ use super::{NAME, Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
-    PRIORITY_CLASS, Permission, Scope,
+    PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 
 /// ServiceAccount of the pods.
 pub(crate) const AGENT_ACCOUNT: &str = "tombolo-agent";
 /// ServiceAccount for installing without administrator rights.
 const INSTALLER_ACCOUNT: &str = "tombolo-installer";
+/// ServiceAccount and Deployment that make the key of the webhook.
+pub(super) const WEBHOOK_KEY_ACCOUNT: &str = "tombolo-webhook-key";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// ServiceAccount, roles and bindings of the agent.
@@ -25,6 +27,11 @@ pub(super) fn agent(namespace: &str) -> Vec<Object> {
 /// The same for the edge controller.
 pub(super) fn edge(namespace: &str) -> Vec<Object> {
     account_with_permissions(namespace, EDGE_CONTROLLER, EDGE)
+}
+
+/// The same for the pod that makes the key of the webhook.
+pub(super) fn webhook_key(namespace: &str) -> Vec<Object> {
+    account_with_permissions(namespace, WEBHOOK_KEY_ACCOUNT, WEBHOOK_KEY)
 }
 
 /// A ServiceAccount that may run `join`, `upgrade` and `leave`. An administrator applies it once.

@@ -6,9 +6,10 @@ use serde_saphyr::to_string;
 use tombolo_injection::Sidecar;
 
 use super::sidecars::{FIRST_MINOR_WITH_POLICY, Injection, mutating, validating, webhook};
-use super::{access, container_security, meta, pod_security, restricted_namespace, selector};
-use crate::certificate::WebhookCertificate;
+use super::{access, container_security, member_namespace, meta, pod_security, selector};
+use crate::certificate::{WebhookCertificate, WebhookKey};
 use crate::istio;
+use crate::load_balancer::READINESS_GATES;
 use crate::options::ISTIO_KINDS_NEED_THE_MESH;
 use crate::yaml::documents;
 
@@ -18,15 +19,16 @@ const RBAC_HEADER: &str = "{{- /* `tombolo install --explain-rbac` says why each
 const NAMESPACE: &str = "{{ .Release.Namespace }}";
 const ISTIO_KINDS: &str = "if .Values.mesh.istioKinds";
 const NODE_AGENT: &str = "if .Values.mesh.nodeAgent";
+const KEY_IN_CLUSTER: &str = r#"if include "tombolo.keyInCluster" ."#;
 
 /// The name and the text of each generated file in `clusters/chart/templates`.
 ///
 /// # Errors
 /// Never: the objects have string keys and finite numbers.
 pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
-    let namespace = documents([&restricted_namespace(NAMESPACE)])?;
     let rbac = documents(&access::agent(NAMESPACE))?;
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
+    let of_key = block(KEY_IN_CLUSTER, &documents(&access::webhook_key(NAMESPACE))?);
     let with_istio_kinds = |node_agent| -> Result<String, Error> {
         Ok(variants(
             ISTIO_KINDS,
@@ -37,8 +39,11 @@ pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
     let files = [
         ("_generated.tpl", definitions()?),
         ("istio-kinds.yaml", istio_kinds()?),
-        ("namespace.yaml", block("if .Values.createNamespace", &namespace)),
-        ("rbac.yaml", format!("{RBAC_HEADER}{rbac}{of_edge}")),
+        (
+            "namespace.yaml",
+            block("if .Values.createNamespace", &namespace()?),
+        ),
+        ("rbac.yaml", format!("{RBAC_HEADER}{rbac}{of_edge}{of_key}")),
         (
             "sidecars.yaml",
             variants(NODE_AGENT, &with_istio_kinds(false)?, &with_istio_kinds(true)?),
@@ -52,6 +57,17 @@ pub fn generated_templates() -> Result<[(&'static str, String); 5], Error> {
         )
     };
     Ok(files.map(|(name, text)| (name, finish(text))))
+}
+
+fn namespace() -> Result<String, Error> {
+    const LABELS: &str = "  labels:\n";
+    let gates = READINESS_GATES.map(|(class, label)| {
+        let has_class = format!(r#"if eq (default "" .Values.gateway.loadBalancerClass) "{class}""#);
+        block(&has_class, &format!("    {label}: enabled\n"))
+    });
+
+    Ok(documents([&member_namespace(NAMESPACE, None)])?
+        .replace(LABELS, &format!("{LABELS}{}", gates.concat())))
 }
 
 /// The parts that hand-written templates have in common with the objects of brokers and probes.
@@ -109,17 +125,29 @@ fn sidecars(istio_kinds: bool, node_agent: bool) -> Result<String, Error> {
         key: "key".to_owned(),
     };
     let encoded = |text: &String| BASE64.encode(text.as_bytes());
-    let mut webhook = vec![webhook::secret(NAMESPACE, &certificate)];
-    webhook.extend(mutating(&injection, Some(&certificate)));
-    let webhook = documents(&webhook)?
-        .replace(&encoded(&certificate.certificate), "{{ $certificate }}")
-        .replace(&encoded(&certificate.key), "{{ $key }}");
+    let secret = documents([&webhook::secret(NAMESPACE, &certificate)])?;
+    let configuration = documents(&mutating(
+        &injection,
+        Some(&WebhookKey::Given(certificate.clone())),
+    ))?;
+    let bundle = format!("    caBundle: {}\n", encoded(&certificate.certificate));
+    let webhook = [
+        block("if $key", &secret),
+        configuration.replace(&bundle, &block("if $key", &bundle)),
+    ]
+    .concat()
+    .replace(&encoded(&certificate.certificate), "{{ $certificate }}")
+    .replace(&encoded(&certificate.key), "{{ $key }}");
     let policy = documents(&mutating(&injection, None))?;
     let needs_webhook = format!(
         "if and .Values.mesh.enabled (semverCompare \"<1.{FIRST_MINOR_WITH_POLICY}-0\" .Capabilities.KubeVersion.Version) -"
     );
     let blocks = [
         block("define \"tombolo.webhook\"", &block(&needs_webhook, "true\n")),
+        block(
+            "define \"tombolo.keyInCluster\"",
+            &block(HAS_NO_CLUSTER, "true\n"),
+        ),
         block(
             "if include \"tombolo.webhook\" .",
             &format!("{CERTIFICATE}{webhook}{{{{- else if .Values.mesh.enabled }}}}\n{policy}"),
@@ -175,12 +203,16 @@ fn block(action: &str, lines: &str) -> String {
     format!("{{{{- {action}{space}}}}}\n{lines}{{{{- end }}}}\n")
 }
 
+/// `lookup` finds nothing without a cluster, so each rendering would make another key.
+const HAS_NO_CLUSTER: &str =
+    r#"if and (include "tombolo.webhook" .) (not (lookup "v1" "Namespace" "" "kube-system")) -"#;
+
 /// Reads the certificate of the installed release, or makes one like [`WebhookCertificate::new`]. 100 years are almost the longest
 /// time that Helm can compute.
 const CERTIFICATE: &str = r#"{{- $installed := (lookup "v1" "Secret" .Release.Namespace "tombolo-webhook").data | default dict }}
 {{- $certificate := get $installed "tls.crt" }}
 {{- $key := get $installed "tls.key" }}
-{{- if not (and $certificate $key) }}
+{{- if not (or (and $certificate $key) (include "tombolo.keyInCluster" .)) }}
 {{- $name := printf "tombolo-mesh.%s.svc" .Release.Namespace }}
 {{- $made := genSelfSignedCertWithKey "tombolo-mesh" nil (list $name) 36500 (genPrivateKey "ecdsa") }}
 {{- $certificate = b64enc $made.Cert }}

@@ -25,7 +25,7 @@ use tombolo_injection::parts::SIDECAR;
 use tombolo_injection::parts::{Addition, PodValues, RULES, VOLUMES, label_path, parents, parts};
 
 use super::{Object, meta};
-use crate::certificate::WebhookCertificate;
+use crate::certificate::WebhookKey;
 use crate::istio;
 use cel::{computed, expression, quoted};
 use refusals::{refusals, without_sidecar};
@@ -128,10 +128,10 @@ impl Group {
     }
 }
 
-/// What adds a sidecar to pods: a webhook with this certificate, or a policy with its bindings.
-pub(super) fn mutating(injection: &Injection<'_>, webhook: Option<&WebhookCertificate>) -> Vec<Object> {
-    if let Some(certificate) = webhook {
-        return vec![webhook::configuration(injection, certificate)];
+/// What adds a sidecar to pods: a webhook with this key, or a policy with its bindings.
+pub(super) fn mutating(injection: &Injection<'_>, webhook: Option<&WebhookKey>) -> Vec<Object> {
+    if let Some(key) = webhook {
+        return vec![webhook::configuration(injection, key)];
     }
     let bindings = injection.groups().map(|group| mutating_binding(injection, group));
     [mutating_policy(injection)].into_iter().chain(bindings).collect()
@@ -149,13 +149,13 @@ pub(super) fn validating(injection: &Injection<'_>) -> Vec<Object> {
 }
 
 /// All of these objects. Pods get sidecars before they are refused without one.
-pub(crate) fn policies(injection: &Injection<'_>, webhook: Option<&WebhookCertificate>) -> Vec<Object> {
+pub(crate) fn policies(injection: &Injection<'_>, webhook: Option<&WebhookKey>) -> Vec<Object> {
     [mutating(injection, webhook), validating(injection)].concat()
 }
 
-/// The objects of [`policies`] by name, and the Secret of the webhook.
+/// The objects of [`policies`] by name, and those for the key of the webhook.
 pub(crate) fn policy_names(namespace: &str) -> Vec<Object> {
-    let mut all = Vec::new();
+    let mut all = super::webhook_key_names(namespace);
     for kind in ["ValidatingAdmissionPolicy", "MutatingAdmissionPolicy"] {
         all.push(named(kind, POLICY));
         all.extend(GROUPS.map(|group| named(&format!("{kind}Binding"), &group.binding())));

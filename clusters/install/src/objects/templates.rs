@@ -8,6 +8,7 @@ use gotmpl::{MissingKey, Template, TemplateError};
 use serde_json::{Value, json};
 
 use super::Object;
+use crate::certificate::WebhookKey;
 use crate::options::{GatewayService, InstallOptions};
 
 /// A file of `clusters/chart/templates`.
@@ -32,15 +33,19 @@ pub(super) const NETWORK_POLICY: File = template_file!("networkpolicy.yaml");
 pub(super) const DEPLOYMENT: File = template_file!("deployment.yaml");
 pub(super) const NODE_AGENT: File = template_file!("node-agent.yaml");
 pub(super) const EDGE: File = template_file!("edge.yaml");
+pub(super) const PROTOCOLS: File = template_file!("protocols.yaml");
+pub(super) const WEBHOOK_KEY: File = template_file!("webhook-key.yaml");
 
 /// What the templates can `include`.
 static DEFINITIONS: LazyLock<gotmpl::Result<Template>> = LazyLock::new(|| {
     // The options decide about the webhook. With Helm, the version of Kubernetes does.
     const WEBHOOK: &str = r#"{{ define "tombolo.webhook" }}{{ if .Webhook }}true{{ end }}{{ end }}"#;
+    const KEY: &str = r#"{{ define "tombolo.keyInCluster" }}{{ if .KeyInCluster }}true{{ end }}{{ end }}"#;
     let texts = [
         template_file!("_helpers.tpl").text,
         template_file!("_generated.tpl").text,
         WEBHOOK,
+        KEY,
     ];
     texts.into_iter().try_fold(engine(), Template::parse)
 });
@@ -77,6 +82,7 @@ impl File {
             "Release": { "Namespace": options.namespace },
             "Values": values(options),
             "Webhook": options.mesh && options.webhook.is_some(),
+            "KeyInCluster": options.webhook == Some(WebhookKey::MadeInCluster),
         }))?;
         engine().parse(self.text)?.execute_to_string(&input)
     }
@@ -149,6 +155,7 @@ fn values(options: &InstallOptions) -> Value {
         "nodeSelector": options.node_selector,
         "tolerations": options.tolerations,
         "affinity": options.affinity,
+        "requireSpread": options.require_spread,
         "priorityClassName": options.priority_class,
         "podLabels": options.pod_metadata.labels,
         "podAnnotations": options.pod_metadata.annotations,

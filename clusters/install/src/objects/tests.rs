@@ -16,7 +16,7 @@ fn rendered(text: &str) -> Vec<Object> {
 fn rendered_with_webhook() -> Vec<Object> {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     objects(&InstallOptions {
-        webhook: Some(certificate),
+        webhook: Some(WebhookKey::Given(certificate)),
         ..options("mesh: {enabled: true}")
     })
     .unwrap()

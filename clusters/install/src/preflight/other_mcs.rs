@@ -51,7 +51,7 @@ pub const MCS_IMPLEMENTATIONS: &[McsImplementation] = &[
             Marker::Definition("serviceimports.net.gke.io"),
         ],
         proves_mcs_support: true,
-        remedy: "run `gcloud container fleet multi-cluster-services disable`",
+        remedy: "run `gcloud container fleet multi-cluster-services disable`; this ends them in all clusters of the fleet",
     },
     McsImplementation {
         name: "AWS Cloud Map MCS Controller",

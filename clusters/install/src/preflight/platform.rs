@@ -50,6 +50,11 @@ pub fn gateway_service(platform: Platform, gateway: &Gateway) -> Finding {
         | (Balancer::Classic, Protocols::Both | Protocols::Udp) => {
             format!("the built-in provider of AWS refuses this load balancer for {protocols}")
         }
+        (Balancer::BuiltInNetwork, _)
+            if seconds_until_reset(gateway) < gateway.stop_delay_seconds + gateway.drain_seconds =>
+        {
+            return early_reset(CHECK, gateway);
+        }
         _ => return Finding::pass(CHECK, format!("{}, for {protocols}", describe(balancer, class))),
     };
 
@@ -58,6 +63,39 @@ pub fn gateway_service(platform: Platform, gateway: &Gateway) -> Finding {
         fitting_values(platform, gateway)
     );
     Finding::fail(CHECK, problem, remedy)
+}
+
+/// How long the built-in provider of AWS keeps the connections of a node whose last gateway stops. The first check may fail at once.
+/// The defaults are those of `buildNLBHealthCheckConfiguration` in cloud-provider-aws.
+fn seconds_until_reset(gateway: &Gateway) -> u32 {
+    let setting = |name: &str| {
+        gateway
+            .annotations
+            .get(&format!("{AWS_PREFIX}healthcheck-{name}"))?
+            .parse::<u32>()
+            .ok()
+    };
+
+    let further_checks = setting("unhealthy-threshold").unwrap_or(2).saturating_sub(1);
+    further_checks.saturating_mul(setting("interval").unwrap_or(10))
+}
+
+fn early_reset(check: &'static str, gateway: &Gateway) -> Finding {
+    let annotations = json!({
+        format!("{AWS_PREFIX}healthcheck-interval"): "10",
+        format!("{AWS_PREFIX}healthcheck-unhealthy-threshold"): "5",
+    });
+    let values =
+        json!({ "gateway": { "stopDelaySeconds": 7, "drainSeconds": 25, "annotations": annotations } });
+
+    Finding::warn(
+        check,
+        format!(
+            "it can reset the tunnels of a stopping gateway after {} s, before that has drained",
+            seconds_until_reset(gateway)
+        ),
+        format!("run this command with --values FILE, where FILE contains {values}"),
+    )
 }
 
 /// The kind of a load balancer, for messages.
@@ -198,5 +236,15 @@ mod tests {
 
         assert_eq!(annotations[&format!("{AWS_PREFIX}internal")], "true");
         assert!(!annotations.contains_key(&format!("{AWS_PREFIX}healthcheck-port")));
+    }
+
+    #[test]
+    fn drain_that_outlasts_the_health_check_of_aws_gets_a_warning() {
+        let late = "gateway: {stopDelaySeconds: 120}";
+        let warning = gateway_service(EKS_BUILT_IN, &gateway(EKS_BUILT_IN, &[late]));
+        assert_eq!(warning.verdict, Verdict::Warn);
+
+        let corrected = gateway(EKS_BUILT_IN, &[late, advised_values(&warning)]);
+        assert_eq!(gateway_service(EKS_BUILT_IN, &corrected).verdict, Verdict::Pass);
     }
 }

@@ -109,14 +109,21 @@ pub(crate) async fn delete_if_present(
     object: &Object,
     dry_run: bool,
 ) -> Result<bool, Error> {
-    let api = api(cluster.client(), object);
-    let what = object.to_string();
-    if !dry_run {
-        return Ok(request_delete(&api, &object.name, &what).await?.is_some());
+    if dry_run {
+        return exists(cluster, object).await;
     }
-    let found = api.get_metadata_opt(&object.name).await;
+
+    let api = api(cluster.client(), object);
+    Ok(request_delete(&api, &object.name, &object.to_string())
+        .await?
+        .is_some())
+}
+
+/// Whether the cluster has an object of this kind and name.
+pub(crate) async fn exists(cluster: &Cluster, object: &Object) -> Result<bool, Error> {
+    let found = api(cluster.client(), object).get_metadata_opt(&object.name).await;
     Ok(found
-        .map_err(|error| Error::api(format!("read {what}"), &error))?
+        .map_err(|error| Error::api(format!("read {object}"), &error))?
         .is_some())
 }
 

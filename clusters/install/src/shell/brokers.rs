@@ -2,6 +2,7 @@
 
 mod address;
 mod exec;
+mod placement;
 mod pod;
 mod preflight;
 
@@ -27,6 +28,7 @@ use crate::brokers::{
 };
 use crate::objects::Object;
 use crate::pod_state::{PodState, pod_state};
+pub use placement::node_of_majority;
 pub use preflight::preflight;
 
 /// Timeout for the address of a load balancer. Most clouds need one or two minutes.

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_conflict, is_forbidden};
+use super::ownership::read;
 use super::platform;
 use super::progress::Progress;
 use crate::dns_hook::{self, CUSTOM_KEY, DnsState, Edit, NAMESPACE, Plan, Servers};
@@ -36,6 +37,7 @@ pub async fn hook(
     let servers = Servers {
         ready: ip.unwrap_or(PLACEHOLDER_IP),
         fallback: cluster_ip(cluster, namespace, DNS_FALLBACK_SERVICE).await?,
+        internal: internal_address(cluster, namespace).await?,
     };
     if ip.is_none() && !dry_run {
         return Err(Error::Stuck {
@@ -215,10 +217,23 @@ async fn write(
 }
 
 /// The ClusterIP of one of Tombolo's Services; `None` if the Service does not exist.
-async fn cluster_ip(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option<IpAddr>, Error> {
+pub(super) async fn cluster_ip(
+    cluster: &Cluster,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<IpAddr>, Error> {
     let api: Api<Service> = Api::namespaced(cluster.client(), namespace);
     let service = api.get_opt(name).await;
     let service = service.map_err(|error| Error::api(format!("read Service {namespace}/{name}"), &error))?;
     let ip = service.and_then(|service| service.spec?.cluster_ip);
     Ok(ip.and_then(|ip| ip.parse().ok()))
+}
+
+/// The address that the internal load balancers ask for; `None` without them.
+async fn internal_address(cluster: &Cluster, namespace: &str) -> Result<Option<IpAddr>, Error> {
+    let service = read::<Service>(cluster, namespace, &format!("{DNS_SERVICE}-internal-udp")).await?;
+    // A deleted Service stays until its load balancer is gone.
+    let staying = service.filter(|service| service.metadata.deletion_timestamp.is_none());
+
+    Ok(staying.and_then(|service| service.spec?.load_balancer_ip?.parse().ok()))
 }

@@ -18,9 +18,10 @@ use super::ownership::read;
 use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::{self, Survey};
+use super::webhook_key::new_certificate;
 use super::{apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent, priority};
-use crate::certificate::WebhookCertificate;
-use crate::dns_hook::{CLOUD_DNS, LOCAL_DNS, may_be_cloud_dns};
+use crate::certificate::{WebhookCertificate, WebhookKey};
+use crate::dns_hook::{LOCAL_DNS, cloud_dns_steps, may_be_cloud_dns};
 use crate::istio::Presence;
 use crate::leave_plan::{identity_secret, sidecar_removal};
 use crate::objects::{
@@ -231,8 +232,9 @@ pub async fn join(
                 report.resolves = true;
             }
             Resolution::CloudDns(error) => {
+                let steps = cloud_dns_steps(options.dns.internal.as_ref().map(|internal| internal.address));
                 progress.action_required(&format!(
-                    "the DNS server of the node returned an error: {error}. {CLOUD_DNS}"
+                    "the DNS server of the node returned an error: {error}. {steps}"
                 ));
                 report.dns_by_hand = true;
             }
@@ -327,12 +329,9 @@ async fn with_webhook(
         .map_err(|error| Error::api(format!("read Secret {own_namespace}/{WEBHOOK_SECRET}"), &error))?;
     let certificate = match installed.as_ref().and_then(WebhookCertificate::stored) {
         Some(certificate) => certificate,
-        None => WebhookCertificate::new(own_namespace).map_err(|error| Error::Stuck {
-            what: "making a certificate for the webhook".to_owned(),
-            why: error.to_string(),
-        })?,
+        None => new_certificate(own_namespace)?,
     };
-    options.webhook = Some(certificate);
+    options.webhook = Some(WebhookKey::Given(certificate));
     Ok(options)
 }
 

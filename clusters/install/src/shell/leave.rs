@@ -32,7 +32,7 @@ use super::{
 };
 use crate::brokers;
 use crate::leave_plan::{self, Installed, Standing};
-use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds};
+use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds, protocols_policy_names};
 
 /// Annotation on Tombolo's Namespace that makes the agent withdraw all exports.
 pub const LEAVING_ANNOTATION: &str = "tombolo.io/leaving";
@@ -166,6 +166,7 @@ pub async fn leave(
     }
     let mut plan = edge::installed_objects(cluster, own_namespace).await?;
     plan.extend(node_agent::installed_objects(cluster, own_namespace).await?);
+    plan.extend(protocols_policy(cluster).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
     if !priority::can_be_deleted(cluster).await? {
         plan.retain(|object| object.kind != "PriorityClass");
@@ -181,7 +182,9 @@ pub async fn leave(
             if leave_plan::defines_policies(object) && is_kept(cluster, object, progress).await? {
                 continue;
             }
-            progress.object(object, Change::Deleted);
+            if apply::exists(cluster, object).await? {
+                progress.object(object, Change::Deleted);
+            }
         }
         return Ok(report);
     }
@@ -259,6 +262,20 @@ pub(super) async fn stranded_sidecars(cluster: &Cluster) -> Result<Option<String
     let pods = pods.map_err(|error| Error::api("list the pods with a sidecar", &error))?;
 
     Ok(leave_plan::stranded_sidecars(&pods, cluster.context()))
+}
+
+/// The admission policy that only the chart has. An account for `join` need not be allowed to see it.
+async fn protocols_policy(cluster: &Cluster) -> Result<Vec<Object>, Error> {
+    let mut found = Vec::new();
+
+    for object in protocols_policy_names() {
+        match apply::exists(cluster, &object).await {
+            Ok(true) => found.push(object),
+            Ok(false) | Err(Error::Forbidden { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
 }
 
 /// Reads the existing installation.
@@ -451,7 +468,7 @@ async fn remove(
     report: &mut LeaveReport,
 ) -> Result<(), Error> {
     for object in objects {
-        if object.kind == "Deployment" {
+        if object.kind == "Deployment" && object.name == NAME {
             progress.waiting("the gateways are draining");
         }
         if object.kind == "CustomResourceDefinition" && is_kept(cluster, object, progress).await? {

@@ -19,6 +19,7 @@ use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::Object;
+use tombolo_traffic_tools::canary::{self, Bypass, Route};
 
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, reason};
@@ -177,19 +178,39 @@ pub async fn review_status(cluster: &Cluster, scope: &Scope) -> Result<(Vec<Comp
     };
 
     let read = |kind: Kind, policy: DynamicObject| {
-        let name = ObjectName {
-            kind,
-            namespace: Namespace::parse(policy.metadata.namespace.as_deref()?).ok()?,
-            name: policy.metadata.name.as_deref()?.into(),
-        };
         Some(conditions::review(
-            &name,
+            &name_of(kind, &policy)?,
             policy.metadata.generation?,
             &policy.data["status"],
         ))
     };
     let complaints = reader.objects(&KINDS, BTreeSet::new(), UNCHECKED, read).await?;
     Ok((complaints.into_iter().flatten().flatten().collect(), reader.gaps))
+}
+
+/// Finds the canaries that ingress gateways bypass. The second value is what the caller may not read.
+///
+/// # Errors
+/// If routes cannot be read.
+pub async fn review_canaries(
+    cluster: &Cluster,
+    scope: &Scope,
+) -> Result<(BTreeSet<Bypass>, Vec<String>), Error> {
+    let mut reader = Reader {
+        cluster,
+        scope,
+        gaps: Vec::new(),
+    };
+    let mut kinds = canary::KINDS.to_vec();
+    if reader.istio_kinds().await? != Some(true) {
+        kinds.retain(|kind| *kind != Kind::VirtualService);
+    }
+
+    let read = |kind, route: DynamicObject| Some(Route::read(name_of(kind, &route)?, &route.data["spec"]));
+    let routes = reader
+        .objects(&kinds, BTreeSet::new(), "canaries are not checked", read)
+        .await?;
+    Ok((canary::bypasses(&routes.unwrap_or_default()), reader.gaps))
 }
 
 /// Waits until every pod that should have a sidecar has a ready one. After `within`, returns the pods as they are then.
@@ -556,6 +577,14 @@ impl Reader<'_> {
             reason: format!("{}{hint}", reason(error)),
         }
     }
+}
+
+fn name_of(kind: Kind, policy: &DynamicObject) -> Option<ObjectName> {
+    Some(ObjectName {
+        kind,
+        namespace: Namespace::parse(policy.metadata.namespace.as_deref()?).ok()?,
+        name: policy.metadata.name.as_deref()?.into(),
+    })
 }
 
 fn kind_of(refused: &Refused) -> ApiResource {

@@ -124,7 +124,7 @@ pub(crate) async fn wait_for_rollout(
     }
 }
 
-/// The time that a rollout spends on `minReadySeconds`. It replaces one pod after the other.
+/// The time that a rollout waits for the load balancer: for each pod `minReadySeconds`, and about as long for a readiness gate.
 async fn pauses(cluster: &Cluster, namespace: &str) -> Result<Duration, Error> {
     let deployment = Api::<Deployment>::namespaced(cluster.client(), namespace)
         .get_opt(NAME)
@@ -136,7 +136,7 @@ async fn pauses(cluster: &Cluster, namespace: &str) -> Result<Duration, Error> {
         .and_then(|deployment| deployment.spec)
         .unwrap_or_default();
     let pause = Duration::from_secs(spec.min_ready_seconds.unwrap_or(0).unsigned_abs().into());
-    Ok(pause * spec.replicas.unwrap_or(1).unsigned_abs())
+    Ok(2 * pause * spec.replicas.unwrap_or(1).unsigned_abs())
 }
 
 /// A replaced gateway still carries flows. They must not lose the gateway at their other end too, when the user goes on with the

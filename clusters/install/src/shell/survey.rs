@@ -22,6 +22,7 @@ use super::cluster::Cluster;
 use super::error::{Error, is_absent, reason};
 use super::list;
 use super::ownership::foreign_installation;
+use super::platform::identify;
 use super::upgrade::stored_options;
 use crate::capture_probe::Nodes;
 use crate::definitions::{NewerDefinition, newer};
@@ -124,7 +125,7 @@ impl Survey {
             .iter()
             .filter_map(|crd| crd.metadata.name.as_deref());
         let known_nodes = nodes.as_deref().unwrap_or_default();
-        let platform = Platform::detect(&version.git_version, known_nodes, &names.collect());
+        let platform = identify(cluster, &version.git_version, known_nodes, names.collect()).await?;
         let identity = Api::<Secret>::namespaced(cluster.client(), namespace)
             .get_metadata_opt(IDENTITY_SECRET)
             .await;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Namespace, Pod, Probe, TCPSocketAction};
+use k8s_openapi::api::core::v1::{Namespace, Pod, PodDNSConfig, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
-use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
+use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
 
 use super::trials::{Check, Trial};
 use super::{Member, PORT, READY_PORT};
@@ -13,6 +13,8 @@ use crate::objects::{Object, meta};
 use crate::probe_pod::one_shot_pod;
 
 const COMPONENT: &str = "verify";
+/// Selects all servers and clients.
+pub(crate) const POD_LABELS: &str = "app.kubernetes.io/name=tombolo,app.kubernetes.io/component=verify";
 /// The label by which Services select a server.
 const ROLE_LABEL: &str = "tombolo.io/verify";
 /// Servers end by themselves after this time, even if the command is killed.
@@ -27,7 +29,7 @@ const RETIRING_SERVER: &str = "retiring";
 
 /// The temporary namespace. Without the node agent, sidecars need the pod security level `privileged`.
 pub(crate) fn namespace(name: &str, member: &Member) -> Object {
-    let level = if member.has_mesh {
+    let level = if member.has_mesh && !member.has_node_agent {
         "privileged"
     } else {
         "restricted"
@@ -117,8 +119,15 @@ pub(crate) fn client(namespace: &str, own: &Member, name: &str, trials: &[Trial]
     let arguments = ["verify-pod", "call", &json!(trials).to_string()].map(str::to_owned);
     let mut pod = one_shot_pod(&own.pod_settings, namespace, name, COMPONENT, arguments.into());
 
-    if trials.iter().any(|trial| trial.check == Check::Sidecar) {
-        labels(&mut pod).insert(MESH_LABEL.to_owned(), ENABLED.to_owned());
+    set_sidecar(&mut pod, trials.iter().any(|trial| trial.check == Check::Sidecar));
+
+    if let Some(nameserver) = own.nameserver {
+        let spec = pod.spec.get_or_insert_default();
+        spec.dns_policy = Some("None".to_owned());
+        spec.dns_config = Some(PodDNSConfig {
+            nameservers: Some(vec![nameserver.to_string()]),
+            ..PodDNSConfig::default()
+        });
     }
     pod
 }
@@ -129,9 +138,7 @@ fn server(namespace: &str, own: &Member, role: &str) -> Pod {
     let mut pod = one_shot_pod(&own.pod_settings, namespace, role, COMPONENT, arguments);
 
     labels(&mut pod).insert(ROLE_LABEL.to_owned(), role.to_owned());
-    if role == MESHED_SERVER {
-        labels(&mut pod).insert(MESH_LABEL.to_owned(), ENABLED.to_owned());
-    }
+    set_sidecar(&mut pod, role == MESHED_SERVER);
 
     let spec = pod.spec.get_or_insert_default();
     spec.active_deadline_seconds = Some(SERVER_SECONDS);
@@ -179,6 +186,12 @@ fn object(namespace: &str, api_version: &str, kind: &str, name: &str, spec: Valu
     }
 }
 
+/// A namespace of the user may request sidecars for all pods.
+fn set_sidecar(pod: &mut Pod, is_wanted: bool) {
+    let value = if is_wanted { ENABLED } else { DISABLED };
+    labels(pod).insert(MESH_LABEL.to_owned(), value.to_owned());
+}
+
 fn labels(pod: &mut Pod) -> &mut BTreeMap<String, String> {
     pod.metadata.labels.get_or_insert_default()
 }
@@ -192,6 +205,9 @@ mod tests {
             number,
             id: id.to_owned(),
             has_mesh,
+            has_node_agent: false,
+            nameserver: None,
+            is_drained: false,
             pod_settings: Default::default(),
         }
     }

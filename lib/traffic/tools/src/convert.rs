@@ -66,6 +66,35 @@ impl Input<'_> {
             .find(|source| source.key().as_ref() == Some(service))
     }
 
+    /// Why the ports of `service` are unknown.
+    fn why_no_ports(&self, service: &ServiceKey) -> String {
+        let is_meant = |other: &Source<'_>| other.name == service.name.as_str();
+        let cause = self.service_elsewhere(service.namespace.as_str(), is_meant);
+
+        cause.map_or_else(
+            || NO_PORTS.to_owned(),
+            |cause| format!("its ports are unknown, because {cause}"),
+        )
+    }
+
+    /// Names a fitting Service that is not in `namespace`, and the remedy.
+    fn service_elsewhere(&self, namespace: &str, fits: impl Fn(&Source<'_>) -> bool) -> Option<String> {
+        let found = self
+            .of_kind("Service")
+            .find(|service| service.namespace != namespace && fits(service))?;
+        let name = found.name;
+
+        match found.document["metadata"]["namespace"].as_str() {
+            None => Some(format!(
+                "the Service {name} has no namespace; pass -n {namespace}"
+            )),
+            Some(other) if namespace == "default" => Some(format!(
+                "the Service {name} is in {other}; -n {other} puts objects without a namespace there"
+            )),
+            Some(_) => None,
+        }
+    }
+
     /// Whether a ServiceProfile routes the calls of a Service. Linkerd then ignores its annotations and its HTTPRoutes.
     fn has_profile(&self, service: &ServiceKey) -> bool {
         self.of_kind("ServiceProfile").any(|profile| {
@@ -143,6 +172,19 @@ impl<'a> Source<'a> {
         pairs
             .filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)))
             .collect()
+    }
+}
+
+/// Gives `namespace` to the documents that have none.
+pub fn set_missing_namespaces(documents: &mut [Value], namespace: &Namespace) {
+    let all = documents
+        .iter_mut()
+        .filter_map(|document| document.get_mut("metadata"));
+
+    for metadata in all.filter(|metadata| metadata.is_object()) {
+        if metadata["namespace"].as_str().is_none_or(str::is_empty) {
+            metadata["namespace"] = namespace.as_str().into();
+        }
     }
 }
 

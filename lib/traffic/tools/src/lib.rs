@@ -9,6 +9,7 @@
     )
 )]
 
+pub mod canary;
 pub mod convert;
 pub mod proposal;
 pub mod review;

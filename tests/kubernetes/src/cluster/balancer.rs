@@ -150,7 +150,7 @@ impl Client {
             .iter()
             .map(|ip| match self.kind {
                 BalancerKind::FirstNode => json!({"ip": ip, "ipMode": "VIP"}),
-                BalancerKind::Nodes => json!({"ip": ip, "ipMode": "Proxy"}),
+                BalancerKind::Nodes | BalancerKind::ResettingNodes => json!({"ip": ip, "ipMode": "Proxy"}),
                 BalancerKind::Pods { .. } => json!({"hostname": record_name(ip) + HOST_SUFFIX}),
             })
             .collect();

@@ -67,7 +67,7 @@ impl Forwarder {
             rules_file: shared.folder.join(format!("{name}.nft")),
             place,
             targets: Targets::new(plan.spec.balancer, nodes.collect()),
-            moves_udp_flows: plan.spec.balancer == BalancerKind::Nodes,
+            kind: plan.spec.balancer,
             listeners: Vec::new(),
         };
         let (stop, stopped) = channel();
@@ -96,7 +96,7 @@ struct Controller {
     rules_file: PathBuf,
     place: Place,
     targets: Targets,
-    moves_udp_flows: bool,
+    kind: BalancerKind,
     listeners: Vec<Listener>,
 }
 
@@ -124,19 +124,34 @@ impl Controller {
         std::fs::write(&self.rules_file, rules(&listeners))?;
         run(self.place.command("nft").arg("-f").arg(&self.rules_file))?;
 
-        // TCP connections stay on their target.
-        let mut removed = &udp_targets(&self.listeners) - &udp_targets(&listeners);
-        removed.retain(|_| self.moves_udp_flows);
+        let protocol = match self.kind {
+            BalancerKind::Nodes => Some("udp"),
+            BalancerKind::ResettingNodes => Some("tcp"),
+            BalancerKind::FirstNode | BalancerKind::Pods { .. } => None,
+        };
+        if let Some(protocol) = protocol {
+            let removed = &targets_of(&self.listeners, protocol) - &targets_of(&listeners, protocol);
+            self.forget_flows(protocol, removed)?;
+        }
+
+        self.listeners = listeners;
+        Ok(())
+    }
+
+    /// The next packet of a UDP flow then gets another target, and that of a TCP connection a reset.
+    fn forget_flows(&self, protocol: &str, removed: BTreeSet<SocketAddr>) -> Result<()> {
+        let only_new_connections = "echo 0 >/proc/sys/net/netfilter/nf_conntrack_tcp_loose";
+        run(self.place.command("sh").args(["-ec", only_new_connections]))?;
+
         for target in removed {
             let filter = format!(
-                "-D -p udp --reply-src {} --reply-port-src {}",
+                "-D -p {protocol} --reply-src {} --reply-port-src {}",
                 target.ip(),
                 target.port()
             );
             // The exit code is 1 if the target has no flow.
             self.place.command("conntrack").args(filter.split(' ')).output()?;
         }
-        self.listeners = listeners;
         Ok(())
     }
 }
@@ -154,9 +169,9 @@ fn is_healthy(address: SocketAddr) -> bool {
     ask().is_ok_and(|status_line| status_line.ends_with(b" 200"))
 }
 
-fn udp_targets(listeners: &[Listener]) -> BTreeSet<SocketAddr> {
-    let udp = listeners.iter().filter(|listener| listener.protocol == "udp");
-    udp.flat_map(|listener| listener.targets.clone()).collect()
+fn targets_of(listeners: &[Listener], protocol: &str) -> BTreeSet<SocketAddr> {
+    let fitting = listeners.iter().filter(|listener| listener.protocol == protocol);
+    fitting.flat_map(|listener| listener.targets.clone()).collect()
 }
 
 /// The complete table, which is replaced atomically. Each target gets the same share of new flows.

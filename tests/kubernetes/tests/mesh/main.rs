@@ -117,6 +117,7 @@ fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
 }
 
 /// Starts clusters and a broker. All clusters join with `options`.
+/// In `options`, `@CLUSTER@` means the name of each cluster.
 fn start_joined(specs: &[ClusterSpec], options: &str) -> (Testbed, Installation) {
     let image = tombolo_image(&binary()).expect("the image is built");
     let testbed = Testbed::start(specs).expect("the testbed starts");
@@ -126,7 +127,7 @@ fn start_joined(specs: &[ClusterSpec], options: &str) -> (Testbed, Installation)
         installation.join(
             cluster,
             testbed.kubeconfig().as_os_str(),
-            &Vec::from_iter(options.split(' ')),
+            &Vec::from_iter(options.replace("@CLUSTER@", cluster.name()).split(' ')),
         )
     };
     testbed.in_each(join).expect("the clusters join");

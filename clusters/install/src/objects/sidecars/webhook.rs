@@ -12,7 +12,7 @@ use tombolo_injection::review::PATH;
 use super::{
     Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, object,
 };
-use crate::certificate::{CERTIFICATE_KEY, PRIVATE_KEY, WebhookCertificate};
+use crate::certificate::{CERTIFICATE_KEY, PRIVATE_KEY, WebhookCertificate, WebhookKey};
 use crate::objects::{Object, meta};
 
 /// The Secret with the certificate of the webhook.
@@ -22,7 +22,7 @@ pub(crate) const WEBHOOK_DOMAIN: &str = "sidecar.tombolo.io";
 /// How long the API server waits. Each new pod takes as long if the webhook does not answer.
 const TIMEOUT_SECONDS: u32 = 5;
 
-pub(in crate::objects) fn secret(namespace: &str, certificate: &WebhookCertificate) -> Object {
+pub(crate) fn secret(namespace: &str, certificate: &WebhookCertificate) -> Object {
     let data = [
         (CERTIFICATE_KEY, &certificate.certificate),
         (PRIVATE_KEY, &certificate.key),
@@ -36,10 +36,8 @@ pub(in crate::objects) fn secret(namespace: &str, certificate: &WebhookCertifica
     })
 }
 
-pub(super) fn configuration(injection: &Injection<'_>, certificate: &WebhookCertificate) -> Object {
-    let webhooks = injection
-        .groups()
-        .map(|group| webhook(group, injection, certificate));
+pub(super) fn configuration(injection: &Injection<'_>, key: &WebhookKey) -> Object {
+    let webhooks = injection.groups().map(|group| webhook(group, injection, key));
     let mut configuration = object(
         "MutatingWebhookConfiguration",
         POLICY,
@@ -51,17 +49,16 @@ pub(super) fn configuration(injection: &Injection<'_>, certificate: &WebhookCert
     configuration
 }
 
-fn webhook(group: Group, injection: &Injection<'_>, certificate: &WebhookCertificate) -> Value {
+fn webhook(group: Group, injection: &Injection<'_>, key: &WebhookKey) -> Value {
     let namespace = injection.namespace;
     // Only the webhook knows whether a sidecar that the pod already has is current.
     let no_other = condition("no-sidecar-of-istio", format!("!{}", has_sidecar_of_istio()));
     let mut selectors = mutating_selectors(group, injection);
-    json!({
+    let mut webhook = json!({
         "name": format!("{}.{WEBHOOK_DOMAIN}", group.name()),
         "admissionReviewVersions": ["v1"],
         "clientConfig": {
             "service": { "namespace": namespace, "name": MESH_SERVICE, "port": WEBHOOK_PORT, "path": PATH },
-            "caBundle": BASE64.encode(certificate.certificate.as_bytes()),
         },
         "rules": new_pods(),
         "namespaceSelector": selectors["namespaceSelector"].take(),
@@ -72,5 +69,10 @@ fn webhook(group: Group, injection: &Injection<'_>, certificate: &WebhookCertifi
         "reinvocationPolicy": "IfNeeded",
         "sideEffects": "None",
         "timeoutSeconds": TIMEOUT_SECONDS,
-    })
+    });
+
+    if let WebhookKey::Given(certificate) = key {
+        webhook["clientConfig"]["caBundle"] = BASE64.encode(certificate.certificate.as_bytes()).into();
+    }
+    webhook
 }

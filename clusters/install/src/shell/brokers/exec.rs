@@ -40,16 +40,21 @@ impl Exec<'_> {
             reason,
         };
 
-        let api: Api<Pod> = Api::namespaced(cluster.client(), options.namespace.as_str());
+        // The command may print nothing for longer than the read timeout of the usual client.
+        let api: Api<Pod> = Api::namespaced(cluster.watching(), options.namespace.as_str());
         let command = [BINARY].into_iter().chain(self.arguments.iter().copied());
         let parameters = AttachParams::default()
             .container(self.container)
             .stdin(!self.input.is_empty())
             .max_stdin_buf_size(INPUT_CHUNK);
-        let mut process = api
-            .exec(&pod::name(self.broker), command.collect::<Vec<_>>(), &parameters)
-            .await
-            .map_err(|error| Error::api(doing.clone(), &error))?;
+        let name = pod::name(self.broker);
+        let mut process = timeout(
+            self.time_limit,
+            api.exec(&name, command.collect::<Vec<_>>(), &parameters),
+        )
+        .await
+        .map_err(|_| failed("the command did not start in time".to_owned()))?
+        .map_err(|error| Error::api(doing.clone(), &error))?;
 
         // Older API servers end the command when its input is closed, so the pipe stays open.
         let mut stdin = process.stdin();

@@ -5,8 +5,9 @@ use kube::api::{Api, ListParams};
 
 use super::{DELETE_TIMEOUT, installed};
 use crate::brokers::{self, BrokerOptions, Installed, Storage, checks};
+use crate::objects::Object;
 use crate::platform::Platform;
-use crate::preflight::{Verdict, verdict};
+use crate::preflight::{Finding, Verdict, verdict};
 use crate::shell::cluster::Cluster;
 use crate::shell::error::{Error, reason};
 use crate::shell::progress::Progress;
@@ -34,6 +35,9 @@ pub async fn preflight(
     if existing.has_run() && needed > 0 {
         findings.push(checks::of_disks(platform, &storage().await, options, needed));
     }
+    let secrets = missing_pull_secret(cluster, options).await?;
+    findings.extend(secrets.map(|finding| finding.tolerated_if(existing.has_run())));
+
     progress.checked(&findings);
     if verdict(&findings) == Verdict::Fail {
         return Err(Error::Refused {
@@ -47,6 +51,25 @@ pub async fn preflight(
 
     delete_what_cannot_change(cluster, options, &existing, progress).await?;
     installed(cluster, options.namespace.as_str()).await
+}
+
+/// Without it, the first pod would fail only after all load balancers exist.
+async fn missing_pull_secret(cluster: &Cluster, options: &BrokerOptions) -> Result<Option<Finding>, Error> {
+    let namespace = options.namespace.as_str();
+
+    for name in &options.pod_settings.pull_secrets {
+        let secret = Object::named("v1", "Secret", Some(namespace), name);
+        if !apply::exists(cluster, &secret).await? {
+            return Ok(Some(Finding::fail(
+                "pull-secret",
+                format!("{secret} does not exist"),
+                format!(
+                    "create the namespace, then run `kubectl -n {namespace} create secret docker-registry {name} …`"
+                ),
+            )));
+        }
+    }
+    Ok(None)
 }
 
 async fn storage(cluster: &Cluster) -> Result<Storage, kube::Error> {

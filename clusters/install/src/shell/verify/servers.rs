@@ -25,13 +25,14 @@ const READY_TIMEOUT: Duration = Duration::from_secs(240);
 /// Creates the namespace, the servers and their exports, and waits until the servers are ready.
 pub(super) async fn start(verification: &Verification, site: &Site) -> Result<(), Error> {
     let namespace = verification.namespace.as_str();
-    apply(&site.cluster, &objects::namespace(namespace, &site.member), false).await?;
-    copy_pull_secrets(verification, site).await?;
-    wait_for_account(site, namespace).await?;
+    if verification.is_temporary {
+        apply(&site.cluster, &objects::namespace(namespace, &site.member), false).await?;
+        copy_pull_secrets(verification, site).await?;
+        wait_for_account(site, namespace).await?;
+    }
 
     let servers = objects::servers(namespace, &site.member);
-    let members = verification.sites.iter().map(|site| &site.member);
-    let mut all = objects::services(namespace, &site.member, members);
+    let mut all = verification.services(site);
     all.extend(servers.iter().map(Object::new));
     for object in &all {
         apply(&site.cluster, object, false).await?;

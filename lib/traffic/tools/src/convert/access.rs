@@ -82,8 +82,15 @@ fn policy(
     }
     let targets = targets(input, server, notes);
     if targets.is_empty() {
-        let text = "it is left out, so its pods are open to all callers; add a Service with its `podSelector` and its port with another -f";
-        notes.push(server.note(text));
+        let has_its_pods = |service: &Source<'_>| selects(&spec["podSelector"], &service.spec()["selector"]);
+        let elsewhere = input.service_elsewhere(server.namespace, has_its_pods);
+        let remedy = elsewhere
+            .as_deref()
+            .unwrap_or("add a Service with its `podSelector` and its port with another -f");
+
+        notes.push(server.note(&format!(
+            "it is left out, so its pods are open to all callers; {remedy}"
+        )));
         return None;
     }
     Some(json!({

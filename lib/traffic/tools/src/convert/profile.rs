@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Conversion, Input, NO_PORTS, Source, backends, duration, http_route, items, name_for, order};
+use super::{Conversion, Input, Source, backends, duration, http_route, items, name_for, order};
 
 /// Linkerd retries as long as its budget allows. HTTPRoutes need a number.
 const ATTEMPTS: u32 = 3;
@@ -20,7 +20,7 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
         };
         let ports = input.ports(&service);
         if ports.is_empty() {
-            converted.notes.push(source.note(NO_PORTS));
+            converted.notes.push(source.note(&input.why_no_ports(&service)));
         }
         let spec = &source.document["spec"];
         let routes = spec["routes"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tombolo_clusterset::ServiceKey;
 
 use super::annotations::{Annotations, is_of_linkerd};
-use super::{Conversion, Input, LINKERD, NO_PORTS, Source, duration, items};
+use super::{Conversion, Input, LINKERD, Source, duration, items};
 
 pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("HTTPRoute") {
@@ -135,7 +135,7 @@ fn with_parents_as_backends(
             _ => input.ports(&service),
         };
         if ports.is_empty() {
-            converted.notes.push(source.note(NO_PORTS));
+            converted.notes.push(source.note(&input.why_no_ports(&service)));
         }
         targets.extend(ports.into_iter().map(|port| (service.clone(), port)));
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Conversion, Input, NO_PORTS, Source, backends, http_route, items, name_for};
+use super::{Conversion, Input, Source, backends, http_route, items, name_for};
 
 pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
     for source in input.of_kind("TrafficSplit") {
@@ -15,7 +15,7 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
         };
         let ports = input.ports(&service);
         if ports.is_empty() {
-            converted.notes.push(source.note(NO_PORTS));
+            converted.notes.push(source.note(&input.why_no_ports(&service)));
         }
         source.note_others(spec, &["service", "backends", "matches"], &mut converted.notes);
         let matches = matches(input, &source, converted);

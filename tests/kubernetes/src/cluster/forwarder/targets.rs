@@ -13,6 +13,10 @@ use crate::spec::BalancerKind;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const FAILURES_MAX: u32 = 2;
 
+/// The interval on AWS, and the annotation that replaces the number of failures.
+const AWS_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const AWS_FAILURES: &str = "service.beta.kubernetes.io/aws-load-balancer-healthcheck-unhealthy-threshold";
+
 /// One port of a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Listener {
@@ -58,7 +62,9 @@ impl Targets {
             };
             let (targets, port_field) = match self.kind {
                 BalancerKind::FirstNode => continue,
-                BalancerKind::Nodes => (self.healthy_nodes(service, now, &is_healthy), "nodePort"),
+                BalancerKind::Nodes | BalancerKind::ResettingNodes => {
+                    (self.healthy_nodes(service, now, &is_healthy), "nodePort")
+                }
                 BalancerKind::Pods { delay } => {
                     let ready = ready_pods(service, objects);
                     (self.registered_pods(address, &ready, now, delay), "port")
@@ -90,15 +96,24 @@ impl Targets {
             return nodes;
         };
 
+        let interval = match self.kind {
+            BalancerKind::ResettingNodes => AWS_PROBE_INTERVAL,
+            _ => PROBE_INTERVAL,
+        };
+        let annotated = service["metadata"]["annotations"][AWS_FAILURES].as_str();
+        let failures_max = annotated
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(FAILURES_MAX);
+
         nodes.retain(|node| {
             let address = SocketAddr::new(*node, port);
-            let (probed, failures) = self.probes.entry(address).or_insert((now, FAILURES_MAX));
+            let (probed, failures) = self.probes.entry(address).or_insert((now, failures_max));
 
-            if now >= *probed + PROBE_INTERVAL {
+            if now >= *probed + interval {
                 *probed = now;
                 *failures = if is_healthy(address) { 0 } else { *failures + 1 };
             }
-            *failures < FAILURES_MAX
+            *failures < failures_max
         });
         nodes
     }

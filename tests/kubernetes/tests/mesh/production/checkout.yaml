@@ -1,4 +1,4 @@
-# An exported server. Its path /broken is slow and fails.
+# An exported server. Its path /broken is slow and fails, and /slow/ takes a second.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: answer, namespace: shop}
@@ -8,6 +8,7 @@ data:
     while IFS= read -r line && [ "${#line}" -gt 1 ]; do :; done
     status='200 OK'
     if [ "$path" = /broken ]; then sleep 0.3; status='500 Internal Server Error'; fi
+    case "$path" in /slow/*) sleep 1;; esac
     printf 'HTTP/1.1 %s\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok' "$status"
 ---
 apiVersion: apps/v1
