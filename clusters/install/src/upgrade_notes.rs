@@ -220,6 +220,18 @@ const NOTES: &[Note] = &[
         change: "TCP connections take tunnels over TCP instead of QUIC; that saves CPU, but one distant download can be slower",
         remedy: "to keep QUIC, set `gateway.protocols` to `[UDP]` in all clusters",
     },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: false,
+        change: "HTTP calls leave a cluster where their clients give up, and return gradually to one that has fewer pods than before",
+        remedy: "to keep the old behaviour, add `tombolo.io/adaptive-failover: \"false\"` to `exportedAnnotations` of each ServiceExport",
+    },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: false,
+        change: "fewer calls spill over to a small cluster: no remote pod gets more of them than a local one",
+        remedy: "to keep the old shares, set `tombolo.io/min-ready` in `exportedAnnotations` to half of the usual pods",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
