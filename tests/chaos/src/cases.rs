@@ -168,6 +168,9 @@ async fn verdicts_case(case: &str, folder: &Path, binaries: &Binaries) -> Result
 
 async fn goodput_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
     if let Some(count) = case.strip_prefix("simulated-") {
+        // A failed case keeps this folder.
+        std::fs::create_dir(folder.join("logs"))?;
+
         let plans = (0..seed(count)?).map(goodput::plan::Plan::of);
         let fault = |plan| Some(format!("\n{}\n  {plan:?}", goodput::simulated::run(&plan).err()?));
 

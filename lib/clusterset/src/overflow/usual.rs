@@ -23,6 +23,9 @@ const PATIENCE_GUESS: f32 = 2.0;
 /// The evidence at which a cluster fails: three losses in a row where none is usual.
 const EVIDENCE_NEEDED: f32 = 9.0;
 
+/// A late answer counts as half of such a loss.
+const LATE_EVIDENCE: f32 = EVIDENCE_NEEDED / 6.0;
+
 /// The losses must go on for so long. A client that exits abandons all its calls at once.
 const LOSSES_FOR: Duration = Duration::from_millis(500);
 
@@ -89,7 +92,10 @@ impl Usual {
 
         let calls = self.calls + losses + 1.0;
         self.loss = (self.loss * self.calls + losses) / calls;
-        self.latency += (waited - self.latency) / (self.calls + 1.0);
+
+        // It rises slowly also in a new process, which would otherwise get used to an outage.
+        let is_rise = self.calls > 0.0 && waited > self.latency;
+        self.latency += (waited - self.latency) / if is_rise { CALLS_MAX } else { self.calls + 1.0 };
         self.calls = calls.min(CALLS_MAX);
     }
 }
@@ -111,7 +117,13 @@ impl Suspicion {
     /// The test compares the usual with a cluster that answers half as many calls.
     pub(super) fn on_sample(&mut self, sample: Sample, usual: &Usual, now: Instant) {
         match sample.ending {
-            Ending::Answer if usual.is_late(sample) => self.losses = 0.0,
+            Ending::Answer if usual.is_late(sample) => {
+                // After a loss, an answer that was nearly lost too shows that it was no chance.
+                if self.since.is_some() {
+                    self.evidence = (self.evidence + LATE_EVIDENCE).min(EVIDENCE_NEEDED);
+                }
+                self.losses = 0.0;
+            }
             Ending::Answer => {
                 self.evidence = (self.evidence - std::f32::consts::LN_2).max(0.0);
                 self.since = self.since.filter(|_| self.evidence > 0.0);

@@ -18,11 +18,14 @@ pub(super) struct Arrival {
     /// The call is skipped while its caller has so many, because all clients of a closed load are waiting.
     pub(super) running_max: usize,
     pub(super) is_long_poll: bool,
+    /// Chooses its pod in the simulation, so that only moved calls make the two runs differ.
+    pub(super) lot: u16,
 }
 
 /// All calls before `end`, in their order. Every fifth caller is quiet, and every fifth starts after the failure.
 pub(super) fn arrivals(plan: &Plan, end: f64) -> Vec<Arrival> {
     let rng = &mut StdRng::seed_from_u64(!plan.seed);
+    let lots = &mut StdRng::seed_from_u64(plan.seed);
     let weight = |caller: usize| if caller % 5 == 3 { 0.25 } else { 1.0 };
     let weights: f64 = (0..plan.callers).map(weight).sum();
     let mut arrivals = Vec::new();
@@ -40,6 +43,7 @@ pub(super) fn arrivals(plan: &Plan, end: f64) -> Vec<Arrival> {
                 time,
                 from,
                 caller,
+                lot: lots.random(),
                 running_max: if plan.is_closed {
                     (rate * CYCLE).ceil() as usize
                 } else {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use tombolo_clusterset::overflow::{Ending, Overflow, Sample};
 
 use super::bounds::{self, Call};
@@ -150,7 +150,7 @@ impl<'p> Simulation<'p> {
         }
 
         let ready = self.plan.pods_at(cluster, arrival.time).0;
-        let pod = (ready > 0).then(|| self.rng.random_range(0..ready))?;
+        let pod = usize::from(arrival.lot).checked_rem(ready)?;
         Some(Connection { cluster, pod })
     }
 
