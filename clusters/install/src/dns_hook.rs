@@ -339,7 +339,7 @@ This cluster uses Cloud DNS, which reaches Tombolo only through internal load ba
   2. run this command again with --values FILE, where FILE contains
        dns: { internal: { enabled: true, address: THE_ADDRESS, annotations: { networking.gke.io/load-balancer-type: Internal } } }";
 
-/// On Autopilot, nobody may write a stub domain.
+/// Autopilot forbids stub domains.
 const FORWARDING_ZONE: &str = "  3. gcloud dns managed-zones create tombolo-CLUSTER --dns-name clusterset.local. --visibility private \\
        --gkeclusters projects/PROJECT/locations/LOCATION/clusters/CLUSTER \\
        --description Tombolo --forwarding-targets THE_ADDRESS --private-forwarding-targets THE_ADDRESS";

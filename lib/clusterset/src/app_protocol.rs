@@ -9,7 +9,7 @@ pub enum AppProtocol {
     Http,
     /// Any other protocol.
     Other,
-    /// It says nothing.
+    /// The port declares no known protocol.
     Unknown,
 }
 

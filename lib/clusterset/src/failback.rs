@@ -28,7 +28,7 @@ enum Stage {
 pub struct Observation {
     /// Its pods that get calls.
     pub ready: usize,
-    /// The same for the largest other cluster. It stands in for an unknown earlier size.
+    /// The ready pods of the largest other cluster. This number replaces an unknown earlier size.
     pub ready_elsewhere: usize,
     /// Whether calls overflow from it.
     pub is_overloaded: bool,

@@ -46,7 +46,7 @@ pub enum Ending {
     Error,
     /// It was abandoned, timed out or broke.
     Loss,
-    /// It says nothing about the cluster.
+    /// Its outcome does not count for the cluster.
     Unknown,
 }
 

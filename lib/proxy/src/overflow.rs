@@ -16,7 +16,7 @@ use crate::moves::Moves;
 /// The public clients that have given up are remembered up to this number.
 const IMPATIENT_MAX: usize = 8;
 
-/// Their further losses count only if their cluster has answered nobody for so long.
+/// Their further losses count only if their cluster has sent no answer for so long.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 /// The clusters among which the calls of a port may move.

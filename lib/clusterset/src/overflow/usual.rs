@@ -54,7 +54,7 @@ impl Usual {
 
     pub(super) fn patience(&self) -> f32 {
         match self.patience {
-            // Clients that give up before a usual answer say nothing about queues.
+            // Clients that give up before a usual answer are no sign of a queue.
             Some(patience) => patience.max(2.0 * self.latency),
             None => PATIENCE_GUESS.max(4.0 * self.latency),
         }

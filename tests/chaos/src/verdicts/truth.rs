@@ -40,7 +40,7 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
         return judge_failure(plan, report, seen);
     }
 
-    // A pool whose requests nobody reads shows only its first calls. Calls that time out before the command
+    // A pool without a sidecar shows only its first calls. Calls that time out before the command
     // leave nothing to compare with.
     let is_visible = |caller: Caller| plan.reads(caller) || !caller.has_pool;
     let lacks_baseline = before.iter().any(|call| call.outcome == Outcome::Late);

@@ -59,7 +59,7 @@ impl<'f> Feedback<'f> {
         });
     }
 
-    /// The try ends for a reason that says nothing about its endpoint.
+    /// The try ends, and its endpoint is not the cause.
     pub(super) fn dismiss(&mut self) {
         self.end(Ending::Unknown);
     }
