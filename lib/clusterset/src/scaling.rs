@@ -15,6 +15,6 @@ mod workload;
 
 pub use floor::{Floor, Memory, RELEASE_AFTER};
 pub use losses::Losses;
-pub use need::{Need, ScaledService, Situation, paces};
+pub use need::{PodDemand, ScaledService, Situation, paces};
 pub use request::{Range, Request, RequestError, SERVICES_MAX, Target};
 pub use workload::{Autoscaler, Workload, Write};

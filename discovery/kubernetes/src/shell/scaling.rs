@@ -25,7 +25,7 @@ pub use self::store::{Store, StoreError};
 pub use self::workloads::Workloads;
 use super::election::LeaderWatch;
 use super::metrics::{ExportLabels, Metrics};
-use crate::scaling::{Reading, Record, Tracked};
+use crate::scaling::{Reading, Record, ScaledExport};
 
 /// The pause between two rounds. Most rounds send no request.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub(super) struct Scaler {
     client: Client,
     store: Store,
     /// Empty on a follower.
-    tracked: BTreeMap<ServiceKey, Tracked>,
+    tracked: BTreeMap<ServiceKey, ScaledExport>,
     /// The term for which `tracked` was loaded.
     term: Option<u64>,
     losses: Losses,
@@ -145,7 +145,7 @@ impl Scaler {
             self.load().await?;
             let records = self.store.records().clone().into_iter();
             self.tracked = records
-                .map(|(key, record)| (key, Tracked::new(record, now)))
+                .map(|(key, record)| (key, ScaledExport::new(record, now)))
                 .collect();
             self.term = Some(term);
         }
@@ -153,7 +153,7 @@ impl Scaler {
         for key in view.scaled.keys() {
             self.tracked
                 .entry(key.clone())
-                .or_insert_with(|| Tracked::new(Record::default(), now));
+                .or_insert_with(|| ScaledExport::new(Record::default(), now));
         }
         for (key, tracked) in &mut self.tracked {
             tracked.follow(view.scaled.get(key), now);

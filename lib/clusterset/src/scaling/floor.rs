@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claims;
-use super::need::{Need, ScaledService, Situation};
+use super::need::{PodDemand, ScaledService, Situation};
 use super::request::Range;
 use super::size::{Growth, Peak};
 use super::workload::{Workload, Write};
@@ -149,7 +149,7 @@ impl Floor {
         }
     }
 
-    fn measure_usual(&mut self, size: u32, workload: &Workload, need: &Need, now: Instant) {
+    fn measure_usual(&mut self, size: u32, workload: &Workload, need: &PodDemand, now: Instant) {
         let memory = &mut self.memory;
         let usual = memory.usual.get_or_insert(size);
         if need.is_disturbed || memory.cover > 0 {
@@ -177,7 +177,7 @@ impl Floor {
         }
     }
 
-    fn hold_cover(&mut self, need: &Need, size_without: u32, situation: &Situation<'_>) {
+    fn hold_cover(&mut self, need: &PodDemand, size_without: u32, situation: &Situation<'_>) {
         let memory = &mut self.memory;
 
         // The covered cluster has left for good, or an undrain has returned the calls to a workload that the user had stopped.

@@ -45,7 +45,7 @@ pub struct Situation<'a> {
 
 /// What the clusterset asks of one workload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Need {
+pub struct PodDemand {
     /// The pods for a drain or a failure. 0: there is none that concerns it.
     pub cover: u32,
     /// The pods with which the cheapest cluster begins. With only a few, rounding would keep the autoscalers from moving any.
@@ -63,7 +63,7 @@ impl ScaledService {
     ///
     /// A full cluster still asks for its whole part, because only pending pods bring new nodes.
     #[must_use]
-    pub fn need(&self, usual: u32, limit: u32, situation: &Situation<'_>) -> Need {
+    pub fn need(&self, usual: u32, limit: u32, situation: &Situation<'_>) -> PodDemand {
         let here = &self.own.cluster;
         let members: Vec<&ClusterView> = situation.snapshot.clusters.values().collect();
         let others = self.others.iter().map(|record| &record.export);
@@ -84,7 +84,7 @@ impl ScaledService {
             }
         }
         let Some(own) = exporters.site(here).copied() else {
-            return Need::default();
+            return PodDemand::default();
         };
         let others: Vec<Site<'_>> = exporters.alternatives(&own).copied().collect();
 
@@ -98,7 +98,7 @@ impl ScaledService {
         let for_return = own.steering.step.map(|_| usual);
         let for_others = exporters.cover().wanted.get(here).copied();
 
-        Need {
+        PodDemand {
             cover: for_return.max(for_others).unwrap_or(0).min(limit),
             for_price: for_price(&own, &others).min(limit),
             is_disturbed: is_out(&own) || others.iter().any(is_out),

@@ -43,7 +43,7 @@ pub(crate) struct Status {
 /// The calls of a round: [`Self::follow`], [`Self::due_read`] with [`Self::read`], [`Self::decide`] with [`Self::written`], and
 /// [`Self::status`].
 #[derive(Debug)]
-pub(crate) struct Tracked {
+pub(crate) struct ScaledExport {
     request: Option<Request>,
     floor: Floor,
     /// Since when the export no longer names the workload of `request`.
@@ -60,7 +60,7 @@ pub(crate) struct Tracked {
     pub(crate) reported: Option<Status>,
 }
 
-impl Tracked {
+impl ScaledExport {
     pub(crate) fn new(record: Record, now: Instant) -> Self {
         Self {
             request: record.request,
@@ -270,7 +270,7 @@ mod tests {
             ),
         ] {
             let now = Instant::now();
-            let mut tracked = Tracked::new(serde_json::from_str(RAISED).unwrap(), now);
+            let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), now);
             tracked.follow(None, now);
             tracked.read(Err(problem), now);
             assert_eq!(tracked.due_read(now), None);
