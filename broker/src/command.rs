@@ -50,6 +50,8 @@ pub struct Description {
     pub gateways: Vec<SocketAddr>,
     /// Tunnel addresses for clusters in the same network.
     pub network_gateways: Vec<SocketAddr>,
+    /// Its running ingress gateways that have a health path.
+    pub ingresses: Vec<ServiceKey>,
     /// The member's own clock, milliseconds since the Unix epoch.
     pub unix_ms: u64,
 }

@@ -94,6 +94,7 @@ pub fn description(request: &v1::PublishDescribe) -> Result<Description, Invalid
             .map_err(|error| InvalidField::new("network", error.to_string()))?,
         gateways: convert::gateways("gateways", &request.gateways)?,
         network_gateways: convert::gateways("network_gateways", &request.network_gateways)?,
+        ingresses: convert::ingresses(&request.ingresses)?,
         unix_ms: request.unix_ms,
     })
 }

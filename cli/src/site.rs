@@ -191,6 +191,7 @@ impl Site {
             section: self.agent.clone(),
             gateways: self.gateway.advertised(),
             layout: file_layout(),
+            has_health_path: self.edge.as_ref().is_some_and(|edge| edge.health_path.is_some()),
         }
     }
 

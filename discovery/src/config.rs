@@ -182,6 +182,8 @@ pub struct Config {
     pub gateways: Vec<HostPort>,
     /// Where the sockets of gateway and DNS server are.
     pub layout: FileLayout,
+    /// Whether `edge.health_path` is set.
+    pub has_health_path: bool,
 }
 
 /// An invalid value.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::snapshot::ClusterView;
-use tombolo_clusterset::{Label, Locality};
+use tombolo_clusterset::{Label, Locality, ServiceKey};
 
 use crate::platform::OwnGateways;
 
@@ -21,6 +21,8 @@ pub struct Description {
     pub network: Label,
     /// Addresses of its gateways.
     pub gateways: OwnGateways,
+    /// Its running ingress gateways that have a health path.
+    pub ingresses: Vec<ServiceKey>,
 }
 
 impl Description {
@@ -31,6 +33,7 @@ impl Description {
             && known.network == self.network
             && known.gateways == self.gateways.external
             && known.network_gateways == self.gateways.network
+            && known.ingresses == self.ingresses
     }
 }
 
@@ -93,6 +96,7 @@ mod tests {
         let description = Description {
             locality: Locality::default(),
             network: "net".parse().unwrap(),
+            ingresses: vec!["shop/public".parse().unwrap()],
             gateways: OwnGateways {
                 awaits_dns: false,
                 external: vec!["192.0.2.1:7443".parse().unwrap()],
@@ -105,6 +109,7 @@ mod tests {
             network: description.network.clone(),
             gateways: description.gateways.external.clone(),
             network_gateways: description.gateways.network.clone(),
+            ingresses: description.ingresses.clone(),
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),
@@ -129,6 +134,10 @@ mod tests {
             },
             ClusterView {
                 network_gateways: Vec::new(),
+                ..known.clone()
+            },
+            ClusterView {
+                ingresses: Vec::new(),
                 ..known
             },
         ];

@@ -186,6 +186,7 @@ impl ImportView {
                 network: site.network.clone(),
                 gateways: Vec::new(),
                 network_gateways: Vec::new(),
+                ingresses: Vec::new(),
                 lease: Lease::Unknown,
                 steering: Steering::default(),
                 labels: BTreeMap::new(),

@@ -37,6 +37,7 @@ pub mod drill_start;
 pub mod export_identities;
 pub mod export_view;
 pub mod import_view;
+mod ingresses;
 pub mod key_sets;
 mod lost_restrictions;
 pub mod manifest;

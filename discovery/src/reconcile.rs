@@ -26,6 +26,7 @@ use crate::cluster_services::ClusterServices;
 use crate::export_identities::ExportIdentities;
 use crate::export_view::{ExportInputs, ExportView};
 use crate::import_view::ImportView;
+use crate::ingresses::Ingresses;
 use crate::lost_restrictions::LostRestrictions;
 use crate::manifest::{Change, Manifests};
 use crate::platform::{AssignedAddresses, ClusterProblem, ExportState, OwnGateways};
@@ -56,6 +57,7 @@ pub struct Reconciler {
     gateways: OwnGateways,
     /// Whether the configuration names the addresses for other networks. The platform's are then ignored.
     is_advertised: bool,
+    ingresses: Ingresses,
     denied: BTreeSet<Namespace>,
     local_first: bool,
     /// The trust bundle in use.
@@ -103,6 +105,8 @@ pub struct Setup {
     pub denied: BTreeSet<Namespace>,
     /// Whether kube-proxy prefers local endpoints, unless a service says otherwise.
     pub local_first: bool,
+    /// Whether the configuration gives all ingress gateways a health path.
+    pub has_health_path: bool,
     /// Trust bundle of this cluster's identity. Used until the cache or a broker supplies one.
     pub own_trust: Trust,
     /// Where the addresses of imports come from.
@@ -131,6 +135,7 @@ impl Reconciler {
             mut gateways,
             denied,
             local_first,
+            has_health_path,
             own_trust,
             addresses,
         } = setup;
@@ -140,6 +145,7 @@ impl Reconciler {
             configured_locality: site.locality.clone(),
             site,
             is_advertised: !gateways.is_empty(),
+            ingresses: Ingresses::new(has_health_path),
             gateways: OwnGateways {
                 external: gateways,
                 ..OwnGateways::default()
@@ -183,6 +189,7 @@ impl Reconciler {
             self.mark_metadata_dirty();
         }
         self.set_policies(&manifests);
+        self.ingresses.replace(&manifests);
         if self.manifests.replace(manifests).is_none() {
             self.dirty = Dirty::All;
         }
@@ -206,6 +213,7 @@ impl Reconciler {
         for change in changes {
             manifests.apply(change);
         }
+        self.ingresses.refresh(manifests, &keys);
         if self.services.refresh(manifests, &self.site.cluster, &keys) {
             self.mark_metadata_dirty();
             self.refresh_waypoints(&keys);

@@ -77,6 +77,7 @@ pub(crate) fn view(id: &str, gateways: &[&str]) -> ClusterView {
         network: Label::parse(id).unwrap(),
         gateways: gateways.iter().map(|text| text.parse().unwrap()).collect(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),

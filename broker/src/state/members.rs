@@ -140,6 +140,7 @@ impl Entry<'_> {
                 network: description.network,
                 gateways: description.gateways,
                 network_gateways: description.network_gateways,
+                ingresses: description.ingresses,
                 lease: Lease::Unknown,
                 steering,
                 labels,
@@ -270,6 +271,7 @@ impl Entry<'_> {
         member.view.network = description.network;
         member.view.gateways = description.gateways;
         member.view.network_gateways = description.network_gateways;
+        member.view.ingresses = description.ingresses;
         member.view.lease = Lease::Alive;
         if before != (member.view.clone(), epoch) {
             self.changed.insert(EntryKey::Member(cluster.clone()));

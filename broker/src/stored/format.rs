@@ -11,7 +11,7 @@
 //! | 7 | trust beyond the clusterset: `External`, `Trust::external` |
 //! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down`. `SetBrokerAddress`, `Brokers::names` |
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
-//! | 10 | `Export::capacity`, and drains that wait for pods |
+//! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -59,7 +59,7 @@ const BROKER_NAMES: u32 = 8;
 /// Adds drains that judge the moved calls.
 const MOVED_CALLS: u32 = 9;
 
-/// Adds the capacity of exports. Only a state that has one lets drains wait for pods.
+/// Adds the ingress gateways of members, and the capacity of exports. Only a state with a capacity lets drains wait for pods.
 const CAPACITY: u32 = 10;
 
 /// The newest format that this build reads and writes.
@@ -93,6 +93,11 @@ pub(super) fn of_commands(commands: &[Command]) -> u32 {
 fn of_command(command: &Command) -> u32 {
     match command {
         Command::InStream { command, .. } => of_command(command).max(STREAMS),
+        Command::OpenStream { description, .. } | Command::OpenPublish { description, .. }
+            if !description.ingresses.is_empty() =>
+        {
+            CAPACITY
+        }
         Command::OpenStream { .. } => STREAMS,
         Command::Upsert { export, .. } if export.capacity.is_some() => CAPACITY,
         Command::OpenPublish { description, .. } => of_gateways(&description.network_gateways),
@@ -139,6 +144,7 @@ fn of_gateways(within_network: &[SocketAddr]) -> u32 {
 #[must_use]
 pub fn format_of_state(state: &State) -> u32 {
     let of_member = |member: &Member| match member.last_write.stream {
+        _ if !member.view.ingresses.is_empty() => CAPACITY,
         0 => of_gateways(&member.view.network_gateways),
         _ => STREAMS,
     };
@@ -228,6 +234,9 @@ fn remove_capacity(command: &mut Command) {
     match command {
         Command::InStream { command, .. } => remove_capacity(command),
         Command::Upsert { export, .. } => export.capacity = None,
+        Command::OpenStream { description, .. } | Command::OpenPublish { description, .. } => {
+            description.ingresses.clear()
+        }
         _ => {}
     }
 }

@@ -221,6 +221,8 @@ pub(super) struct Description {
     pub unix_ms: u64,
     #[prost(string, repeated, tag = "5")]
     pub network_gateways: Vec<String>,
+    #[prost(string, repeated, tag = "6")]
+    pub ingresses: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

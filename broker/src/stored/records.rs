@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tombolo_clusterset::{ClusterId, Label, Locality, Namespace, ServiceKey};
 use tombolo_daemon::address::{AddressError, DnsName};
 use tombolo_trust::{Fingerprint, OperatorName, TrustDomain};
+use tombolo_wire::convert::ingresses;
 
 use super::messages as stored;
 use super::{Corrupt, array, required};
@@ -166,6 +167,7 @@ impl From<&Description> for stored::Description {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
+            ingresses: description.ingresses.iter().map(ToString::to_string).collect(),
             unix_ms: description.unix_ms,
         }
     }
@@ -187,6 +189,7 @@ impl TryFrom<stored::Description> for Description {
                 .iter()
                 .map(parse)
                 .collect::<Result<_, _>>()?,
+            ingresses: ingresses(&description.ingresses)?,
             unix_ms: description.unix_ms,
         })
     }

@@ -53,6 +53,7 @@ pub(crate) fn describe(network: &str) -> Description {
         network: Label::parse(network).unwrap(),
         gateways: Vec::new(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         unix_ms: NOW,
     }
 }

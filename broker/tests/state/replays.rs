@@ -136,6 +136,26 @@ fn encoded_format(encoded: &[u8]) -> (u8, u8) {
 }
 
 #[test]
+fn ingress_gateways_are_stored_only_if_all_brokers_read_them() {
+    let mut batch = Batch {
+        unix_ms: NOW,
+        commands: vec![Command::OpenPublish {
+            cluster: cluster("east"),
+            held: 0,
+            description: Description {
+                ingresses: vec!["shop/public".parse().unwrap()],
+                ..describe("net")
+            },
+        }],
+    };
+    assert_eq!(encoded_format(&encode_batch(&batch)), (0x08, 10));
+    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
+
+    limit(&mut batch.commands[0], 9);
+    assert_eq!(batch.commands, [describing(&[])]);
+}
+
+#[test]
 fn the_oldest_sufficient_format_is_written() {
     let batch = |command| Batch {
         unix_ms: NOW,

@@ -190,6 +190,7 @@ mod tests {
             network: "net".into(),
             gateways: vec!["127.0.0.1:7443".into()],
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease: v1::Lease::Alive.into(),
             labels: Default::default(),
             steering: Default::default(),

@@ -142,6 +142,7 @@ pub(crate) fn snapshot(others: &[(&str, &str)]) -> Snapshot {
             network: Label::parse(network).unwrap(),
             gateways: Vec::new(),
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),

@@ -20,7 +20,8 @@ use tombolo_traffic_api::{Finding, Object};
 
 use crate::api::ServiceExport;
 use crate::api::well_known::{
-    KUBERNETES_SLICE_MANAGER, MANAGED_BY, SERVICE_NAME, SLICE_MANAGED_BY, SLICE_MANAGER, TOMBOLO,
+    HEALTH_PATH_OF, KUBERNETES_SLICE_MANAGER, MANAGED_BY, SERVICE_NAME, SLICE_MANAGED_BY, SLICE_MANAGER,
+    TOMBOLO,
 };
 
 /// Annotation with the object as `kubectl apply` sent it. The API server drops unknown fields from the object itself, and a rule
@@ -102,7 +103,11 @@ pub fn service(service: &Service) -> Result<ServiceManifest, InvalidObject> {
         .spec
         .iter()
         .flat_map(|spec| spec.cluster_ips.iter().flatten());
+    let ingress =
+        annotation(&service.metadata, HEALTH_PATH_OF).and_then(|name| ServiceName::parse(name).ok());
+
     Ok(ServiceManifest {
+        ingress: ingress.map(|name| ServiceKey::new(manifest.key.namespace.clone(), name)),
         cluster_ips: assigned.filter_map(|address| address.parse().ok()).collect(),
         external_ips: external_ips(service),
         ..manifest

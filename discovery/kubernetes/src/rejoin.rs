@@ -89,6 +89,7 @@ mod tests {
             },
             gateways: Vec::new(),
             layout: FileLayout::Shared,
+            has_health_path: false,
         }
     }
 

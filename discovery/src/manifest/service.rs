@@ -61,6 +61,8 @@ pub struct ServiceManifest {
     pub traffic_distribution: String,
     /// The value of [`FAILOVER_ANNOTATION`].
     pub failover: Option<String>,
+    /// The ingress gateway behind it, if that has a health path. None in files.
+    pub ingress: Option<ServiceKey>,
 }
 
 impl ServiceManifest {
@@ -212,6 +214,7 @@ impl<Text: Default + Into<String>> Raw<Text> {
             ports,
             cluster_ips: cluster_ip.into_iter().collect(),
             external_ips: Vec::new(),
+            ingress: None,
             ip_families,
             session_affinity,
             session_affinity_timeout_seconds,

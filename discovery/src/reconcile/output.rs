@@ -70,10 +70,17 @@ impl Reconciler {
             gateways.awaits_dns = false;
         }
 
+        // Nor may a starting agent withdraw the ingress gateways.
+        let ingresses = match self.watch.current().members.get(&self.site.cluster) {
+            Some(own) if self.manifests.is_none() => own.ingresses.clone(),
+            _ => self.ingresses.names(),
+        };
+
         Description {
             locality: self.site.locality.clone(),
             network: self.site.network.clone(),
             gateways,
+            ingresses,
         }
     }
 

@@ -29,6 +29,7 @@ fn reconciler_with(restored: SavedState, now: u64) -> Reconciler {
         own_trust: trust,
         addresses: VipBook::new(vec!["127.11.64.0/20".parse().unwrap()]).into(),
         local_first: true,
+        has_health_path: false,
     };
     Reconciler::new(setup, restored, now)
 }
@@ -91,6 +92,7 @@ fn a_name_that_has_never_resolved_keeps_the_published_gateways() {
         locality: Locality::default(),
         network: Label::parse("net").unwrap(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
@@ -444,6 +446,7 @@ fn proven_clusters_are_kept_while_they_are_on_the_same_network() {
         network: Label::parse(network).unwrap(),
         gateways: Vec::new(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),

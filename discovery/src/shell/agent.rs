@@ -260,6 +260,7 @@ impl Agent {
                 self.report_manifests(&manifests);
                 let now = unix_ms(self.seams.clock.wall());
                 self.reconciler.set_manifests(manifests, now, &mut state.rng);
+                self.send_description();
                 self.key_sources.send_replace(self.reconciler.key_sources());
                 self.blockers.manifests.mark_ready();
             }
@@ -267,6 +268,7 @@ impl Agent {
                 let now = unix_ms(self.seams.clock.wall());
                 let has_policy = changes.iter().any(|change| matches!(change, Change::Policy(..)));
                 self.reconciler.apply_changes(changes, now, &mut state.rng);
+                self.send_description();
                 if has_policy {
                     self.key_sources.send_replace(self.reconciler.key_sources());
                 }

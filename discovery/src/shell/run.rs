@@ -420,6 +420,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         section,
         gateways,
         layout,
+        has_health_path,
     } = config;
     let data_dir = site.data_dir.clone();
     let identity = ClusterIdentity::load(&data_dir, &site.cluster, seams.clone())?;
@@ -462,6 +463,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         gateways: resolved.of(&gateways),
         denied,
         local_first,
+        has_health_path,
         own_trust: identity.trust_in_use(),
         addresses,
     };

@@ -15,6 +15,7 @@ fn member(id: &str, lease: v1::Lease) -> Entry {
         network: "net".to_owned(),
         gateways: Vec::new(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: lease.into(),
         labels: Default::default(),
         steering: Default::default(),

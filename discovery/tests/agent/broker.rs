@@ -277,6 +277,7 @@ impl Core {
             network: id.to_owned(),
             gateways: vec!["127.0.0.1:9".to_owned()],
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease: lease.into(),
             labels: Default::default(),
             steering: Default::default(),

@@ -36,6 +36,7 @@ impl Site {
             },
             gateways: vec!["127.0.0.1:7443".parse().unwrap()],
             layout: FileLayout::Shared,
+            has_health_path: false,
         };
         std::fs::create_dir_all(&config.site.data_dir).unwrap();
         Self {

@@ -128,6 +128,7 @@ pub(crate) fn snapshot(imports: impl IntoIterator<Item = Import>) -> Snapshot {
         network: Label::parse(cluster).unwrap(),
         gateways: vec![],
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),

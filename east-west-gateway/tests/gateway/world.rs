@@ -175,6 +175,7 @@ impl World {
                 vec![self.listen(name)]
             },
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),

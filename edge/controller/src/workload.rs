@@ -9,7 +9,7 @@ use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_ADMIN_PORT, SIDECAR
 use tombolo_edge_rules::GATEWAY_API;
 use tombolo_edge_rules::feed::{AUDIENCE, LAUNCH_VARIABLE, Launch, PORT, TOKEN_FILE};
 use tombolo_injection::parts::{identity_sources, pod_variables, security};
-use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_LABEL, EDGE_MANAGER};
+use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, EDGE_LABEL, EDGE_MANAGER, HEALTH_PATH_OF};
 use tombolo_traffic::gateway::GATEWAY_LABEL;
 
 use crate::config::Config;
@@ -64,6 +64,9 @@ pub(crate) fn objects(
         own["ownerReferences"] = json!(owner);
         for (key, text) in parameters.service.annotations.iter().filter(|_| kind == SERVICE) {
             own["annotations"][key] = json!(text);
+        }
+        if kind == SERVICE && parameters.settings().health_path.is_some() {
+            own["annotations"][HEALTH_PATH_OF] = served.gateway.name.name.as_str().into();
         }
         remove_nulls(&mut value);
         DesiredObject {

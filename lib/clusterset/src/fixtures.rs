@@ -152,6 +152,7 @@ impl World {
             network: Label::parse("flat").expect("a label"),
             gateways: Vec::new(),
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),

@@ -6,11 +6,12 @@ use crate::snapshot::Snapshot;
 
 /// False if this cluster is drained or `drilled`, and another one can take over.
 ///
-/// Clusters do not know each other's Gateways. So the other one must export one of the `backends`, if any of them is exported.
+/// A serving cluster must run a `gateway` of the same name. One must also export one of the `backends`, if any is exported.
 #[must_use]
 pub fn wants_traffic<'a>(
     snapshot: &Snapshot,
     drilled: Option<&ClusterId>,
+    gateway: &ServiceKey,
     backends: impl Iterator<Item = &'a ServiceKey>,
     link: impl Fn(&ClusterId) -> LinkState,
 ) -> bool {
@@ -35,10 +36,14 @@ pub fn wants_traffic<'a>(
     let takes_over = |id: &ClusterId| !is_out(id) && is_alive(id);
 
     let mut imports = backends.filter_map(|key| snapshot.imports.get(key)).peekable();
-    match imports.peek() {
-        Some(_) => !imports.any(|import| import.clusters.keys().any(takes_over)),
-        None => !snapshot.clusters.keys().any(takes_over),
-    }
+    let has_backend =
+        imports.peek().is_none() || imports.any(|import| import.clusters.keys().any(takes_over));
+    let has_gateway = snapshot
+        .clusters
+        .values()
+        .any(|view| view.ingresses.contains(gateway) && takes_over(&view.id));
+
+    !(has_gateway && has_backend)
 }
 
 #[cfg(test)]
@@ -78,12 +83,20 @@ mod tests {
                     .accepted_percent = 0;
             }
 
-            let found = wants_traffic(
-                &snapshot,
-                drilled.map(id).as_ref(),
-                [&world.import.key].into_iter(),
-                |_| link,
-            );
+            let gateway = ServiceKey::parse("shop/public").unwrap();
+            let wants = |snapshot: &Snapshot| {
+                wants_traffic(
+                    snapshot,
+                    drilled.map(id).as_ref(),
+                    &gateway,
+                    [&world.import.key].into_iter(),
+                    |_| link,
+                )
+            };
+            assert!(wants(&snapshot), "no other cluster has the Gateway");
+
+            snapshot.clusters.get_mut(&id("east")).unwrap().ingresses = vec![gateway.clone()];
+            let found = wants(&snapshot);
             assert_eq!(found, expected, "{drained:?} {drilled:?} {lease:?} {link:?}");
         }
     }

@@ -41,6 +41,9 @@ pub struct Version {
 /// more.
 pub const GATEWAYS_MAX: usize = 16;
 
+/// Most ingress gateways with a health path that a cluster publishes. Further ones take over no public traffic.
+pub const INGRESSES_MAX: usize = 256;
+
 /// A member of the clusterset, as one cluster knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
@@ -54,6 +57,8 @@ pub struct ClusterView {
     pub gateways: Vec<SocketAddr>,
     /// Tunnel addresses of its gateways that can only be reached from within its network.
     pub network_gateways: Vec<SocketAddr>,
+    /// Its running ingress gateways that have a [health path](crate::gateway_health).
+    pub ingresses: Vec<ServiceKey>,
     /// Its lease at the brokers.
     pub lease: Lease,
     /// Which calls it should get.

@@ -115,6 +115,7 @@ mod tests {
             network: Label::parse("there").unwrap(),
             gateways: vec![],
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             lease,
             labels: Default::default(),
             steering: Default::default(),

@@ -170,6 +170,7 @@ pub fn description(unix_ms: u64) -> Description {
         network: Label::parse("network-0").expect("a label"),
         gateways: Vec::new(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         unix_ms,
     }
 }

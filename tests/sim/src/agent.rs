@@ -215,6 +215,7 @@ impl Agent {
             own_trust: trust,
             addresses: vips.into(),
             local_first: true,
+            has_health_path: false,
         };
         let mut reconciler = Reconciler::new(setup, restored, now_ms);
         reconciler.set_manifests(self.manifests.clone(), now_ms, &mut env.rng);

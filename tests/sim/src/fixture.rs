@@ -103,6 +103,7 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         internal_traffic_policy: "Cluster".to_owned(),
         traffic_distribution: String::new(),
         failover: None,
+        ingress: None,
     };
     let policies = [
         LossPolicy::Keep,

@@ -203,6 +203,7 @@ fn description(open: &v1::PublishOpen) -> Option<Description> {
         network: Label::parse(&open.network).ok()?,
         gateways: parsed(&open.gateways)?,
         network_gateways: parsed(&open.network_gateways)?,
+        ingresses: Vec::new(),
         unix_ms: open.unix_ms,
     })
 }

@@ -91,6 +91,7 @@ pub fn view(id: &str, gateways: &[SocketAddr]) -> ClusterView {
         network: Label::parse(id).unwrap(),
         gateways: gateways.to_vec(),
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),

@@ -108,6 +108,7 @@ impl Membership for MembershipService {
             gateways: request.gateways.clone(),
             // The cluster's pods have no addresses yet.
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             unix_ms: request.unix_ms,
         })
         .map_err(invalid)?;

@@ -173,6 +173,7 @@ async fn open_stream(
         network: open.network,
         gateways: open.gateways,
         network_gateways: open.network_gateways,
+        ingresses: open.ingresses,
         unix_ms: open.unix_ms,
     })
     .map_err(invalid)?;

@@ -39,6 +39,7 @@ fn member(cluster: &str, region: &str, block: u8, lease: Lease) -> (ClusterId, C
         network: Label::parse(cluster).expect("a label"),
         gateways: vec![format!("127.{block}.0.2:7443").parse().expect("an address")],
         network_gateways: Vec::new(),
+        ingresses: Vec::new(),
         lease,
         labels: Default::default(),
         steering: Default::default(),

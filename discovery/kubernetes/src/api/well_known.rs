@@ -79,6 +79,9 @@ pub const EDGE_CONTROLLER: &str = "tombolo-edge";
 /// The label that selects the pods of one Gateway. Its value is the name of their Deployment.
 pub const EDGE_LABEL: &str = "tombolo.io/edge";
 
+/// The Service of a Gateway with a health path has this annotation. Its value is the name of that Gateway.
+pub const HEALTH_PATH_OF: &str = "tombolo.io/health-path-of";
+
 /// The label `app.kubernetes.io/managed-by` of the objects that it creates, and its field manager.
 pub const EDGE_MANAGER: &str = "edge.tombolo.io";
 /// The ConfigMap with released gateway ports that are in quarantine.

@@ -48,6 +48,7 @@ impl Outside {
             },
             gateways: vec![listen.into()],
             layout: FileLayout::Shared,
+            has_health_path: false,
         };
         let args = JoinArgs {
             token: clusterset.token(name),

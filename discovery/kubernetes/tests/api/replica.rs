@@ -72,6 +72,7 @@ impl Member {
                 },
                 gateways: vec![listen.into()],
                 layout: FileLayout::Shared,
+                has_health_path: false,
             },
             listen,
             deaf_to: None,

@@ -112,6 +112,7 @@ impl Fixture {
                 network: Label::parse(network).unwrap(),
                 gateways: Vec::new(),
                 network_gateways: Vec::new(),
+                ingresses: Vec::new(),
                 lease: Lease::Alive,
                 labels: Default::default(),
                 steering: Default::default(),

@@ -165,6 +165,7 @@ impl Session {
             network,
             gateways,
             network_gateways,
+            ingresses,
             unix_ms: now_unix_ms,
         } = self.description();
         let open = v1::PublishOpen {
@@ -173,6 +174,7 @@ impl Session {
             network,
             gateways,
             network_gateways,
+            ingresses,
             epoch,
             unix_ms: now_unix_ms,
         };
@@ -274,6 +276,7 @@ impl Session {
             network: description.network.to_string(),
             gateways: texts(&description.gateways.external),
             network_gateways: texts(&description.gateways.network),
+            ingresses: description.ingresses.iter().map(ToString::to_string).collect(),
             unix_ms: unix_ms(self.seams.clock.wall()),
         }
     }

@@ -35,7 +35,7 @@ impl Edge {
                 .unwrap_or_default()
         };
 
-        let mut answer = match wants_traffic(&snapshot, drilled, backends, link) {
+        let mut answer = match wants_traffic(&snapshot, drilled, gateway, backends, link) {
             true => answer::plain(200, "ok\n".into()),
             false => answer::plain(503, "drained\n".into()),
         };

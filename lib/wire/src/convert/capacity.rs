@@ -1,9 +1,10 @@
-//! Conversions of the sizes of workloads, and of the waits for their pods.
+//! Conversions for standby clusters: the sizes of workloads, the waits for their pods, and ingress gateways.
 
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::capacity::{Capacity, Constraint, Pace, REPLICAS_MAX};
 use tombolo_clusterset::drain::{Preparation, WAITS_MAX, Wait};
+use tombolo_clusterset::snapshot::INGRESSES_MAX;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use super::{InvalidField, check_count, cluster_id, service_key};
@@ -85,6 +86,16 @@ impl TryFrom<&v1::Preparation> for Preparation {
                 .collect::<Result<_, InvalidField>>()?,
         })
     }
+}
+
+/// The ingress gateways that a cluster publishes.
+///
+/// # Errors
+/// There are too many, or a name is invalid.
+pub fn ingresses(texts: &[String]) -> Result<Vec<ServiceKey>, InvalidField> {
+    check_count("ingresses", texts.len(), INGRESSES_MAX)?;
+    let parse = |text: &String| ServiceKey::parse(text).map_err(InvalidField::name("ingresses"));
+    texts.iter().map(parse).collect()
 }
 
 pub(super) fn pace_messages(paces: &BTreeMap<ClusterId, Pace>) -> Vec<v1::Pace> {

@@ -33,6 +33,7 @@ use crate::v1;
 pub(crate) use addresses::address_lists;
 pub use addresses::{ADDRESSES_MAX, addresses};
 pub use calls::{CALLS_PER_REPORT, reported_calls};
+pub use capacity::ingresses;
 pub use drill::MAX_DRILL_RATE;
 pub use edges::{EDGES_PER_REPORT, edge_message, reported_edges};
 pub use egress::reported_egress;

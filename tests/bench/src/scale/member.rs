@@ -182,6 +182,7 @@ impl Member {
             epoch: self.epoch,
             unix_ms: unix_ms(std::time::SystemTime::now()),
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
         }
     }
 }
@@ -292,5 +293,6 @@ fn config(name: &str, data_dir: &Path) -> Result<Config> {
         },
         gateways: Vec::new(),
         layout: FileLayout::Shared,
+        has_health_path: false,
     })
 }

@@ -40,6 +40,11 @@ fn public_traffic_follows_a_drill_and_a_drain() {
         "{drained:?}"
     );
     assert_eq!([PATH, "/"].map(|path| curl(edge, path, &[]).status), [503, 200]);
+    assert_eq!(
+        curl(site.edge, PATH, &[]).status,
+        200,
+        "no other cluster has this Gateway"
+    );
 
     for line in [
         format!("shop/shop from {AKS}: 1 call in the last 10 s; public"),

@@ -7,9 +7,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use tombolo_test_support::{Clusterset, Running, within};
 
 use super::{address, nginx, secret};
-use crate::AKS;
 use crate::client::{LIMIT, Response, curl, wait_for};
 use crate::shop::apply;
+use crate::{AKS, EKS};
 
 pub(super) const MANIFESTS: &str = include_str!("clients.yaml");
 
@@ -36,10 +36,12 @@ impl Site {
     /// The same with other manifests.
     pub(super) fn start_with(settings: &str, manifests: &str) -> Self {
         let mut clusterset = Clusterset::prepared();
-        let config = clusterset.clusters().join(AKS).join("cluster.toml");
-        let text = fs::read_to_string(&config).expect("readable");
-        let section = format!("\n[edge]\ntrusted_proxies = ['{PROXY}/32']\n{settings}\n");
-        fs::write(config, text.replace("\n[edge]\n", &section)).expect("written");
+        for cluster in [AKS, EKS] {
+            let config = clusterset.clusters().join(cluster).join("cluster.toml");
+            let text = fs::read_to_string(&config).expect("readable");
+            let section = format!("\n[edge]\ntrusted_proxies = ['{PROXY}/32']\n{settings}\n");
+            fs::write(config, text.replace("\n[edge]\n", &section)).expect("written");
+        }
         for host in ["www.example", "backend.example"] {
             apply(&clusterset, AKS, host, &secret(&clusterset, host).to_string());
         }

@@ -74,6 +74,7 @@ impl Agent {
                 epoch: process.publisher.epoch(),
                 unix_ms,
                 network_gateways: Vec::new(),
+                ingresses: Vec::new(),
             };
             env.net.send_frame(
                 env.now,

@@ -57,6 +57,7 @@ impl World {
             network: site.network.clone(),
             gateways: gateways(number),
             network_gateways: Vec::new(),
+            ingresses: Vec::new(),
             unix_ms: self.env.wall_ms(0),
         };
         let replace = self.history.newest().members.contains_key(&site.cluster);
