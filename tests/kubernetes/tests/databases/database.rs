@@ -115,8 +115,8 @@ impl Database<'_> {
     pub(crate) fn kill_primary(&self) -> Result<()> {
         let address = self.primary_address();
         let rules = format!(
-            "add table ip dead; add chain ip dead all {{ type filter hook forward priority -400; }}; \
-             add rule ip dead all ip saddr {address} drop; add rule ip dead all ip daddr {address} drop"
+            "add table ip dead; add chain ip dead cut {{ type filter hook forward priority -400; }}; \
+             add rule ip dead cut ip saddr {address} drop; add rule ip dead cut ip daddr {address} drop"
         );
         self.testbed.cluster(self.layout.cluster("west")).nodes()[0].run(&["nft", &rules])?;
 
