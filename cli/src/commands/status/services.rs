@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tombolo_clusterset::capacity::Constraint;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::policy::{
     END_TO_END_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED, ineffective_annotation, requires_end_to_end,
@@ -38,6 +39,10 @@ pub(crate) fn unserved_exports(records: &BrokerRecords, only: Option<&ServiceKey
         }
         unserved.extend(reasons.into_iter().map(|reason| (export, reason)));
     }
+
+    let is_asleep = |export: &Export| export.capacity.is_some_and(|one| one.usual == 0 && one.limit > 0);
+    unserved.retain(|(export, _)| !(is_asleep(export) && served.contains(&export.key)));
+
     let findings = unserved.into_iter().map(|(export, reason)| {
         let about = export.cluster.as_str();
         let message = reason.message(&export.key);
@@ -56,8 +61,9 @@ pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&Ser
     let findings = exports
         .filter(|export| only.is_none_or(|key| *key == export.key))
         .filter_map(|export| {
-            let (message, advice) =
-                ineffective_annotation(&export.spec.annotations).or_else(|| lacks_sidecars(export))?;
+            let (message, advice) = ineffective_annotation(&export.spec.annotations)
+                .or_else(|| lacks_sidecars(export))
+                .or_else(|| scaling_problem(export))?;
             Some(Finding::warning(
                 format!("export {} in {}", export.key, export.cluster),
                 message,
@@ -65,6 +71,15 @@ pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&Ser
             ))
         });
     limited(findings.collect(), "correct these first")
+}
+
+fn scaling_problem(export: &Export) -> Option<(String, &'static str)> {
+    (export.capacity?.constraint == Constraint::Setup).then(|| {
+        (
+            "Tombolo cannot scale its workload".to_owned(),
+            "see the condition Scalable of its ServiceExport",
+        )
+    })
 }
 
 fn lacks_sidecars(export: &Export) -> Option<(String, &'static str)> {
