@@ -148,6 +148,8 @@ pub struct View {
     pub links: BTreeMap<ClusterId, LinkState>,
     /// The valid exports that ask for scaling.
     pub scaled: BTreeMap<ServiceKey, ScaledService>,
+    /// Those that ask for it while they are not valid. Their workloads stay as they are.
+    pub scaled_without_service: BTreeSet<ServiceKey>,
 }
 
 /// One import and its state in this cluster.

@@ -226,6 +226,7 @@ pub(crate) fn view(snapshot: Snapshot, imports: Vec<Import>) -> View {
         exports: BTreeMap::new(),
         links: BTreeMap::new(),
         scaled: BTreeMap::new(),
+        scaled_without_service: Default::default(),
     }
 }
 

@@ -165,6 +165,7 @@ impl Reconciler {
             verdicts: Arc::clone(&self.verdicts),
             links: self.links.clone(),
             scaled: self.scaled_services(),
+            scaled_without_service: self.scaled_without_service(),
         }
     }
 

@@ -53,6 +53,13 @@ impl Reconciler {
         scaled
     }
 
+    pub(super) fn scaled_without_service(&self) -> BTreeSet<ServiceKey> {
+        let all = self.scale_requests.keys();
+        all.filter(|key| !self.exports.exports.contains_key(*key))
+            .cloned()
+            .collect()
+    }
+
     fn scaled_service(&self, own: &Arc<Export>, request: Result<Request, RequestError>) -> ScaledService {
         let watched = self.watch.current();
         let records = watched

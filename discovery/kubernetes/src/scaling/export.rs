@@ -17,6 +17,9 @@ const READ_CALM_EVERY: Duration = Duration::from_secs(30);
 /// The same while it covers others, lacks pods, or has a problem.
 const READ_BUSY_EVERY: Duration = Duration::from_secs(5);
 
+/// A tool may delete an export and create it again. Its pods stay for so long.
+const RETURN_MAX: Duration = Duration::from_secs(15);
+
 /// How long the agent tries to take pods back. The permission for it may be gone for good.
 const RELEASE_PATIENCE: Duration = Duration::from_secs(3_600);
 
@@ -27,6 +30,8 @@ pub struct Record {
     pub request: Option<Request>,
     /// The floor of their workload.
     pub memory: Memory,
+    #[serde(default)]
+    workload_uids: Vec<String>,
 }
 
 /// All stored state.
@@ -48,7 +53,9 @@ pub(crate) struct ScaledExport {
     floor: Floor,
     /// Since when the export no longer names the workload of `request`.
     releasing_since: Option<Instant>,
+    missing_since: Option<Instant>,
     uid: String,
+    workload_uids: Vec<String>,
     ready: u32,
     reading: Option<Reading>,
     /// None: the reading is outdated.
@@ -66,7 +73,9 @@ impl ScaledExport {
             request: record.request,
             floor: Floor::new(record.memory, now),
             releasing_since: None,
+            missing_since: None,
             uid: String::new(),
+            workload_uids: record.workload_uids,
             ready: 0,
             reading: None,
             read_at: None,
@@ -80,6 +89,7 @@ impl ScaledExport {
         Record {
             request: self.request.clone(),
             memory: self.floor.memory,
+            workload_uids: self.workload_uids.clone(),
         }
     }
 
@@ -87,13 +97,21 @@ impl ScaledExport {
         self.request.as_ref().map(|request| &request.target)
     }
 
+    pub(crate) fn is_releasing(&self) -> bool {
+        self.releasing_since.is_some()
+    }
+
     /// Takes the current export. None: it or its annotations are gone.
     pub(crate) fn follow(&mut self, service: Option<&ScaledService>, now: Instant) {
         self.problem
             .take_if(|problem| matches!(problem, Problem::Annotation(_)));
         let Some(ScaledService { request, own, .. }) = service else {
-            return self.let_go(now);
+            if now >= *self.missing_since.get_or_insert(now) + RETURN_MAX {
+                self.let_go(now);
+            }
+            return;
         };
+        self.missing_since = None;
 
         if request
             .as_ref()
@@ -154,6 +172,10 @@ impl ScaledExport {
         self.read_at = Some(now);
         match result {
             Ok(reading) => {
+                if self.workload_uids != reading.uids {
+                    self.workload_uids.clone_from(&reading.uids);
+                    self.floor.adopt(&reading.workload);
+                }
                 self.reading = Some(reading);
                 self.problem = None;
                 self.is_permitted = true;
@@ -169,11 +191,11 @@ impl ScaledExport {
         situation: &Situation<'_>,
     ) -> Option<(Write, Reading)> {
         let workload = &self.reading.as_ref()?.workload;
-        let write = match service.filter(|_| self.releasing_since.is_none()) {
-            Some(service) => self
-                .floor
-                .step(self.request.as_ref()?.range, workload, service, situation),
-            None => self.floor.release(workload),
+        let write = if self.is_releasing() {
+            self.floor.release(workload)
+        } else {
+            self.floor
+                .step(self.request.as_ref()?.range, workload, service?, situation)
         }?;
 
         self.read_at = None;
@@ -271,6 +293,10 @@ mod tests {
         ] {
             let now = Instant::now();
             let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), now);
+            tracked.follow(None, now);
+            assert!(!tracked.is_releasing());
+
+            let now = now + RETURN_MAX;
             tracked.follow(None, now);
             tracked.read(Err(problem), now);
             assert_eq!(tracked.due_read(now), None);

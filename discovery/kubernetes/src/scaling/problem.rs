@@ -14,6 +14,8 @@ pub enum Problem {
     NotFound(Target),
     #[error("hpa/{0} scales no Deployment; name another one in tombolo.io/scale")]
     NoDeployment(String),
+    #[error("the Service does not select the pods of {0}; correct tombolo.io/scale")]
+    OtherPods(Target),
     #[error("an autoscaler writes the replicas of this Deployment; set tombolo.io/scale to hpa/{0}")]
     Autoscaled(String),
     #[error(
@@ -53,7 +55,7 @@ impl Problem {
     /// The reason in the condition.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
-            Self::Annotation(_) | Self::NoDeployment(_) => "InvalidAnnotation",
+            Self::Annotation(_) | Self::NoDeployment(_) | Self::OtherPods(_) => "InvalidAnnotation",
             Self::NotFound(_) => "NotFound",
             Self::Autoscaled(_) | Self::Contested(_) => "CompetingWriter",
             Self::Forbidden(_) | Self::Rejected(_) => "Forbidden",

@@ -1,5 +1,7 @@
 //! Converts a HorizontalPodAutoscaler and the scale of a Deployment.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::ResourceExt;
@@ -12,6 +14,8 @@ use super::problem::Problem;
 pub struct Reading {
     pub(crate) workload: Workload,
     pub(crate) deployment: String,
+    /// Of the Deployment and the autoscaler.
+    pub(crate) uids: Vec<String>,
     pub(crate) scale_version: Option<String>,
     pub(crate) autoscaler_version: Option<String>,
     /// The label selector of its pods.
@@ -43,10 +47,23 @@ impl Reading {
                 autoscaler,
             },
             deployment: scale.metadata.name.unwrap_or_default(),
+            uids: scale
+                .metadata
+                .uid
+                .into_iter()
+                .chain(hpa.and_then(ResourceExt::uid))
+                .collect(),
             scale_version: scale.metadata.resource_version,
             autoscaler_version: hpa.and_then(ResourceExt::resource_version),
             selector: status.selector,
         }
+    }
+
+    /// Whether a Service with this selector may select the pods. Only the labels of both selectors can be compared.
+    pub(crate) fn may_serve(&self, service: &BTreeMap<String, String>) -> bool {
+        let terms = self.selector.iter().flat_map(|text| text.split(','));
+        let mut labels = terms.filter_map(|term| term.split_once('='));
+        labels.all(|(name, value)| service.get(name).is_none_or(|wanted| wanted == value))
     }
 }
 

@@ -156,7 +156,9 @@ impl Scaler {
                 .or_insert_with(|| ScaledExport::new(Record::default(), now));
         }
         for (key, tracked) in &mut self.tracked {
-            tracked.follow(view.scaled.get(key), now);
+            if !view.scaled_without_service.contains(key) {
+                tracked.follow(view.scaled.get(key), now);
+            }
         }
         self.read().await;
 
@@ -180,7 +182,10 @@ impl Scaler {
             };
             let workloads = Workloads::new(&self.client, &key.namespace);
             let job = async move {
-                let result = workloads.examine(&target, ready, tracked.is_permitted).await;
+                let service = (!tracked.is_releasing()).then_some(&key.name);
+                let result = workloads
+                    .examine(&target, service, ready, tracked.is_permitted)
+                    .await;
                 tracked.read(result, now);
             };
             jobs.push(job.boxed());

@@ -132,14 +132,24 @@ impl<'a, F: Fn(&ClusterId, &ClusterId) -> bool> Exporters<'a, F> {
         })
     }
 
+    /// The alternatives that would get calls from `source`. The callers beside running pods use those already.
+    pub fn receivers(&self, source: &Site<'a>) -> impl Iterator<Item = &Site<'a>> {
+        self.alternatives(source).filter(move |site| {
+            let to = &site.export.cluster;
+            let would_move = |exporter: &ClusterId, caller: &ClusterId| {
+                (caller != to || site.usual() == 0) && (self.may_import)(exporter, caller)
+            };
+
+            site.is_serving() && share_a_caller(&source.export.cluster, to, self.members, would_move)
+        })
+    }
+
     /// Divides the pods. A receiver that Tombolo does not scale counts only for the rest, and for as many pods as it has.
     pub fn cover(&self) -> Cover {
         let mut cover = Cover::default();
 
         for source in self.sites.iter().filter(|site| site.demand() > 0) {
-            let receivers = self
-                .alternatives(source)
-                .filter(|site| site.is_serving() && !site.is_failing());
+            let receivers = self.receivers(source).filter(|site| !site.is_failing());
             let (scaled, fixed): (Vec<&Site<'_>>, Vec<_>) =
                 receivers.partition(|site| site.capacity.is_some());
 

@@ -112,17 +112,15 @@ impl Requirement {
         let alternatives = exporters
             .site(cluster)
             .into_iter()
-            .flat_map(|source| exporters.alternatives(source));
-        let receivers: Vec<&Site<'_>> = alternatives
-            .filter(|site| site.is_serving() && site.capacity.is_some())
-            .collect();
+            .flat_map(|source| exporters.receivers(source));
+        let receivers: Vec<&Site<'_>> = alternatives.filter(|site| site.capacity.is_some()).collect();
         let pods = receivers
             .iter()
             .filter_map(|site| Some(Wait::of(site, *cover.wanted.get(&site.export.cluster)?)));
 
         // The order of the division decides whose pods are left over, so those of all clusters with these receivers count.
         let competes = |source: &&Site<'_>| {
-            let mut alternatives = exporters.alternatives(source);
+            let mut alternatives = exporters.receivers(source);
             alternatives.any(|site| {
                 receivers
                     .iter()

@@ -32,6 +32,11 @@ impl Claims {
         self.running.is_some()
     }
 
+    /// The workload will not return to zero pods.
+    pub(super) fn keep_running(&mut self) {
+        self.running = None;
+    }
+
     /// The user's own minimum.
     pub(super) fn own_minimum(&self, workload: &Workload) -> u32 {
         self.minimum.map_or(workload.minimum(), |claim| claim.own)
@@ -39,6 +44,13 @@ impl Claims {
 
     /// Gives up each value that someone else has changed. Returns whether one was lowered.
     pub(super) fn observe(&mut self, workload: &Workload) -> bool {
+        // A user who raises the minimum wants the workload to run.
+        if self
+            .minimum
+            .is_some_and(|claim| workload.minimum() > claim.written.max(claim.unconfirmed.unwrap_or(0)))
+        {
+            self.keep_running();
+        }
         observe(&mut self.minimum, workload.minimum()) | observe(&mut self.running, workload.replicas.min(1))
     }
 

@@ -11,12 +11,16 @@ use super::size::{Growth, Peak};
 use super::workload::{Workload, Write};
 use crate::capacity::{Capacity, Constraint, REPLICAS_MAX};
 use crate::policy::prefers_cheapest;
+use crate::steering::ALL_PERCENT;
 
 /// A floor falls after the brokers have confirmed a lower need for so long.
 pub const RELEASE_AFTER: Duration = Duration::from_secs(300);
 
 /// The usual size stays for so long after a drain or failure. Otherwise clusters would cover each other's cover.
 const THAW_AFTER: Duration = Duration::from_secs(900);
+
+/// Pods that have never been ready count as failed after so long.
+const START_MAX: Duration = Duration::from_secs(60);
 
 /// What the next leading agent must know. It has no times: that agent begins each wait anew.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +36,10 @@ pub struct Memory {
     pub is_contested: bool,
     usual: Option<u32>,
     is_frozen: bool,
+    /// The pods that its own calls must need, although `usual` is frozen.
+    grown: u32,
+    /// The pods that a release leaves: the start of the range, or a cover without which the service cannot run.
+    kept: u32,
     /// How many of the desired pods have been ready together.
     proven: u32,
     claims: Claims,
@@ -48,6 +56,7 @@ pub struct Floor {
     growth: Growth,
     disturbed_at: Instant,
     needed_at: Instant,
+    unready_since: Instant,
 }
 
 impl Floor {
@@ -63,6 +72,7 @@ impl Floor {
             growth: Growth::default(),
             disturbed_at: now,
             needed_at: now,
+            unready_since: now,
         }
     }
 
@@ -86,12 +96,14 @@ impl Floor {
         let min = range.min.min(max);
         let ready = service.own.ready_replicas();
         self.memory.is_contested |= self.memory.claims.observe(workload);
-        self.memory.proven = self.memory.proven.max(ready).min(workload.replicas);
+        self.memory.kept = min;
+        self.count_proven(ready, workload, situation.now);
 
         let size = self.own_size(workload).clamp(min, REPLICAS_MAX);
         let mut need = service.need(self.memory.usual.unwrap_or(size), max, situation);
         need.is_disturbed |= self.is_failing(ready);
         self.measure_usual(size, workload, &need, situation.now);
+        self.measure_growth(size, &need);
 
         // Without an autoscaler, nothing would remove the pods of the dearer clusters.
         let base = min.max(workload.autoscaler.map_or(0, |_| need.for_price));
@@ -102,7 +114,12 @@ impl Floor {
         // A cluster that was the cheapest has calls until its autoscaler has removed their pods.
         let may_stop = !prefers_cheapest(&service.own.spec)
             || (workload.replicas <= workload.minimum() && need.usual_elsewhere > 0);
-        let write = self.next_write(workload, base.max(need.cover), may_stop);
+
+        // A user may stop the workload of a drained cluster.
+        let is_idle = need.leaving_percent == ALL_PERCENT && need.cover == 0;
+        self.memory.is_contested &= !is_idle;
+        let needed = if is_idle { 0 } else { base.max(need.cover) };
+        let write = self.next_write(workload, needed, may_stop);
 
         match self.growth.observe(workload, situation.now) {
             _ if self.memory.is_contested => self.halt(ready),
@@ -114,8 +131,27 @@ impl Floor {
 
     /// The next write that takes back what Tombolo has added. None: nothing is left.
     pub fn release(&mut self, workload: &Workload) -> Option<Write> {
+        let Memory {
+            claims, kept, floor, ..
+        } = &mut self.memory;
+        claims.observe(workload);
+
+        // Its user or its calls have asked for more than Tombolo did.
+        if workload.replicas > *floor {
+            claims.keep_running();
+        }
+
+        let write = claims.lower(workload, *kept, true);
+        if write.is_none() {
+            *claims = Claims::default();
+        }
+        write
+    }
+
+    /// An object of the workload was created anew. Its values do not come from a competing writer.
+    pub fn adopt(&mut self, workload: &Workload) {
         self.memory.claims.observe(workload);
-        self.memory.claims.lower(workload, 0, true)
+        self.memory.is_contested = false;
     }
 
     /// The last write has succeeded.
@@ -130,7 +166,7 @@ impl Floor {
 
     fn publish(&mut self, ready: u32, limit: u32, constraint: Constraint) {
         self.memory.capacity = Some(Capacity {
-            usual: self.memory.usual.unwrap_or(ready),
+            usual: self.memory.usual.unwrap_or(ready).max(self.memory.grown),
             limit,
             constraint,
             is_failing: constraint != Constraint::Setup && self.is_failing(ready),
@@ -140,6 +176,16 @@ impl Floor {
     /// Calls spill over at the same share.
     fn is_failing(&self, ready: u32) -> bool {
         2 * ready < self.memory.proven
+    }
+
+    /// Pods that start for a cover may wait for nodes, so they get more time.
+    fn count_proven(&mut self, ready: u32, workload: &Workload, now: Instant) {
+        if ready > 0 || workload.replicas == 0 || self.memory.cover > 0 {
+            self.unready_since = now;
+        }
+        let overdue = u32::from(now >= self.unready_since + START_MAX);
+
+        self.memory.proven = self.memory.proven.max(ready).max(overdue).min(workload.replicas);
     }
 
     fn own_size(&self, workload: &Workload) -> u32 {
@@ -169,6 +215,23 @@ impl Floor {
         }
     }
 
+    /// The trouble of a small standby must not hide the growth of the primary. Its own floor ignores that growth, so it can shrink.
+    fn measure_growth(&mut self, size: u32, need: &PodDemand) {
+        let memory = &mut self.memory;
+        if need.leaving_percent > 0 {
+            memory.usual = memory.usual.max(Some(memory.grown));
+            return;
+        }
+
+        let is_primary = memory.usual.is_some_and(|usual| usual > need.usual_elsewhere);
+        let has_grown = memory.is_frozen && is_primary && size > memory.floor;
+        memory.grown = if has_grown {
+            size.saturating_sub(need.usual_elsewhere)
+        } else {
+            0
+        };
+    }
+
     fn size_without_cover(&self, workload: &Workload, base: u32) -> u32 {
         match workload.autoscaler {
             None => self.own_size(workload).max(base),
@@ -180,10 +243,15 @@ impl Floor {
     fn hold_cover(&mut self, need: &PodDemand, size_without: u32, situation: &Situation<'_>) {
         let memory = &mut self.memory;
 
-        // The covered cluster has left for good, or an undrain has returned the calls to a workload that the user had stopped.
-        let is_indispensable = 2 * (size_without + need.usual_elsewhere) <= memory.cover;
+        let cover = memory.cover;
+        let is_indispensable = |elsewhere: u32| 2 * (size_without + elsewhere) <= cover;
 
-        if need.cover >= memory.cover || is_indispensable || !situation.snapshot.fresh {
+        // The covered cluster has left for good, or an undrain has returned the calls to a workload that the user had stopped.
+        if is_indispensable(need.usual_elsewhere) {
+            memory.kept = memory.kept.max(cover);
+        }
+
+        if need.cover >= cover || is_indispensable(need.ready_elsewhere) || !situation.snapshot.fresh {
             self.needed_at = situation.now;
         } else if situation.now >= self.needed_at + RELEASE_AFTER && !need.is_uncertain {
             memory.cover = need.cover;

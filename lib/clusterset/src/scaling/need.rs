@@ -52,10 +52,14 @@ pub struct PodDemand {
     pub for_price: u32,
     /// Whether a drain or a failure moves calls of the service anywhere.
     pub is_disturbed: bool,
-    /// Whether calls avoid a cluster that may turn out to be lost.
+    /// The share of its own calls that go elsewhere.
+    pub leaving_percent: u8,
+    /// Whether `cover` may be too low. A cluster may turn out to be lost, or one without a capacity has removed its idle pods.
     pub is_uncertain: bool,
     /// The usual pods of all clusters that could take its calls.
     pub usual_elsewhere: u32,
+    /// Those of them that are ready.
+    pub ready_elsewhere: u32,
 }
 
 impl ScaledService {
@@ -98,14 +102,19 @@ impl ScaledService {
         let for_return = own.steering.step.map(|_| usual);
         let for_others = exporters.cover().wanted.get(here).copied();
 
+        let is_uncertain = |site: &Site<'_>| {
+            let may_be_lost = !is_out(site) && situation.losses.is_unreachable(&site.export.cluster);
+            may_be_lost || (site.leaving_percent == ALL_PERCENT && site.capacity.is_none())
+        };
+
         PodDemand {
             cover: for_return.max(for_others).unwrap_or(0).min(limit),
             for_price: for_price(&own, &others).min(limit),
             is_disturbed: is_out(&own) || others.iter().any(is_out),
-            is_uncertain: others
-                .iter()
-                .any(|site| !is_out(site) && situation.losses.is_unreachable(&site.export.cluster)),
+            leaving_percent: own.leaving_percent,
+            is_uncertain: others.iter().any(is_uncertain),
             usual_elsewhere: others.iter().map(Site::usual).sum(),
+            ready_elsewhere: others.iter().map(usual_and_ready).sum(),
         }
     }
 
@@ -127,6 +136,10 @@ impl Situation<'_> {
     }
 }
 
+fn usual_and_ready(site: &Site<'_>) -> u32 {
+    site.usual().min(site.export.ready_replicas())
+}
+
 /// The cheapest cluster has as many pods as the dearer ones together.
 fn for_price(own: &Site<'_>, others: &[Site<'_>]) -> u32 {
     let serving = || others.iter().filter(|site| site.leaving_percent == 0);
@@ -136,7 +149,7 @@ fn for_price(own: &Site<'_>, others: &[Site<'_>]) -> u32 {
     }
 
     let dearer = serving().filter(|site| cost(site.steering) > cost(own.steering));
-    let pods = dearer.map(|site| site.usual().min(site.export.ready_replicas()));
+    let pods = dearer.map(usual_and_ready);
     pods.reduce(u32::saturating_add).map_or(0, |pods| pods.max(1))
 }
 

@@ -107,7 +107,7 @@ impl Target {
 
         match kind.to_ascii_lowercase().as_str() {
             "hpa" | "horizontalpodautoscaler" => Some(Self::Hpa(name.to_owned())),
-            "deployment" => Some(Self::Deployment(name.to_owned())),
+            "deployment" | "deploy" => Some(Self::Deployment(name.to_owned())),
             _ => None,
         }
     }

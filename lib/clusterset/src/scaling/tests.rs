@@ -110,6 +110,15 @@ impl Stage {
         self.floor.confirm();
     }
 
+    /// Returns the pods that are left.
+    fn release(mut self) -> u32 {
+        while let Some(write) = self.floor.release(&self.workload) {
+            self.apply(write);
+        }
+        assert!(!self.floor.has_added());
+        self.workload.replicas
+    }
+
     fn steering(&mut self, cluster: &str) -> &mut Steering {
         &mut self.snapshot.clusters.get_mut(&id(cluster)).unwrap().steering
     }
@@ -206,12 +215,111 @@ fn the_value_of_another_writer_stays() {
 fn a_failed_write_is_repeated() {
     let mut stage = Stage::new(1, None);
     stage.writes_fail = true;
-    stage.range.min = 2;
-    assert_eq!(stage.run(2), [Write::Replicas(2); 2]);
+    stage.steering("east").accepted_percent = 0;
+    assert_eq!(stage.run(2), [Write::Replicas(7); 2]);
 
     // Only its answer was lost.
-    stage.workload.replicas = 2;
+    stage.workload.replicas = 7;
     assert_eq!(stage.floor.release(&stage.workload), Some(Write::Replicas(1)));
+}
+
+#[test]
+fn a_release_leaves_the_pods_that_the_user_wants() {
+    let left = |autoscaler, change: fn(&mut Stage)| {
+        let mut stage = Stage::covering(0, autoscaler);
+        change(&mut stage);
+        stage.run(2);
+        stage.release()
+    };
+
+    assert_eq!(left(HPA, |_| {}), 0);
+    assert_eq!(left(None, |stage| stage.range.min = 4), 4);
+    assert_eq!(left(None, |stage| stage.service.others.clear()), 6);
+    assert_eq!(left(HPA, |stage| stage.range.min = 1), 6);
+    assert_eq!(left(HPA, |stage| stage.workload.replicas = 8), 8);
+    assert_eq!(
+        left(HPA, |stage| stage.workload.autoscaler.as_mut().unwrap().min = 8),
+        6
+    );
+}
+
+#[test]
+fn the_primary_publishes_its_growth_while_it_covers_the_standby() {
+    let mut stage = Stage::new(6, HPA);
+    stage.service.others = vec![Arc::new(sized("east", 1, Some(30)))];
+    stage.link = LinkState::Down;
+    assert_eq!(stage.run(15), [Write::Minimum(7)]);
+
+    for (replicas, usual) in [(20, 19), (7, 6), (12, 11)] {
+        stage.workload.replicas = replicas;
+        assert_eq!(stage.run(2), []);
+        assert_eq!(stage.capacity().usual, usual);
+    }
+
+    stage.link = LinkState::Up;
+    stage.steering("home").accepted_percent = 0;
+    stage.workload.replicas = 7;
+    stage.run(2);
+    assert_eq!(stage.capacity().usual, 11);
+}
+
+#[test]
+fn the_cover_outlasts_the_idle_pods_of_a_cluster_without_a_capacity() {
+    let mut stage = Stage::new(4, None);
+    stage.steering("east").accepted_percent = 0;
+    for pods in [6, 2] {
+        stage.service.others = vec![Arc::new(sized("east", pods, None))];
+        stage.run(1_000);
+        assert_eq!(stage.workload.replicas, 10);
+    }
+}
+
+#[test]
+fn pods_that_never_start_fail_after_a_minute() {
+    let mut stage = Stage::new(0, None);
+    stage.ready_max = 0;
+    stage.workload.replicas = 1;
+    for is_failing in [false, true] {
+        stage.run(59);
+        assert_eq!(stage.capacity().is_failing, is_failing);
+    }
+}
+
+#[test]
+fn a_new_object_is_no_competing_writer() {
+    let mut stage = Stage::covering(1, None);
+    stage.workload.replicas = 1;
+    stage.floor.adopt(&stage.workload);
+    assert_eq!(stage.run(2), [Write::Replicas(7)]);
+}
+
+#[test]
+fn a_standby_that_no_other_cluster_may_call_adds_no_pod() {
+    let mut stage = Stage::new(1, HPA);
+    stage.service.importers = [(id("home"), [].into())].into();
+    stage.link = LinkState::Down;
+    assert_eq!(stage.run(60), []);
+}
+
+#[test]
+fn the_cover_stays_until_the_other_pods_are_ready() {
+    let mut stage = Stage::covering(0, None);
+    stage.link = LinkState::Up;
+    Arc::make_mut(&mut stage.service.others[0]).export.slices.clear();
+    assert_eq!(stage.run(1_000), []);
+}
+
+#[test]
+fn a_drained_workload_may_stop_below_its_range() {
+    let mut stage = Stage::new(1, None);
+    stage.range.min = 2;
+    assert_eq!(stage.run(2), [Write::Replicas(2)]);
+
+    stage.steering("home").accepted_percent = 0;
+    stage.workload.replicas = 0;
+    assert_eq!(stage.run(60), []);
+    *stage.steering("home") = Steering::default();
+    assert_eq!(stage.run(2), [Write::Replicas(2)]);
 }
 
 #[test]

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::scaling::{Floor, Memory, Target, Write};
+use tombolo_clusterset::{Namespace, ServiceName};
 
 use super::request::{patch_params, request};
 use crate::failure::Failure;
@@ -24,6 +24,7 @@ pub struct Workloads {
     autoscalers: Api<HorizontalPodAutoscaler>,
     deployments: Api<Deployment>,
     pods: Api<Pod>,
+    services: Api<Service>,
 }
 
 impl Workloads {
@@ -33,6 +34,7 @@ impl Workloads {
         Self {
             autoscalers: Api::namespaced(client.clone(), namespace.as_str()),
             deployments: Api::namespaced(client.clone(), namespace.as_str()),
+            services: Api::namespaced(client.clone(), namespace.as_str()),
             pods: Api::namespaced(client.clone(), namespace.as_str()),
         }
     }
@@ -65,14 +67,23 @@ impl Workloads {
         Err(Problem::Transient(Failure::Conflict))
     }
 
-    /// Reads a workload with `ready` pods. Dry runs show a missing permission before a failover needs it.
+    /// Reads a workload with `ready` pods behind `service`. Dry runs show a missing permission before a failover needs it.
     pub(super) async fn examine(
         &self,
         target: &Target,
+        service: Option<&ServiceName>,
         ready: u32,
         is_permitted: bool,
     ) -> Result<Reading, Problem> {
         let mut reading = self.read(target).await?;
+
+        if let Some(name) = service.filter(|_| !is_permitted || ready != reading.workload.created) {
+            let service = about(target, self.services.get_opt(name.as_str())).await?;
+            let selector = service.and_then(|service| service.spec?.selector);
+            if !reading.may_serve(&selector.unwrap_or_default()) {
+                return Err(Problem::OtherPods(target.clone()));
+            }
+        }
 
         if !is_permitted && !reading.workload.is_of_keda() {
             let deployment = Target::Deployment(reading.deployment.clone());

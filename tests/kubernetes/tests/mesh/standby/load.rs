@@ -30,12 +30,12 @@ pub(super) fn free_address(ip: IpAddr) -> SocketAddr {
 }
 
 /// A running program, and what it has printed.
-pub(super) struct Recorded {
+pub(super) struct RecordedProcess {
     _process: Running,
     output: NamedTempFile,
 }
 
-impl Recorded {
+impl RecordedProcess {
     pub(super) fn start(command: &mut Command) -> Self {
         let output = NamedTempFile::new().expect("a file");
         Self {
@@ -49,7 +49,7 @@ impl Recorded {
     }
 }
 
-pub(super) struct Load(Recorded);
+pub(super) struct Load(RecordedProcess);
 
 #[derive(Debug)]
 pub(super) struct Call {
@@ -62,7 +62,7 @@ pub(super) struct Call {
 impl Load {
     /// `meters` are `CLUSTER=ADDRESS`.
     pub(super) fn start(address: &str, meters: &[String]) -> Self {
-        Self(Recorded::start(
+        Self(RecordedProcess::start(
             Command::new(program())
                 .args(["load", &format!("http://{address}/")])
                 .args(meters),

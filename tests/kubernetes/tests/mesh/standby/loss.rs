@@ -6,7 +6,7 @@ use tombolo_bed::Cluster;
 use tombolo_clusterset::scaling::RELEASE_AFTER;
 use tombolo_test_support::{throughout, within};
 
-use super::load::Recorded;
+use super::load::RecordedProcess;
 use super::stage::{PAGE, Stage, await_condition, await_field, field, kubectl, manifest};
 use crate::{TIMEOUT, apply};
 
@@ -106,9 +106,9 @@ fn survive_partitions(stage: &Stage) {
     println!("the floors were {:?}, and returned after {took:?}", history());
 }
 
-fn watch(cluster: &Cluster, kind: &str, field: &str) -> Recorded {
+fn watch(cluster: &Cluster, kind: &str, field: &str) -> RecordedProcess {
     let format = format!("-o=jsonpath={{.spec.{field}}}{{\"\\n\"}}");
-    Recorded::start(cluster.plane().kubectl().args([
+    RecordedProcess::start(cluster.plane().kubectl().args([
         "get",
         kind,
         "checkout",
@@ -119,7 +119,7 @@ fn watch(cluster: &Cluster, kind: &str, field: &str) -> Recorded {
 }
 
 /// Every value that the field has had.
-fn changes(watch: &Recorded) -> String {
+fn changes(watch: &RecordedProcess) -> String {
     let text = watch.text();
     let mut values: Vec<&str> = text.lines().collect();
     values.dedup();
