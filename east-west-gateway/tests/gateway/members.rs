@@ -3,12 +3,13 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket};
+use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{EndpointSlice, Label};
 use tombolo_gateway::Transport;
 
 use crate::backend::{self, ask};
-use crate::world::{Service, World, eventually, id, only};
+use crate::world::{Service, TIMEOUT, World, eventually, id, only, within};
 
 const BOTH: [(&str, bool); 2] = [("aks", false), ("kind", false)];
 
@@ -45,6 +46,49 @@ async fn the_exporter_finds_a_pod_whose_new_address_the_importer_does_not_know()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn datagrams_follow_a_pod_whose_address_goes_to_another() {
+    let world = World::new(&BOTH);
+    let pods = [0, 1].map(|number| world.backend("kind", number));
+    let world = world.with(
+        Service {
+            headless: true,
+            protocol: Protocol::Udp,
+            ..Service::tcp("db", 0)
+        }
+        .at("kind", pods),
+    );
+    backend::udp(pods[0], "first").await;
+    backend::udp(pods[1], "second").await;
+    let sites = world.start_all(Transport::Auto).await;
+    sites[0].change(|snapshot| {
+        let imported = only(&mut snapshot.imports).clusters.get_mut(&id("kind")).unwrap();
+        name_pods(&mut imported.slices, ["a", "b"]);
+    });
+
+    sites[1].change(|snapshot| name_pods(&mut only(&mut snapshot.exports).slices, ["b", "a"]));
+    let answers = async |client: &UdpSocket, expected: &[u8]| {
+        let mut answer = [0; 16];
+        client
+            .send_to(b"q", (world.stand_in("aks", 0), pods[0].port()))
+            .await
+            .unwrap();
+        let received = tokio::time::timeout(TIMEOUT / 20, client.recv(&mut answer)).await;
+        received.is_ok() && answer.starts_with(expected)
+    };
+    let client = eventually("a new flow reaches the pod", async || {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        answers(&client, b"second").await.then_some(client)
+    })
+    .await;
+
+    sites[1].change(|snapshot| name_pods(&mut only(&mut snapshot.exports).slices, ["a", "b"]));
+    eventually("the same client follows it", async || {
+        answers(&client, b"first").await.then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counted() {
     let world = World::new(&BOTH);
     let pod = world.backend("kind", 0);
@@ -77,11 +121,22 @@ async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counte
             .find(|line| line.contains("\"db\"") && line.contains("outcome=\"failed\""));
         line.unwrap().to_owned()
     };
-    let before = failed().await;
-    eventually("probes count as failed calls", async || {
-        (failed().await != before).then_some(())
+    within(3 * TIMEOUT, "the first refusal ends", async || {
+        TcpStream::connect(addresses[0]).await.ok()
     })
-    .await;
+    .await
+    .readable()
+    .await
+    .unwrap();
+
+    // Only one of these changes is that client.
+    for _ in 0..3 {
+        let before = failed().await;
+        eventually("probes count as failed calls", async || {
+            (failed().await != before).then_some(())
+        })
+        .await;
+    }
 
     backend::tcp(pod, "db").await;
     for address in &addresses[..2] {

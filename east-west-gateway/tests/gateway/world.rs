@@ -39,7 +39,11 @@ pub(crate) async fn eventually<T>(what: &str, condition: impl AsyncFnMut() -> Op
     within(TIMEOUT, what, condition).await
 }
 
-async fn within<T>(timeout: Duration, what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn within<T>(
+    timeout: Duration,
+    what: &str,
+    mut condition: impl AsyncFnMut() -> Option<T>,
+) -> T {
     let found = tokio::time::timeout(timeout, async {
         loop {
             if let Some(found) = condition().await {

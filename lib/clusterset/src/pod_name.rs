@@ -40,8 +40,13 @@ impl PodName {
             all().filter(|pod| pod.hostname.as_ref() == name && pod.address.is_ipv4() == earlier.is_ipv4());
         let pod = named.min_by_key(|pod| (pod.readiness, pod.address != earlier))?;
 
-        // Kubernetes can still list an ended pod when the next one has its address.
-        let is_successor = |other: &Endpoint| other.address == pod.address && other.readiness < pod.readiness;
+        // Kubernetes can still list an ended pod when the next one has its address. With `publishNotReadyAddresses`, both are ready.
+        let is_successor = |other: &Endpoint| {
+            let is_equal_rival = other.readiness == pod.readiness
+                && other.hostname.is_some()
+                && other.hostname != pod.hostname;
+            other.address == pod.address && (other.readiness < pod.readiness || is_equal_rival)
+        };
         (!all().any(is_successor)).then_some(pod.address)
     }
 }
@@ -85,6 +90,8 @@ mod tests {
             ("a", "10.0.0.2", Ready),
             ("a", "fd00::2", Ready),
             ("ended", "10.0.0.2", NotReady),
+            ("old", "10.0.0.5", Ready),
+            ("new", "10.0.0.5", Ready),
             ("twin", "10.0.0.3", Ready),
             ("twin", "10.0.0.4", Ready),
         ];
@@ -100,6 +107,7 @@ mod tests {
             ("a", "10.0.0.3", Some("10.0.0.2")),
             ("a", "fd00::9", Some("fd00::2")),
             ("ended", "10.0.0.2", None),
+            ("old", "10.0.0.5", None),
             ("missing", "10.0.0.2", None),
             ("twin", "10.0.0.4", Some("10.0.0.4")),
             ("10.0.0.3", "240.0.0.0", Some("10.0.0.3")),

@@ -8,7 +8,6 @@
 mod endpoint_rules;
 mod refusing_ports;
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,7 +244,7 @@ impl Gateway {
         let end = tokio::select! {
             end = flow::forward(upstream, client, limit, route, &mut record, revoked) => end,
             () = when_woken(process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
-            Some(never) = OptionFuture::from(retirement.map(when_woken)) => match never {},
+            Some(()) = OptionFuture::from(retirement.map(when_woken)) => Ok(End::Completed),
         };
 
         if let (Direction::Inbound, Err(error)) = (direction, &end)
@@ -279,12 +278,20 @@ impl Gateway {
 
     /// Tells the opener of a flow when a new one to `target` would be refused, or go to another port. Its
     /// snapshot may be older, and a sidecar keeps its flows for further requests.
-    async fn retire_when_outdated(&self, path: FlowPath, id: &PortId, target: Target) -> Infallible {
+    ///
+    /// It returns only for UDP. Such a flow must end, or it would reach the next pod at that address.
+    async fn retire_when_outdated(&self, path: FlowPath, id: &PortId, target: Target) {
         let attempt = || {
             let snapshot = self.upstream.process.snapshots.current()?;
             backends::of_pod(&snapshot, Side::Export, id, &target)
         };
         let first = attempt();
+
+        if id.protocol == Protocol::Udp {
+            let mut snapshots = self.upstream.process.snapshots.receiver();
+            while attempt() == first && snapshots.changed().await.is_ok() {}
+            return;
+        }
 
         loop {
             tokio::time::sleep(OFFER_CHECK_EVERY).await;

@@ -54,7 +54,7 @@ use self::health::Health;
 pub use self::health::Member;
 use self::ports::Ports;
 pub(crate) use self::ports::View;
-use self::refusal::ProbeLimit;
+use self::refusal::Probes;
 pub use self::refusal::RefusalProbe;
 pub use self::route::{Attempt, EgressTarget, Peer};
 pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
@@ -119,7 +119,7 @@ pub struct Upstream {
     external: External,
     connector: Connector,
     dead_hosts: DeadHosts,
-    probe_limit: ProbeLimit,
+    probes: Probes,
     /// Whether it routes by policies.
     is_sidecar: bool,
 }
@@ -163,7 +163,7 @@ impl Upstream {
             pods: ClientPods::new(settings.pods),
             health,
             ports: Ports::default(),
-            probe_limit: ProbeLimit::default(),
+            probes: Probes::default(),
             dead_hosts: DeadHosts::default(),
             moves: Arc::default(),
         })

@@ -3,17 +3,24 @@
 //! A proxy accepts before it has a server, and can then only reset. Many clients try their next host only after a refusal. So
 //! a failed flow starts a [`RefusalProbe`], and the kernel refuses further clients until a probe connects.
 
+mod period;
+
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::places::Target;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::snapshot::{Scope, Snapshot};
 
+use self::period::Period;
 use super::backends::Side;
 use super::{Attempt, Route, Upstream, View};
 use crate::callee::{Callee, PortId};
@@ -22,9 +29,6 @@ use crate::telemetry::{Direction, FlowError, FlowRecord};
 /// Most targets that one process probes. The clients of further ones are reset.
 const REFUSED_TARGETS_MAX: usize = 256;
 
-/// The proxy does not see refused clients. After this time, the next one must fail again.
-const REFUSAL_MAX: Duration = Duration::from_secs(600);
-
 /// A probe without a result by then proves nothing. An endpoint counts as silent in less time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,21 +36,43 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Most endpoints that are asked one by one before a refusal begins.
+/// Each endpoint is asked before a refusal begins. The clients of larger services are reset.
 const ENDPOINTS_MAX: usize = 16;
 
-/// The places for targets that are probed.
+/// What the probes of one process share.
 #[derive(Debug)]
-pub(super) struct ProbeLimit(Arc<Semaphore>);
+pub(super) struct Probes {
+    places: Arc<Semaphore>,
+    /// The last periods at whose end the target still refused, each with that time.
+    expired: Mutex<VecDeque<(Subject, Period, Instant)>>,
+}
 
-impl Default for ProbeLimit {
+impl Default for Probes {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(REFUSED_TARGETS_MAX)))
+        Self {
+            places: Arc::new(Semaphore::new(REFUSED_TARGETS_MAX)),
+            expired: Mutex::default(),
+        }
+    }
+}
+
+impl Probes {
+    fn next_period(&self, subject: &Subject, now: Instant) -> Period {
+        let mut expired = self.expired.lock();
+        let at = expired.iter().position(|(other, ..)| other == subject);
+        at.and_then(|at| expired.remove(at))
+            .map_or(Period::FIRST, |(_, period, end)| period.next(now - end))
+    }
+
+    fn expire(&self, subject: Subject, period: Period, now: Instant) {
+        let mut expired = self.expired.lock();
+        expired.push_front((subject, period, now));
+        expired.truncate(REFUSED_TARGETS_MAX);
     }
 }
 
 /// What a failed flow has called.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Subject {
     Service(Scope, Target),
     /// A pod at its own address.
@@ -61,6 +87,7 @@ pub struct RefusalProbe {
     client: SocketAddr,
     began: Instant,
     counted: Instant,
+    period: Period,
     place: Option<OwnedSemaphorePermit>,
 }
 
@@ -79,13 +106,14 @@ impl RefusalProbe {
             client,
             began: now,
             counted: now,
+            period: Period::FIRST,
             place: None,
         })
     }
 
     /// Whether every client would fail. One flow may try only some endpoints, or be allowed to use only some.
     pub async fn confirm(&mut self) -> bool {
-        self.place = Arc::clone(&self.upstream.probe_limit.0).try_acquire_owned().ok();
+        self.place = Arc::clone(&self.upstream.probes.places).try_acquire_owned().ok();
         let Some(Ways { route, endpoints }) = self.ways().filter(|_| self.place.is_some()) else {
             return false;
         };
@@ -101,7 +129,9 @@ impl RefusalProbe {
             .await
             .iter()
             .all(Option::is_some);
-        if !is_refused {
+        if is_refused {
+            self.period = self.upstream.probes.next_period(&self.subject, self.began);
+        } else {
             // Failing clients must not multiply the connections to a struggling server.
             sleep(PAUSE_MAX).await;
         }
@@ -110,27 +140,27 @@ impl RefusalProbe {
 
     /// Pauses, and probes again. It returns within six seconds.
     pub async fn still_refuses(&mut self) -> bool {
-        let age = self.upstream.process.now() - self.began;
-        sleep((age / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        let Some((callee, error)) = self.next_refusal().await else {
+            return false;
+        };
 
-        let Some(Ways { route, .. }) = self.ways().filter(|_| age < REFUSAL_MAX) else {
+        let now = self.upstream.process.now();
+        if now >= self.began + self.period.length {
+            self.upstream
+                .probes
+                .expire(self.subject.clone(), self.period, now);
             return false;
-        };
-        let Some(error) = self.probe(&route).await else {
-            return false;
-        };
+        }
 
         // The probes count instead of the refused clients, so that the outage raises its alert.
-        let now = self.upstream.process.now();
-        if now >= self.counted + PAUSE_MAX {
+        if self
+            .period
+            .client_every
+            .is_some_and(|every| now >= self.counted + every.max(PAUSE_MAX))
+        {
             self.counted = now;
-            FlowRecord::begin(
-                &self.upstream.telemetry,
-                Direction::Outbound,
-                route.callee,
-                self.client,
-            )
-            .end(Err(error));
+            FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, self.client)
+                .end(Err(error));
         }
         true
     }
@@ -138,6 +168,42 @@ impl RefusalProbe {
     /// Whether the failed flow has called `target`.
     pub(crate) fn is_about(&self, target: &Target) -> bool {
         matches!(&self.subject, Subject::Service(_, own) if own == target)
+    }
+
+    /// The result of the first probe that ends. Probes overlap, because a silent endpoint must not delay the end of the outage.
+    async fn next_refusal(&self) -> Option<(Callee, FlowError)> {
+        let age = self.upstream.process.now() - self.began;
+        let mut running = FuturesUnordered::new();
+
+        loop {
+            tokio::select! {
+                Some(result) = running.next() => return result,
+                () = sleep((age / 8).clamp(PAUSE_MIN, PAUSE_MAX)), if running.is_empty() => {}
+                () = sleep(PAUSE_MAX / 2), if !running.is_empty() => {}
+                () = self.service_changed() => {}
+            }
+
+            let route = self.ways()?.route;
+            running.push(async move {
+                let error = self.probe(&route).await?;
+                Some((route.callee, error))
+            });
+        }
+    }
+
+    async fn service_changed(&self) {
+        if let Subject::Service(scope, target) = &self.subject {
+            let mut snapshots = self.upstream.process.snapshots.receiver();
+            let service = |snapshot: &Option<Arc<Snapshot>>| {
+                snapshot.as_ref()?.service(*scope, &target.service).cloned()
+            };
+            let before = service(&snapshots.borrow());
+
+            if snapshots.wait_for(|now| service(now) != before).await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     async fn probe(&self, route: &Route) -> Option<FlowError> {
@@ -197,12 +263,10 @@ impl RefusalProbe {
             if port.routes.is_routed || !port.connections.is_empty() || port.judged.is_some() {
                 return None;
             }
-            endpoints.extend(
-                port.all
-                    .iter()
-                    .take(ENDPOINTS_MAX)
-                    .map(|endpoint| endpoint.attempt.clone()),
-            );
+            if port.all.iter().nth(ENDPOINTS_MAX).is_some() {
+                return None;
+            }
+            endpoints.extend(port.all.iter().map(|endpoint| endpoint.attempt.clone()));
         }
 
         let (attempts, _) = upstream.attempts(view, &id, target, self.client.ip()).ok()?;
