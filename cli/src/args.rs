@@ -8,6 +8,7 @@ mod get;
 mod grant;
 mod kubernetes;
 mod membership;
+mod sample;
 mod steering;
 mod threads;
 mod traffic;
@@ -33,6 +34,7 @@ pub(crate) use kubernetes::{
     Upgrade, VerifyPod,
 };
 pub(crate) use membership::{Join, JoinKube, Leave, Token};
+pub(crate) use sample::Sample;
 pub(crate) use steering::{Cluster, ClusterSet, Drain, Undrain};
 pub(crate) use threads::Threads;
 pub(crate) use traffic::{Access, Clusters, Counted, Dashboard, Tap};
@@ -288,6 +290,9 @@ pub(crate) enum Command {
     /// Serve sample backends for the endpoints of a manifest directory
     #[command(hide = true)]
     SampleBackends(RoleArgs),
+    /// Run the server or the client of the manual's sample
+    #[command(hide = true, subcommand)]
+    Sample(Sample),
 }
 
 #[derive(Debug, Clone, ClapArgs)]

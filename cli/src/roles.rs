@@ -359,7 +359,7 @@ fn manifest_directory<'a>(
 }
 
 /// Sets up signals and logging, then runs the role until it has drained.
-async fn run<E, Running>(
+pub(crate) async fn run<E, Running>(
     role: &str,
     cluster: &str,
     start: impl FnOnce(Seams, Shutdown) -> Running,

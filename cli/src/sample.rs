@@ -1,4 +1,4 @@
-//! Sample backends for a local cluster. They listen on every endpoint in the cluster's manifests that no other process serves.
+//! Sample backends. In a local cluster, they listen on every endpoint in the cluster's manifests that no other process serves.
 //!
 //! TCP backends are small HTTP servers that return the name of the service, cluster and address. UDP backends
 //! echo each datagram behind the same text.
@@ -57,8 +57,7 @@ pub(crate) async fn run(
     let mut tasks = JoinSet::new();
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     for listener in listeners {
-        let greeting: Arc<str> =
-            format!("{} from {cluster} at {}", listener.service, listener.address).into();
+        let greeting = greeting(&listener.service, &cluster, listener.address);
         let bound = if listener.udp {
             let socket = UdpSocket::bind(listener.address).await;
             socket.map(|socket| drop(tasks.spawn(echo(socket, greeting))))
@@ -78,6 +77,28 @@ pub(crate) async fn run(
             _ => anyhow::bail!("a sample backend ended"),
         },
     }
+}
+
+/// Serves HTTP at the address of a pod until the drain begins.
+pub(crate) async fn run_one(
+    service: &str,
+    cluster: &str,
+    address: SocketAddr,
+    shutdown: Shutdown,
+) -> Result<()> {
+    let listener = TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen on {address}"))?;
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+
+    tokio::select! {
+        () = shutdown.drain() => Ok(()),
+        () = serve(listener, greeting(service, cluster, address), connections) => anyhow::bail!("the sample backend ended"),
+    }
+}
+
+fn greeting(service: &str, cluster: &str, address: SocketAddr) -> Arc<str> {
+    format!("{service} from {cluster} at {address}").into()
 }
 
 /// A line about the endpoints of `site` that get no sample backend: another process has the address, or this machine does not. None

@@ -26,6 +26,7 @@ mod operators;
 mod remainder;
 mod resolve;
 mod risks;
+mod sample;
 mod status;
 mod tap;
 mod test;
@@ -121,6 +122,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             namespaces, admin, ..
         } => roles::node_agent(namespaces, admin).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
+        Command::Sample(command) => sample::run(command).await?,
         Command::WebhookKey { namespace } => roles::webhook_key::run(&namespace).await?,
         Command::Token(command) => token::run(&target, command).await?,
         Command::Operator(command) => operators::run(&target, command).await?,
