@@ -35,7 +35,7 @@ NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_
     discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 goodput-seeds crowd capacity liveness soak search integrations authorities kubernetes flat \
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
     scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
-    standby-drain standby-loss standby-price \
+    standby-drain standby-loss standby-price walkthrough \
     earlier-brokers databases macos dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -75,6 +75,15 @@ $(ZIG)/bin/cargo-zigbuild:
 dist-test: programs dist ## These files work in an empty folder, with Helm and skopeo, and in a real cluster; needs root
 	@command -v skopeo >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends skopeo; }
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
+
+.PHONY: walkthrough
+walkthrough: programs release ## The commands of the manual's first five tasks, as they are written, in real clusters; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture walkthrough::
+
+# The page names the folder `target`. After a failure, the clusters stay for inspection.
+.PHONY: walkthrough-kind
+walkthrough-kind: ## The same in Kind, with the files of `make dist`; needs Docker, kind and kubectl
+	env --unset=CARGO_TARGET_DIR timeout 90m tests/kubernetes/walkthrough kind
 
 .PHONY: sweep
 sweep: ## 5,000 seeds of the simulation

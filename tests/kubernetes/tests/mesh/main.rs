@@ -21,6 +21,7 @@ mod production;
 mod sidecars;
 mod standby;
 mod verdicts;
+mod walkthrough;
 
 use std::time::Duration;
 

@@ -1,0 +1,17 @@
+# This workflow has not run yet. Only actionlint has checked it.
+name: walkthrough
+on:
+  push:
+    branches: [main]
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  kind:
+    # The runner has Docker, kind, kubectl and rustup.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 100
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - run: make walkthrough-kind
