@@ -1,6 +1,6 @@
 {{- /* Written by `cargo run -p tombolo-install --example chart`; change the code, not this file. */}}
 {{- define "tombolo.alerts" -}}
-# Alerts for Prometheus. The description of each one says what to do.
+# Alerts for Prometheus. The description of each one says what to do, and `runbook` names its section of the manual.
 groups:
   - name: tombolo
     rules:
@@ -48,6 +48,7 @@ groups:
         annotations:
           summary: "The process at {{ "{{" }} $labels.instance }} does not answer"
           description: "Look at its pod with `kubectl describe`, and at its log."
+          runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
       - alert: TomboloClusterWithoutGateway
         expr: |-
           max by (cluster) (last_over_time(tombolo_build_info{role="gateway"}[1d]))
@@ -58,6 +59,7 @@ groups:
         annotations:
           summary: "No gateway of {{ "{{" }} $labels.cluster }} runs"
           description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
+          runbook: "docs/tasks/repair-a-link.md#2-check-the-gateways"
       - alert: TomboloNodeAgentDown
         expr: |-
           up{container="node-agent", pod=~"tombolo-.*"} == 0
@@ -66,6 +68,7 @@ groups:
         annotations:
           summary: "The node agent {{ "{{" }} $labels.pod }} does not answer"
           description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
+          runbook: "docs/tasks/troubleshooting.md#a-pod-does-not-start"
       - alert: TomboloLinkDown
         expr: tombolo_gateway_link_state == 3 unless on (cluster) tombolo:accepted_percent:min == 0
         for: 1m
@@ -73,6 +76,7 @@ groups:
         annotations:
           summary: "The gateway at {{ "{{" }} $labels.instance }} cannot reach {{ "{{" }} $labels.cluster }}"
           description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
+          runbook: "docs/tasks/repair-a-link.md#1-find-the-link"
       - alert: TomboloListenersFailed
         expr: tombolo_gateway_listeners_failed > 0
         for: 1m
@@ -80,6 +84,7 @@ groups:
         annotations:
           summary: "Ports of imports are not available at {{ "{{" }} $labels.instance }}"
           description: "`listeners` in `/state` of this gateway names the ports and the reason."
+          runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
       - alert: TomboloNamesDoNotResolve
         expr: tombolo_agent_kubernetes_names_resolve == 0
         for: 1m
@@ -87,6 +92,7 @@ groups:
         annotations:
           summary: "The cluster's DNS does not forward clusterset.local"
           description: "`tombolo join --context NAME` configures it again."
+          runbook: "docs/tasks/troubleshooting.md#names-do-not-resolve"
       - alert: TomboloAgentWithoutBrokers
         expr: tombolo_agent_snapshot_fresh == 0
         for: 1m
@@ -94,6 +100,7 @@ groups:
         annotations:
           summary: "The agent at {{ "{{" }} $labels.instance }} reaches no broker with a majority"
           description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
+          runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
       - alert: TomboloSidecarLags
         expr: max by (sidecar) (tombolo_agent_kubernetes_sidecar_lags) == 1
         for: 1m
@@ -101,6 +108,7 @@ groups:
         annotations:
           summary: "The sidecar of {{ "{{" }} $labels.sidecar }} does not learn of new policies and endpoints"
           description: "It has lost the process `mesh`. `tombolo explain pod {{ "{{" }} $labels.sidecar }}` shows what it knows, and which NetworkPolicies block it."
+          runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
       - alert: TomboloExportRefused
         expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
         for: 1m
@@ -108,6 +116,7 @@ groups:
         annotations:
           summary: "A broker refused an export of the agent at {{ "{{" }} $labels.instance }}"
           description: "The condition `Ready` of the ServiceExport says why."
+          runbook: "docs/tasks/troubleshooting.md#a-service-is-missing"
       - alert: TomboloAgentCannotWrite
         expr: increase(tombolo_agent_store_failures_total[5m]) > 0
         for: 1m
@@ -115,6 +124,7 @@ groups:
         annotations:
           summary: "The agent at {{ "{{" }} $labels.instance }} cannot write its data directory"
           description: "Check the free space of its disk. Its log names the file."
+          runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
       - alert: TomboloCertificateNotRenewed
         expr: tombolo_agent_certificate_expiration_timestamp_seconds - time() < 14 * 86400
         for: 1m
@@ -122,6 +132,7 @@ groups:
         annotations:
           summary: "The certificate of the agent at {{ "{{" }} $labels.instance }} expires within 14 days"
           description: "It is valid for 30 days, and should have been renewed after 15. The agent's log says why it was not. Check its way to the brokers."
+          runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
       - alert: TomboloBrokersWithoutLeader
         expr: |-
           (max(last_over_time(tombolo_broker_raft_leader[1d])) or max(tombolo_agent_snapshot_fresh))
@@ -131,14 +142,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The brokers have no leader, or do not answer"
-          description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up (docs/tasks/back-up-and-restore.md)."
+          description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up."
+          runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
       - alert: TomboloBrokerSilent
         expr: max(tombolo_broker_silent_brokers) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "A broker does not answer the leader"
-          description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk (docs/tasks/back-up-and-restore.md)."
+          description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk."
+          runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
       - alert: TomboloServiceFailing
         expr: |-
           tombolo:failed_calls:rate5m / tombolo:calls:rate5m > 0.05
@@ -147,6 +160,7 @@ groups:
         annotations:
           summary: "More than 5 % of the calls to {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} fail"
           description: "`tombolo explain {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }}` shows its endpoints, and `tombolo tap` its requests."
+          runbook: "docs/tasks/troubleshooting.md#requests-fail"
       - alert: TomboloServiceHangs
         expr: |-
           tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > tombolo:abandoned_share:usual + 0.1
@@ -155,6 +169,7 @@ groups:
         annotations:
           summary: "Clients of {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} give up more often than usual"
           description: "The service answers too late, or never. `tombolo explain {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }}` shows where its calls go."
+          runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
       - alert: TomboloNewServiceHangs
         expr: |-
           tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > 0.5
@@ -164,6 +179,7 @@ groups:
         annotations:
           summary: "Most clients of {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} give up"
           description: "The service hangs, or has long polls. Prometheus needs 30 minutes of its calls to know what is usual."
+          runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
       - alert: TomboloServiceWithoutEndpoints
         expr: |-
           sum by (service) (tombolo:usable_endpoints:max) == 0
@@ -173,6 +189,7 @@ groups:
         annotations:
           summary: "{{ "{{" }} $labels.service }} has no ready endpoint in any reachable cluster"
           description: "Check its pods, and `tombolo explain {{ "{{" }} $labels.service }}`. Silence this alert for a service that scales to zero."
+          runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
       - alert: TomboloServiceFailedOver
         expr: |-
           tombolo:usable_endpoints:max == 0
@@ -184,6 +201,7 @@ groups:
         annotations:
           summary: "{{ "{{" }} $labels.service }} has lost its endpoints in {{ "{{" }} $labels.cluster }}"
           description: "Other clusters serve its calls. Check that they have enough pods."
+          runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
       - alert: TomboloServiceOverflows
         expr: |-
           sum by (destination_service_namespace, destination_service_name, from) (rate(tombolo_agent_overflow_calls_total[5m]))
@@ -193,6 +211,7 @@ groups:
         annotations:
           summary: "Calls to {{ "{{" }} $labels.destination_service_namespace }}/{{ "{{" }} $labels.destination_service_name }} leave {{ "{{" }} $labels.from }}"
           description: "Its pods are ready, but do not serve them. Check these pods and the link."
+          runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
       - alert: TomboloRequestsWait
         expr: sum by (service) (tombolo_sidecar_requests_pending) > 10
         for: 5m
@@ -200,6 +219,7 @@ groups:
         annotations:
           summary: "Requests to {{ "{{" }} $labels.service }} wait for connections"
           description: "Add endpoints to the service, or raise `limits.connections` of its TrafficPolicy."
+          runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
       - alert: TomboloAuthorizerUnreachable
         expr: sum by (service) (increase(tombolo_sidecar_denied_calls_total{reason="NoAuthorizer", enforced="true"}[5m])) > 0
         for: 1m
@@ -207,6 +227,7 @@ groups:
         annotations:
           summary: "Calls to {{ "{{" }} $labels.service }} are denied because an authorizer does not answer"
           description: "The log of the sidecar names the authorizer and the error. Check that it runs, and that its own access rules allow this service."
+          runbook: "docs/tasks/troubleshooting.md#requests-fail"
       - alert: TomboloSpansDropped
         expr: increase(tombolo_sidecar_spans_dropped_total[5m]) > 0
         for: 10m
@@ -214,6 +235,7 @@ groups:
         annotations:
           summary: "The sidecar at {{ "{{" }} $labels.instance }} drops spans"
           description: "Its log says why. Check `tracing.collector` of the TelemetryPolicy, or lower `tracing.percent`."
+          runbook: "docs/tasks/observability.md#access-logs-and-traces"
       - alert: TomboloAccessLogDropped
         expr: increase(tombolo_sidecar_access_log_dropped_total[5m]) > 0
         for: 10m
@@ -221,4 +243,5 @@ groups:
         annotations:
           summary: "The sidecar at {{ "{{" }} $labels.instance }} drops lines of its access log"
           description: "Its standard output is read too slowly. Set `accessLog.calls` of the TelemetryPolicy to `Errors`."
+          runbook: "docs/tasks/observability.md#access-logs-and-traces"
 {{- end }}

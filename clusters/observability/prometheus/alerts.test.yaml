@@ -16,6 +16,7 @@ tests:
             exp_annotations:
               summary: "The process at a does not answer"
               description: "Look at its pod with `kubectl describe`, and at its log."
+              runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
   - interval: 1m
     input_series:
       - { series: 'tombolo_build_info{role="gateway",cluster="west"}', values: 1 stale }
@@ -31,6 +32,7 @@ tests:
             exp_annotations:
               summary: "No gateway of west runs"
               description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
+              runbook: "docs/tasks/repair-a-link.md#2-check-the-gateways"
   - interval: 1m
     input_series:
       - { series: 'up{container="node-agent",pod="tombolo-node-agent-a"}', values: 0x20 }
@@ -44,6 +46,7 @@ tests:
             exp_annotations:
               summary: "The node agent tombolo-node-agent-a does not answer"
               description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
+              runbook: "docs/tasks/troubleshooting.md#a-pod-does-not-start"
   - interval: 1m
     input_series:
       - { series: 'tombolo_gateway_link_state{instance="a",cluster="west"}', values: 3x20 }
@@ -59,6 +62,7 @@ tests:
             exp_annotations:
               summary: "The gateway at a cannot reach west"
               description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
+              runbook: "docs/tasks/repair-a-link.md#1-find-the-link"
   - interval: 1m
     input_series:
       - { series: 'tombolo_gateway_listeners_failed{instance="a"}', values: 2x20 }
@@ -72,6 +76,7 @@ tests:
             exp_annotations:
               summary: "Ports of imports are not available at a"
               description: "`listeners` in `/state` of this gateway names the ports and the reason."
+              runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_kubernetes_names_resolve{instance="a"}', values: 0x20 }
@@ -85,6 +90,7 @@ tests:
             exp_annotations:
               summary: "The cluster's DNS does not forward clusterset.local"
               description: "`tombolo join --context NAME` configures it again."
+              runbook: "docs/tasks/troubleshooting.md#names-do-not-resolve"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_snapshot_fresh{instance="a"}', values: 0x20 }
@@ -98,6 +104,7 @@ tests:
             exp_annotations:
               summary: "The agent at a reaches no broker with a majority"
               description: "Traffic continues, but changes wait. Check the brokers and TCP port 7400."
+              runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_kubernetes_sidecar_lags{instance="a",sidecar="shop/web-1"}', values: 1x20 }
@@ -111,6 +118,7 @@ tests:
             exp_annotations:
               summary: "The sidecar of shop/web-1 does not learn of new policies and endpoints"
               description: "It has lost the process `mesh`. `tombolo explain pod shop/web-1` shows what it knows, and which NetworkPolicies block it."
+              runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_publish_rejected_total{instance="a"}', values: 0+1x20 }
@@ -124,6 +132,7 @@ tests:
             exp_annotations:
               summary: "A broker refused an export of the agent at a"
               description: "The condition `Ready` of the ServiceExport says why."
+              runbook: "docs/tasks/troubleshooting.md#a-service-is-missing"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_store_failures_total{instance="a"}', values: 0+1x20 }
@@ -137,6 +146,7 @@ tests:
             exp_annotations:
               summary: "The agent at a cannot write its data directory"
               description: "Check the free space of its disk. Its log names the file."
+              runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_certificate_expiration_timestamp_seconds{instance="a"}', values: 1000000x20 }
@@ -150,6 +160,7 @@ tests:
             exp_annotations:
               summary: "The certificate of the agent at a expires within 14 days"
               description: "It is valid for 30 days, and should have been renewed after 15. The agent's log says why it was not. Check its way to the brokers."
+              runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
   - interval: 1m
     input_series:
       - { series: 'tombolo_broker_raft_leader{instance="a"}', values: 1 stale }
@@ -162,7 +173,8 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "The brokers have no leader, or do not answer"
-              description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up (docs/tasks/back-up-and-restore.md)."
+              description: "Traffic continues, but changes wait. Start a majority of the brokers, and check TCP port 7401 between them. If the majority is lost for good, restore a back-up."
+              runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
   - interval: 1m
     input_series:
       - { series: 'tombolo_broker_silent_brokers{instance="a"}', values: 0 0 1x18 }
@@ -175,7 +187,8 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "A broker does not answer the leader"
-              description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk (docs/tasks/back-up-and-restore.md)."
+              description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk."
+              runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
   - interval: 1m
     input_series:
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_code="503"}', values: 0+10x20 }
@@ -196,22 +209,27 @@ tests:
             exp_annotations:
               summary: "More than 5 % of the calls to shop/cart fail"
               description: "`tombolo explain shop/cart` shows its endpoints, and `tombolo tap` its requests."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
           - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: grpc }
             exp_annotations:
               summary: "More than 5 % of the calls to shop/grpc fail"
               description: "`tombolo explain shop/grpc` shows its endpoints, and `tombolo tap` its requests."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
           - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: cut }
             exp_annotations:
               summary: "More than 5 % of the calls to shop/cut fail"
               description: "`tombolo explain shop/cut` shows its endpoints, and `tombolo tap` its requests."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
           - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: tcp }
             exp_annotations:
               summary: "More than 5 % of the calls to shop/tcp fail"
               description: "`tombolo explain shop/tcp` shows its endpoints, and `tombolo tap` its requests."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
           - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: plain }
             exp_annotations:
               summary: "More than 5 % of the calls to shop/plain fail"
               description: "`tombolo explain shop/plain` shows its endpoints, and `tombolo tap` its requests."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
   - interval: 1m
     input_series:
       - { series: 'istio_requests_total{reporter="source",destination_service_namespace="shop",destination_service_name="cart",response_code="200"}', values: 0+10x45 450x15 }
@@ -226,6 +244,7 @@ tests:
             exp_annotations:
               summary: "Clients of shop/cart give up more often than usual"
               description: "The service answers too late, or never. `tombolo explain shop/cart` shows where its calls go."
+              runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
   - interval: 1m
     input_series:
       - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="cart",outcome="abandoned"}', values: 0+10x20 }
@@ -240,6 +259,7 @@ tests:
             exp_annotations:
               summary: "Most clients of shop/cart give up"
               description: "The service hangs, or has long polls. Prometheus needs 30 minutes of its calls to know what is usual."
+              runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
@@ -257,10 +277,12 @@ tests:
             exp_annotations:
               summary: "shop/cart has no ready endpoint in any reachable cluster"
               description: "Check its pods, and `tombolo explain shop/cart`. Silence this alert for a service that scales to zero."
+              runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
           - exp_labels: { severity: critical, service: shop/far }
             exp_annotations:
               summary: "shop/far has no ready endpoint in any reachable cluster"
               description: "Check its pods, and `tombolo explain shop/far`. Silence this alert for a service that scales to zero."
+              runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
@@ -277,6 +299,7 @@ tests:
             exp_annotations:
               summary: "shop/cart has lost its endpoints in west"
               description: "Other clusters serve its calls. Check that they have enough pods."
+              runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
   - interval: 1m
     input_series:
       - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="cart"}', values: 0+600x20 }
@@ -291,6 +314,7 @@ tests:
             exp_annotations:
               summary: "Calls to shop/cart leave west"
               description: "Its pods are ready, but do not serve them. Check these pods and the link."
+              runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_requests_pending{service="shop/cart"}', values: 50x20 }
@@ -304,6 +328,7 @@ tests:
             exp_annotations:
               summary: "Requests to shop/cart wait for connections"
               description: "Add endpoints to the service, or raise `limits.connections` of its TrafficPolicy."
+              runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_denied_calls_total{service="shop/cart",reason="NoAuthorizer",enforced="true"}', values: 0+1x20 }
@@ -317,6 +342,7 @@ tests:
             exp_annotations:
               summary: "Calls to shop/cart are denied because an authorizer does not answer"
               description: "The log of the sidecar names the authorizer and the error. Check that it runs, and that its own access rules allow this service."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_spans_dropped_total{instance="a"}', values: 0+9x20 }
@@ -330,6 +356,7 @@ tests:
             exp_annotations:
               summary: "The sidecar at a drops spans"
               description: "Its log says why. Check `tracing.collector` of the TelemetryPolicy, or lower `tracing.percent`."
+              runbook: "docs/tasks/observability.md#access-logs-and-traces"
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_access_log_dropped_total{instance="a"}', values: 0+9x20 }
@@ -343,3 +370,4 @@ tests:
             exp_annotations:
               summary: "The sidecar at a drops lines of its access log"
               description: "Its standard output is read too slowly. Set `accessLog.calls` of the TelemetryPolicy to `Errors`."
+              runbook: "docs/tasks/observability.md#access-logs-and-traces"

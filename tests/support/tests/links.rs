@@ -66,6 +66,23 @@ fn every_link_has_a_target() {
 }
 
 #[test]
+fn every_alert_names_a_section() {
+    let read = |path: &str| fs::read_to_string(repository().join(path)).expect(path);
+    let rules = read("clusters/observability/prometheus/alerts.yaml");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(!alerts.is_empty());
+
+    for alert in alerts {
+        let link = alert
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("runbook: "));
+        let section = link.and_then(|link| link.trim_matches('"').split_once('#'));
+        let exists = section.is_some_and(|(page, anchor)| anchors(&read(page)).contains(anchor));
+        assert!(exists, "the runbook of this alert is missing: {alert}");
+    }
+}
+
+#[test]
 fn links_and_anchors_are_parsed() {
     let page = "## The `mesh`, in short\n<a id=\"old\"></a>[a](b.md#c) [d](https://example.org) [e](#f)\n";
     assert_eq!(links(page).collect::<Vec<_>>(), ["b.md#c", "#f"]);
