@@ -107,6 +107,17 @@ release:
 dist: ## The files of a release, in target/dist; ARCH=amd64|arm64
 	clusters/image/dist $(ARCH) $(TARGET)
 
+.PHONY: dist-all
+dist-all: ## The same for both architectures, on amd64; installs the cross compiler
+	@command -v aarch64-linux-gnu-gcc >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq crossbuild-essential-arm64; }
+	$(MAKE) dist ARCH=amd64
+	rustup target add aarch64-unknown-linux-gnu
+	$(MAKE) dist ARCH=arm64
+
+.PHONY: publish
+publish: ## Upload these files and the image to GitHub; the workflow of a tag calls it
+	clusters/image/publish $(TARGET)/dist
+
 .PHONY: bench
 bench: bench-tools $(if $(filter size,$(or $(WORKS),size)),dist) ## Tombolo beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
 	TOMBOLO_DIST_BIN=$(TARGET)/dist-build/dist/tombolo $(BENCH) run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
