@@ -19,6 +19,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("lib/traffic", "clusterset"),
     ("lib/traffic/api", "clusterset traffic"),
     ("lib/traffic/tools", "clusterset trust traffic traffic-api"),
+    ("lib/edge-rules", "clusterset traffic traffic-api"),
     ("lib/observability", "clusterset traffic traffic-api"),
     ("lib/observability/dashboard", "clusterset daemon observability"),
     (
@@ -58,7 +59,6 @@ const MAY_USE: &[(&str, &str)] = &[
         "edge",
         "clusterset daemon wire tunnel traffic traffic-api edge-rules observability proxy sidecar-core",
     ),
-    ("edge/rules", "clusterset traffic traffic-api"),
     (
         "edge/controller",
         "clusterset daemon traffic edge-rules injection kubernetes",
@@ -112,7 +112,7 @@ const PURE: &[(&str, &[&str])] = &[
     ("lib/traffic", IMPURE),
     ("lib/traffic/api", IMPURE),
     ("lib/traffic/tools", IMPURE),
-    ("edge/rules", IMPURE),
+    ("lib/edge-rules", IMPURE),
     ("mesh/injection", IMPURE),
 ];
 
