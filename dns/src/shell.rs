@@ -1,10 +1,10 @@
 //! I/O: sockets, threads, upstream queries, and the feeds from agent and gateway.
 
+mod drills;
 mod forward;
 mod latency;
 mod metrics;
 pub mod run;
-mod silence;
 mod tcp;
 #[cfg_attr(
     not(target_os = "linux"),

@@ -19,9 +19,9 @@ use tombolo_wire::local::{
     AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, LinksFeed, SnapshotFeed,
 };
 
+use super::drills::Silence;
 use super::forward::Forwarder;
 use super::metrics::Metrics;
-use super::silence::Silence;
 use super::tcp::{self, TcpServer};
 use super::udp::{self, ForwardJob, JOBS_MAX, Worker};
 use super::zones::ZoneUpdater;

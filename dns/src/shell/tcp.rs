@@ -18,9 +18,9 @@ use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::supervise::TaskResult;
 
+use super::drills::Silence;
 use super::forward::Forwarder;
 use super::metrics::Metrics;
-use super::silence::Silence;
 use crate::edns::Transport;
 use crate::fast::HEADER_OCTETS;
 use crate::respond::{Reply, Responder};

@@ -19,9 +19,9 @@ use tokio::sync::mpsc;
 use tombolo_daemon::pktinfo;
 use tombolo_daemon::seam::clock::Clock;
 
+use super::drills::Silence;
 use super::forward::{Forwarder, IN_FLIGHT_MAX, servfail};
 use super::metrics::Metrics;
-use super::silence::Silence;
 use crate::answer::Rcode;
 use crate::edns::Transport;
 use crate::limit::{Allowance, Limiter, cost};

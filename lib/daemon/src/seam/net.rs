@@ -6,7 +6,7 @@
 mod acknowledgements;
 mod faulty;
 mod host;
-mod silence;
+mod silence_limit;
 mod stream;
 
 use std::fmt::Debug;
@@ -23,7 +23,7 @@ use crate::uds::{Socket, UdsError};
 pub use acknowledgements::Acknowledgements;
 pub use faulty::FaultyNetwork;
 pub use host::{HostNetwork, Keepalive};
-pub use silence::{SilenceLimit, UNSENT_MAX};
+pub use silence_limit::{SilenceLimit, UNSENT_MAX};
 pub use stream::{Accept, Duplex, Listener, Stream};
 
 /// Pause after a failed [`Listener::accept`]. In this time some connections end and release their descriptors.

@@ -8,10 +8,10 @@ mod delay;
 mod direct;
 mod endpoint;
 mod error;
+mod lost_cluster;
 mod multiplexed;
 mod own;
 mod replicas;
-mod silence;
 mod tunnel;
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ mod hostile;
 mod identity;
 mod leaving;
 mod lifecycle;
-mod silence;
+mod silent_peer;
 mod site;
 mod udp;
 mod udp_share;

@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
+use super::lost_cluster::until_cluster_is_lost;
 use super::multiplexed::{Key, MultiplexedStream, NewConnection, Sidecar};
 use super::own::OwnConnection;
-use super::silence::until_cluster_is_lost;
 use super::{Backend, DatagramBackend, Success, link};
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;

@@ -16,9 +16,9 @@ use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, OpenError, Refusal, Tunnel
 
 use super::delay::Delay;
 use super::error::ConnectError;
+use super::lost_cluster::alternative;
 use super::multiplexed::{Key, MultiplexedStream, NewConnection};
 use super::replicas;
-use super::silence::alternative;
 use super::{Backend, DatagramBackend, Success, link};
 use crate::callee::PortId;
 use crate::codec::Version;
