@@ -1,6 +1,7 @@
 //! Interface to the host's disk.
 
 mod host;
+#[cfg(any(test, feature = "test-doubles"))]
 mod memory;
 mod random;
 mod steps;
@@ -13,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 pub use host::HostDisk;
+#[cfg(any(test, feature = "test-doubles"))]
 pub use memory::MemoryDisk;
 pub use random::RandomAccess;
 

@@ -1,10 +1,15 @@
 //! Interface to the host's randomness.
 
+#[cfg(any(test, feature = "test-doubles"))]
+mod seeded;
+
 use std::fmt::Debug;
 
-use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+
+#[cfg(any(test, feature = "test-doubles"))]
+pub use seeded::SeededEntropy;
 
 /// Creates random number generators. Each component creates its own at its start.
 ///
@@ -25,46 +30,5 @@ pub struct HostEntropy;
 impl Entropy for HostEntropy {
     fn rng(&self) -> StdRng {
         StdRng::from_os_rng()
-    }
-}
-
-/// Generators from one seed. The n-th generator of a seed is always the same.
-#[derive(Debug)]
-pub struct SeededEntropy {
-    root: Mutex<StdRng>,
-}
-
-impl SeededEntropy {
-    /// Generators from `seed`.
-    pub fn new(seed: u64) -> SeededEntropy {
-        SeededEntropy {
-            root: Mutex::new(StdRng::seed_from_u64(seed)),
-        }
-    }
-}
-
-impl Entropy for SeededEntropy {
-    fn rng(&self) -> StdRng {
-        StdRng::from_rng(&mut *self.root.lock())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rand::Rng;
-
-    use super::*;
-
-    fn draws(seed: u64) -> [u64; 3] {
-        let entropy = SeededEntropy::new(seed);
-        std::array::from_fn(|_| entropy.rng().random())
-    }
-
-    #[test]
-    fn a_seed_determines_its_generators() {
-        assert_eq!(draws(7), draws(7));
-        assert_ne!(draws(7), draws(8));
-        let [first, second, third] = draws(7);
-        assert!(first != second && second != third && first != third);
     }
 }
