@@ -46,6 +46,12 @@ struct Findings {
 }
 
 impl Findings {
+    fn missing_permissions(&mut self, context: &str, gaps: impl IntoIterator<Item = String>) {
+        for gap in gaps {
+            self.warning(context, gap, "ask for the permission");
+        }
+    }
+
     fn record_check(&mut self, what: impl Into<String>) {
         self.checked.push(what.into());
     }
@@ -113,7 +119,9 @@ pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode>
     let mut findings = Findings::default();
     for cluster in clusters(target, &args.clusters).await? {
         mesh::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
-        ports::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
+        if let Some((cluster, scope)) = cluster.in_kubernetes(args.namespace.as_ref()) {
+            ports::check(cluster, &scope, &mut findings).await?;
+        }
     }
 
     // The owner of one namespace may not ask the pods of Tombolo.

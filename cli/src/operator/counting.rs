@@ -10,6 +10,7 @@ use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::shell::admin::{GATEWAY_PORT, system_pods};
 use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::meshed::Scope;
 use tombolo_install::shell::owners::Owners;
 
 use super::admin::Admin;
@@ -64,6 +65,18 @@ pub(crate) fn local(target: &Target) -> Vec<ClusterAccess> {
 }
 
 impl ClusterAccess {
+    /// The Kubernetes cluster, and where to look in it. None outside Kubernetes.
+    pub(crate) fn in_kubernetes(&self, namespace: Option<&Namespace>) -> Option<(&Cluster, Scope)> {
+        let Self::Kubernetes(cluster, system_namespace) = self else {
+            return None;
+        };
+        let scope = Scope {
+            namespace: namespace.cloned(),
+            system_namespace: system_namespace.clone(),
+        };
+        Some((cluster, scope))
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Local { name, .. } => name,

@@ -7,7 +7,7 @@ use tombolo_clusterset::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::meshed::{Scope, explain_all, review_access, review_canaries, review_status};
+use tombolo_install::shell::meshed::{explain_all, review_access, review_canaries, review_status};
 use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
 
@@ -23,14 +23,12 @@ pub(super) async fn check(
     namespace: Option<&Namespace>,
     findings: &mut Findings,
 ) -> Result<()> {
-    let ClusterAccess::Kubernetes(cluster, system_namespace) = reached else {
+    let Some((cluster, scope)) = reached.in_kubernetes(namespace) else {
         return Ok(());
     };
     let context = cluster.context();
-    let scope = Scope {
-        namespace: namespace.cloned(),
-        system_namespace: system_namespace.clone(),
-    };
+    let system_namespace = &scope.system_namespace;
+
     let (mut listed, explained) = explain_all(cluster, &scope).await?;
     if let Err(error) = mark_lagging(cluster, system_namespace, &mut listed.pods).await {
         findings.warning(context, format!("{error:#}"), "check the pods of Tombolo");
@@ -48,9 +46,7 @@ pub(super) async fn check(
         .chain(access_gaps)
         .chain(status_gaps)
         .chain(canary_gaps);
-    for gap in gaps.collect::<BTreeSet<String>>() {
-        findings.warning(context, gap, "ask for the permission");
-    }
+    findings.missing_permissions(context, gaps.collect::<BTreeSet<String>>());
     for complaint in complaints {
         let about = format!("{} in {context}", complaint.policy);
         match complaint.is_invalid {

@@ -1,32 +1,18 @@
 //! Checks that the exported headless Services of a Kubernetes cluster have all ports of their pods.
 
 use anyhow::Result;
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::extra_ports::EXTRA_PORTS_ANNOTATION;
+use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{Scope, review_ports};
 
 use super::Findings;
-use crate::operator::counting::ClusterAccess;
 
-pub(super) async fn check(
-    reached: &ClusterAccess,
-    namespace: Option<&Namespace>,
-    findings: &mut Findings,
-) -> Result<()> {
-    let ClusterAccess::Kubernetes(cluster, system_namespace) = reached else {
-        return Ok(());
-    };
+pub(super) async fn check(cluster: &Cluster, scope: &Scope, findings: &mut Findings) -> Result<()> {
     let context = cluster.context();
-    let scope = Scope {
-        namespace: namespace.cloned(),
-        system_namespace: system_namespace.clone(),
-    };
 
     findings.record_check(format!("ports of the headless Services of {context}"));
-    let (omitted, gaps) = review_ports(cluster, &scope).await?;
-    for gap in gaps {
-        findings.warning(context, gap, "ask for the permission");
-    }
+    let (omitted, gaps) = review_ports(cluster, scope).await?;
+    findings.missing_permissions(context, gaps);
 
     for (service, ports) in omitted {
         let ports: Vec<String> = ports
