@@ -2,7 +2,8 @@
 
 use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState, Target};
 
-use super::snapshot::{endpoint_fields, optional_endpoint, socket_address};
+use super::import::{endpoint_fields, optional_endpoint};
+use super::member::socket_address;
 use super::{InvalidField, known_value, port, service_key};
 use crate::v1;
 

@@ -14,8 +14,11 @@ mod egress;
 mod endpoints;
 mod evidence;
 pub mod foreign;
+mod import;
 mod interest;
+mod link;
 mod listener;
+mod member;
 mod moves;
 mod service;
 mod snapshot;
@@ -39,10 +42,12 @@ pub use edges::{EDGES_PER_REPORT, edge_message, reported_edges};
 pub use egress::reported_egress;
 pub(crate) use endpoints::endpoint_changes;
 pub use interest::MAX_INTEREST;
+pub use link::{LinkLoad, LinkReport};
 pub use listener::{apply_listeners_update, listeners_update};
+pub use member::gateways;
 pub use moves::{move_message, reported_moves};
 pub(crate) use snapshot::trust_bundle;
-pub use snapshot::{LinkLoad, LinkReport, SnapshotBatch, gateways, meta_of};
+pub use snapshot::{SnapshotBatch, meta_of};
 pub use steering::{close_after, cluster_labels, label_messages, label_text, weight};
 
 /// Maximum number of slices of one export. With 1,000 endpoints each, they have 128,000 endpoints, half of the limit for a whole
