@@ -1,8 +1,7 @@
 //! Stored formats of the Raft log, snapshots, back-ups and forwarded proposals.
 //!
-//! The prost messages are written by hand, so that each field's number stands next to its Rust name. A field number is
-//! never reused. Batches and states carry a format version. A reader rejects a version that it does not know, because
-//! brokers that decode only some of the commands would diverge.
+//! `proto/stored.proto` has the messages. Batches and states carry a format version. A reader rejects a version that it
+//! does not know, because brokers that decode only some of the commands would diverge.
 
 mod command;
 mod external;

@@ -6,7 +6,7 @@ use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Namespace, Se
 use tombolo_trust::TokenId;
 use tombolo_wire::v1;
 
-use super::messages::{self as stored, Body};
+use super::messages::{self as stored, command::Body};
 use super::records::{
     load_address, load_broker, load_dns_name, load_grant, load_operator, load_reservation, load_trust_domain,
     store_broker, store_grant, store_reservation,

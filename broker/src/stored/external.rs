@@ -1,68 +1,15 @@
-//! Messages, encoding and decoding of the trust beyond the clusterset.
+//! Encoding and decoding of the trust beyond the clusterset.
 
 use bytes::Bytes;
-use prost::{Message, Oneof};
 use tombolo_clusterset::foreign::{ForeignDomain, ForeignNameError};
 use tombolo_trust::Fingerprint;
 
-use super::messages::Tick;
+use super::messages::change::Body;
+use super::messages::{Chain, Change, Domain, External, Tick};
 use super::records::load_fingerprint;
 use super::{Corrupt, required};
 use crate::command::{BundleEndpoint, ExternalChange};
 use crate::state::{ExternalTrust, ForeignRecord};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Change {
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5")]
-    body: Option<Body>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-enum Body {
-    #[prost(message, tag = "1")]
-    InstallChain(Chain),
-    #[prost(message, tag = "2")]
-    UninstallChains(Tick),
-    #[prost(message, tag = "3")]
-    AddDomain(Domain),
-    #[prost(message, tag = "4")]
-    RefreshDomain(Domain),
-    #[prost(string, tag = "5")]
-    RemoveDomain(String),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct External {
-    #[prost(message, repeated, tag = "1")]
-    chains: Vec<Chain>,
-    #[prost(message, repeated, tag = "2")]
-    domains: Vec<Domain>,
-}
-
-/// Commands leave the fields empty that they do not have.
-#[derive(Clone, PartialEq, Message)]
-struct Domain {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    roots: Vec<Bytes>,
-    #[prost(string, optional, tag = "3")]
-    url: Option<String>,
-    #[prost(string, optional, tag = "4")]
-    endpoint_id: Option<String>,
-    #[prost(string, optional, tag = "5")]
-    failure: Option<String>,
-    #[prost(uint64, tag = "6")]
-    revision: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Chain {
-    #[prost(bytes = "bytes", tag = "1")]
-    root: Bytes,
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    certificates: Vec<Bytes>,
-}
 
 impl From<&ExternalChange> for Change {
     fn from(change: &ExternalChange) -> Self {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tombolo_clusterset::DrillId;
 
-use super::messages::{self as stored, OutcomeBody};
+use super::messages::{self as stored, outcome::Body};
 use super::{Corrupt, required};
 use crate::command::Reply;
 use crate::state::{Class, Verdict};
@@ -68,17 +68,17 @@ impl Outcome {
 
     fn store(&self) -> stored::Outcome {
         let body = match self {
-            Self::Done(Reply::Done) => OutcomeBody::Done(stored::Tick {}),
-            Self::Done(Reply::Granted { epoch }) => OutcomeBody::Granted(*epoch),
-            Self::Done(Reply::Issued { certificate }) => OutcomeBody::Issued(certificate.clone()),
-            Self::Done(Reply::Removed { exports }) => OutcomeBody::Removed(*exports),
-            Self::Done(Reply::DrillStarted { id }) => OutcomeBody::DrillStarted(id.0),
+            Self::Done(Reply::Done) => Body::Done(stored::Tick {}),
+            Self::Done(Reply::Granted { epoch }) => Body::Granted(*epoch),
+            Self::Done(Reply::Issued { certificate }) => Body::Issued(certificate.clone()),
+            Self::Done(Reply::Removed { exports }) => Body::Removed(*exports),
+            Self::Done(Reply::DrillStarted { id }) => Body::DrillStarted(id.0),
             Self::Refused { class, message } => {
                 let number = CLASSES
                     .iter()
                     .find(|(_, known)| known == class)
                     .map_or(0, |(number, _)| *number);
-                OutcomeBody::Refused(stored::Refused {
+                Body::Refused(stored::Refused {
                     class: number,
                     message: message.clone(),
                 })
@@ -89,12 +89,12 @@ impl Outcome {
 
     fn load(outcome: stored::Outcome) -> Result<Self, Corrupt> {
         Ok(match required("outcome", outcome.body)? {
-            OutcomeBody::Done(stored::Tick {}) => Self::Done(Reply::Done),
-            OutcomeBody::Granted(epoch) => Self::Done(Reply::Granted { epoch }),
-            OutcomeBody::Issued(certificate) => Self::Done(Reply::Issued { certificate }),
-            OutcomeBody::Removed(exports) => Self::Done(Reply::Removed { exports }),
-            OutcomeBody::DrillStarted(id) => Self::Done(Reply::DrillStarted { id: DrillId(id) }),
-            OutcomeBody::Refused(refused) => {
+            Body::Done(stored::Tick {}) => Self::Done(Reply::Done),
+            Body::Granted(epoch) => Self::Done(Reply::Granted { epoch }),
+            Body::Issued(certificate) => Self::Done(Reply::Issued { certificate }),
+            Body::Removed(exports) => Self::Done(Reply::Removed { exports }),
+            Body::DrillStarted(id) => Self::Done(Reply::DrillStarted { id: DrillId(id) }),
+            Body::Refused(refused) => {
                 let class = CLASSES.iter().find(|(number, _)| *number == refused.class);
                 // An unknown class of a newer leader is still a refusal.
                 let class = class.map_or(Class::Precondition, |(_, class)| *class);
