@@ -6,14 +6,15 @@
 //!   publish requests into commands), [`failed_joins`] (rate limit of failed joins), [`problems`]
 //!   (what members report to operators), [`silent_brokers`] (which
 //!   followers do not answer the leader), [`follower`] (what a follower knows about its leader), [`group_clock`] (the time of
-//!   entries), [`succession`] (when a
-//!   leader hands over), [`samples`] (recent durations), [`limits`] (all limits).
+//!   entries), [`succession`] (when a leader hands over), [`raft_membership`] (how brokers enter and leave Raft),
+//!   [`attempts`] (when a proposal is repeated), [`samples`] (recent durations), [`limits`] (all limits).
 //! - `shell`: Raft and its storage, the gRPC services, the broker's own identity, and [`run`], which connects them.
 //!
 //! Any broker accepts a write and forwards it to the leader. The write is acknowledged after it is committed and
 //! applied. Every broker serves watchers from its own applied state, and reports whether that state is fresh.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod attempts;
 pub mod caller_reports;
 pub mod command;
 pub mod copies;
@@ -25,6 +26,7 @@ pub mod lease;
 pub mod limits;
 pub mod problems;
 pub mod publishing;
+pub mod raft_membership;
 pub mod samples;
 pub mod send_rate;
 pub mod shell;

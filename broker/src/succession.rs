@@ -52,6 +52,32 @@ impl FailingTransfers {
     }
 }
 
+/// What a leader does at a heartbeat. Leases expire only with `Lead`, because otherwise a member may have no way to renew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// The group works.
+    Lead,
+    /// The others cannot reach this leader, and cannot elect another.
+    LeadAndExtendLeases,
+    /// Another broker may be the leader by now.
+    WaitForQuorum,
+    /// The others cannot reach this leader, but can elect another.
+    HandOver,
+}
+
+impl Duty {
+    /// The duty of the leader of `others`.
+    #[must_use]
+    pub fn of(others: &[Voter], has_recent_quorum: bool) -> Self {
+        match (is_unreachable(others), has_recent_quorum) {
+            (true, _) if have_own_majority(others) => Self::HandOver,
+            (_, false) => Self::WaitForQuorum,
+            (true, true) => Self::LeadAndExtendLeases,
+            (false, true) => Self::Lead,
+        }
+    }
+}
+
 /// Whether the leader is without a majority that can dial it and gets its entries, although some of `others` hear it. No election
 /// replaces such a leader, and a member may have no way to renew its lease.
 #[must_use]
@@ -116,6 +142,24 @@ mod tests {
             ("bbbd", true),
         ] {
             assert_eq!(have_own_majority(&voters(letters)), expected, "{letters}");
+        }
+    }
+
+    #[test]
+    fn leases_expire_only_at_a_reachable_leader_with_a_quorum() {
+        for (letters, has_recent_quorum, expected) in [
+            ("bw", true, Duty::Lead),
+            ("dd", false, Duty::WaitForQuorum),
+            ("bd", true, Duty::LeadAndExtendLeases),
+            ("bd", false, Duty::WaitForQuorum),
+            ("bb", true, Duty::HandOver),
+            ("ee", false, Duty::HandOver),
+        ] {
+            assert_eq!(
+                Duty::of(&voters(letters), has_recent_quorum),
+                expected,
+                "{letters}"
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Periodic tasks of the leader: it ends expired leases, keeps the replicated clock, adapts Raft's membership to the
 //! state, and hands over if the others cannot work with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,24 +18,10 @@ use super::raft::types::Addresses;
 use super::renewals::Leases;
 use crate::command::Command;
 use crate::lease::{LeaseTable, was_paused};
+use crate::raft_membership::{Alignment, GroupView, Step};
 use crate::silent_brokers::{BrokerChange, SilentBrokers};
 use crate::state::State;
-use crate::succession::{have_own_majority, is_unreachable};
-
-/// A step towards the intended Raft membership.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
-    /// Leave the joint configuration of an unfinished membership change.
-    LeaveJointConfig,
-    /// Start replicating to a new broker.
-    AddLearner(u64, Addresses),
-    /// Turn a caught-up learner into a voter.
-    Promote(u64),
-    /// Turn a voter into a learner.
-    Demote(u64),
-    /// Remove a learner.
-    RemoveLearner(u64),
-}
+use crate::succession::Duty;
 
 /// Runs the leader's periodic tasks.
 #[derive(Debug)]
@@ -50,32 +36,12 @@ pub struct LeaderTasks {
     pub metrics: Metrics,
 }
 
-/// Voters to remove, with the log index that was the newest when this set last changed.
-#[derive(Debug, Default)]
-struct Removal {
-    voters: BTreeSet<u64>,
-    since: u64,
-}
-
-/// A recent index of the log. A learner becomes a voter when it has replicated this index.
-#[derive(Debug, Default)]
-struct Checkpoint(Option<(u64, Instant)>);
-
-impl Checkpoint {
-    /// An index that was `applied` at most `age_max` ago.
-    fn index(&mut self, applied: u64, now: Instant, age_max: Duration) -> u64 {
-        self.0.take_if(|(_, at)| now > *at + age_max);
-        self.0.get_or_insert((applied, now)).0
-    }
-}
-
 impl LeaderTasks {
     /// Runs until shutdown.
     pub async fn run(self, shutdown: Shutdown) {
         let mut ticker = tokio::time::interval(self.group.timing().heartbeat);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut removal = Removal::default();
-        let mut checkpoint = Checkpoint::default();
+        let mut alignment = Alignment::default();
         let mut abstains_until = None;
         let mut silent_brokers = None;
         loop {
@@ -110,28 +76,25 @@ impl LeaderTasks {
             self.report_silent_brokers(&mut silent_brokers);
             self.update_lease_table(term);
 
-            // A member may have no way to renew its lease in these cases.
             let others = self.group.other_voters();
-            if is_unreachable(&others) {
-                self.extend_leases(term);
-
-                if have_own_majority(&others) {
+            match Duty::of(&others, self.group.has_recent_quorum(self.clock.now())) {
+                Duty::Lead => {}
+                Duty::LeadAndExtendLeases => self.extend_leases(term),
+                Duty::WaitForQuorum => {
+                    self.extend_leases(term);
+                    continue;
+                }
+                Duty::HandOver => {
+                    self.extend_leases(term);
                     // This broker has the longest log, so it would win the next election.
                     abstains_until = Some(self.clock.now() + 2 * self.group.timing().lease_term);
                     self.group.raft().runtime_config().elect(false);
 
-                    hand_over(
-                        &self.group,
-                        "the other brokers cannot dial this one, or get no entries from it",
-                    )
-                    .await;
+                    let why = "the other brokers cannot dial this one, or get no entries from it";
+                    hand_over(&self.group, why).await;
                     self.extend_leases(term);
                     continue;
                 }
-            }
-            if !self.group.has_recent_quorum(self.clock.now()) {
-                self.extend_leases(term);
-                continue;
             }
 
             let mut commands = self.expired_leases(term);
@@ -139,7 +102,7 @@ impl LeaderTasks {
             if !commands.is_empty() {
                 self.propose_as_leader(term, commands).await;
             }
-            self.align_membership(&mut removal, &mut checkpoint).await;
+            self.align_membership(&mut alignment).await;
         }
     }
 
@@ -219,43 +182,35 @@ impl LeaderTasks {
             .then_some(Command::Tick)
     }
 
-    /// Takes one step towards the intended membership. The next heartbeat takes the next step.
-    async fn align_membership(&self, removal: &mut Removal, checkpoint: &mut Checkpoint) {
+    fn group_view(&self) -> GroupView<Addresses> {
         let metrics = self.group.metrics();
         let membership = metrics.membership_config.membership();
-        let (wanted, applied): (BTreeMap<u64, Addresses>, u64) = self.group.replica().read(|state| {
-            let active = state.brokers.active.iter();
-            let wanted = active.map(|(id, addresses)| (*id, addresses.into()));
-            (wanted.collect(), state.applied)
-        });
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let nodes: BTreeSet<u64> = membership.nodes().map(|(id, _)| *id).collect();
-        let last = metrics.last_log_index.unwrap_or_default();
         let matched = |id: &u64| {
-            let replicated = metrics
-                .replication
-                .as_ref()
-                .and_then(|all| all.get(id).copied().flatten());
+            let replicated = metrics.replication.as_ref().and_then(|all| *all.get(id)?);
             replicated.map(|log_id| log_id.index)
         };
-        let recent = checkpoint.index(applied, self.clock.now(), self.group.timing().election_max);
-        let caught_up = |id: &u64| matched(id).is_some_and(|index| index >= recent);
-        let to_remove: BTreeSet<u64> = voters
-            .iter()
-            .filter(|id| !wanted.contains_key(id))
-            .copied()
-            .collect();
-        if removal.voters != to_remove {
-            *removal = Removal {
-                voters: to_remove,
-                // Entries applied since `metrics` was read may include the removal itself.
-                since: last.max(applied),
-            };
-        }
-        let since = removal.since;
-        let is_alive = |id: &u64| *id == self.group.id() || matched(id).is_some_and(|index| index >= since);
-        let is_joint = membership.get_joint_config().len() > 1;
-        let Some(step) = next_step(is_joint, &wanted, &voters, &nodes, caught_up, is_alive) else {
+
+        self.group.replica().read(|state| {
+            let active = state.brokers.active.iter();
+            GroupView {
+                leader: self.group.id(),
+                wanted: active
+                    .map(|(id, addresses)| (*id, Addresses::from(addresses)))
+                    .collect(),
+                voters: membership.voter_ids().collect(),
+                nodes: membership.nodes().map(|(id, _)| (*id, matched(id))).collect(),
+                is_joint: membership.get_joint_config().len() > 1,
+                last_index: metrics.last_log_index.unwrap_or_default(),
+                applied: state.applied,
+            }
+        })
+    }
+
+    /// Takes one step towards the intended membership. The next heartbeat takes the next step.
+    async fn align_membership(&self, alignment: &mut Alignment) {
+        let view = self.group_view();
+        let now = self.clock.now().into_std();
+        let Some(step) = alignment.next_step(&view, now, self.group.timing().election_max) else {
             return;
         };
         if step == Step::Demote(self.group.id()) {
@@ -307,106 +262,5 @@ impl LeaderTasks {
         self.metrics
             .applied_index
             .set(raft.last_applied.map_or(0, |log_id| log_id.index));
-    }
-}
-
-/// The next step towards the `wanted` membership. Brokers are added before others are removed, so that a replacement
-/// never makes the group smaller. A voter is only removed while a majority of the remaining voters is alive, because
-/// a group without a majority could not change its membership again.
-fn next_step(
-    is_joint: bool,
-    wanted: &BTreeMap<u64, Addresses>,
-    voters: &BTreeSet<u64>,
-    nodes: &BTreeSet<u64>,
-    caught_up: impl Fn(&u64) -> bool,
-    is_alive: impl Fn(&u64) -> bool,
-) -> Option<Step> {
-    if is_joint {
-        return Some(Step::LeaveJointConfig);
-    }
-    if wanted.is_empty() {
-        return None;
-    }
-    let add = wanted
-        .iter()
-        .find(|(id, _)| !nodes.contains(id))
-        .map(|(id, node)| Step::AddLearner(*id, node.clone()));
-    let promote = || {
-        wanted
-            .keys()
-            .find(|id| nodes.contains(id) && !voters.contains(id) && caught_up(id))
-    };
-    let (staying, leaving): (Vec<&u64>, Vec<&u64>) = voters.iter().partition(|id| wanted.contains_key(id));
-    let alive = staying.iter().filter(|id| is_alive(id)).count();
-    let demote = || leaving.first().copied().filter(|_| 2 * alive > staying.len());
-    let forget = || {
-        nodes
-            .iter()
-            .find(|id| !wanted.contains_key(id) && !voters.contains(id))
-    };
-    add.or_else(|| promote().map(|id| Step::Promote(*id)))
-        .or_else(|| demote().map(|id| Step::Demote(*id)))
-        .or_else(|| forget().map(|id| Step::RemoveLearner(*id)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn step(wanted: &[u64], voters: &[u64], nodes: &[u64], caught_up: &[u64]) -> Option<Step> {
-        let wanted = wanted.iter().map(|id| (*id, Addresses::default())).collect();
-        let set = |ids: &[u64]| ids.iter().copied().collect();
-        let caught_up = |id: &u64| caught_up.contains(id);
-        next_step(false, &wanted, &set(voters), &set(nodes), caught_up, |_| true)
-    }
-
-    #[test]
-    fn membership_changes_one_step_at_a_time() {
-        let learner = |id| Some(Step::AddLearner(id, Addresses::default()));
-        let table = [
-            (step(&[], &[1], &[1], &[]), None),
-            (step(&[1], &[1], &[1], &[]), None),
-            (step(&[1, 2], &[1], &[1], &[]), learner(2)),
-            (step(&[1, 2], &[1], &[1, 2], &[]), None),
-            (step(&[1, 2], &[1], &[1, 2], &[2]), Some(Step::Promote(2))),
-            (step(&[1, 3], &[1, 2], &[1, 2], &[]), learner(3)),
-            (step(&[1, 3], &[1, 2, 3], &[1, 2, 3], &[]), Some(Step::Demote(2))),
-            (
-                step(&[1, 3], &[1, 3], &[1, 2, 3], &[]),
-                Some(Step::RemoveLearner(2)),
-            ),
-        ];
-        for (found, expected) in table {
-            assert_eq!(found, expected);
-        }
-        let none = BTreeSet::new();
-        let leave_joint = next_step(true, &BTreeMap::new(), &none, &none, |_| false, |_| true);
-        assert_eq!(
-            leave_joint,
-            Some(Step::LeaveJointConfig),
-            "an unfinished change is completed first"
-        );
-    }
-
-    #[test]
-    fn no_voter_is_removed_while_the_remaining_voters_have_no_majority() {
-        let demoted = |wanted: &[u64], voters: &[u64], alive: &[u64]| {
-            let wanted = wanted.iter().map(|id| (*id, Addresses::default())).collect();
-            let voters = voters.iter().copied().collect();
-            next_step(
-                false,
-                &wanted,
-                &voters,
-                &voters,
-                |_| true,
-                |id| alive.contains(id),
-            )
-        };
-        assert_eq!(demoted(&[1, 3], &[1, 2, 3], &[1, 2]), None);
-        assert_eq!(demoted(&[1, 3], &[1, 2, 3], &[1, 3]), Some(Step::Demote(2)));
-        assert_eq!(demoted(&[2], &[1, 2], &[1]), None);
-        assert_eq!(demoted(&[2], &[1, 2], &[1, 2]), Some(Step::Demote(1)));
-        let four = [1, 2, 3, 4];
-        assert_eq!(demoted(&[1, 2, 3], &four, &[1, 2]), Some(Step::Demote(4)));
     }
 }

@@ -11,6 +11,7 @@ use tombolo_daemon::seam::clock::Clock;
 use super::entry_time::EntryTime;
 use super::state_machine::{Raft, Replica};
 use super::types::EncodedBatch;
+use crate::attempts::AttemptError;
 use crate::command::{Batch, Command};
 use crate::limits::{BATCH_MAX_BYTES, BATCH_MAX_COMMANDS, PROPOSALS_MAX};
 use crate::shell::connect::Peers;
@@ -24,19 +25,6 @@ pub struct CommitResult {
     pub outcomes: Vec<Outcome>,
     /// Index of the log entry. 0 if nothing was written, because a broker of the group could not read it.
     pub index: u64,
-}
-
-/// Why an attempt to propose or to read got no result.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AttemptError {
-    /// This broker is not the leader. Nothing was written.
-    NotLeader,
-    /// The leadership or the connection was lost. It is unknown whether the proposal was written.
-    Lost(String),
-    /// [`PROPOSALS_MAX`] proposals are waiting.
-    Overloaded,
-    /// The proposal has this many bytes, too many for one log entry. Nothing was written.
-    TooLarge(usize),
 }
 
 struct Proposal {

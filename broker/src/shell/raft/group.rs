@@ -15,11 +15,12 @@ use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::batcher::{AttemptError, Batcher, CommitResult, group_format};
+use super::batcher::{Batcher, CommitResult, group_format};
 use super::entry_time::EntryTime;
 use super::reads::Reads;
 use super::state_machine::{Raft, Replica};
 use super::types::{Metrics, MetricsReceiver};
+use crate::attempts::{AttemptError, GroupError, final_error, timeout_error};
 use crate::command::Command;
 use crate::follower::{LeaderCalls, LogProgress};
 use crate::limits::{BATCH_MAX_BYTES, PROPOSE_TIMEOUT};
@@ -31,28 +32,6 @@ use crate::succession::Voter;
 
 /// Pause before the next attempt, unless the leadership changes earlier.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-
-/// Why a proposal or a read failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum GroupError {
-    /// There is no leader, or the leader has no quorum.
-    #[error("no quorum of brokers answered within {} s; check that more than half of them run and reach each other", PROPOSE_TIMEOUT.as_secs())]
-    Unanswered,
-    /// The leader's heartbeats arrive, but writes do not reach it. The proposal may be repeated.
-    #[error("this broker cannot forward writes to the leader ({0}); use another broker")]
-    NotForwarded(String),
-    /// Too many proposals are waiting.
-    #[error("the broker is overloaded: too many writes wait; try again later")]
-    Overloaded,
-    /// The proposal is too large. Nothing was written.
-    #[error("the change has {0} bytes, but one write can have at most {BATCH_MAX_BYTES}; split it")]
-    TooLarge(usize),
-    /// It is unknown whether the proposal was written, so it must not be repeated blindly.
-    #[error(
-        "the answer was lost ({0}); check with `tombolo status` whether the change was made before you repeat it"
-    )]
-    Unknown(String),
-}
 
 /// The broker group, as seen by one broker.
 pub struct Group {
@@ -390,18 +369,18 @@ impl Group {
                     }
                     Some((id, address)) => self.forward(id, address, &commands).await,
                 };
-                match attempt {
+                let failure = match attempt {
                     Ok(decided) => return Ok(decided),
-                    Err(AttemptError::Overloaded) => return Err(GroupError::Overloaded),
-                    Err(AttemptError::TooLarge(bytes)) => return Err(GroupError::TooLarge(bytes)),
-                    Err(AttemptError::Lost(why)) if !may_be_repeated => return Err(GroupError::Unknown(why)),
-                    Err(AttemptError::Lost(why))
-                        if began.elapsed() >= self.timing().lease_term && self.still_follows(leader) =>
-                    {
-                        return Err(GroupError::NotForwarded(why));
-                    }
-                    Err(AttemptError::Lost(why)) => tracing::debug!(why, "proposal lost; retrying"),
-                    Err(AttemptError::NotLeader) => is_in_progress = false,
+                    Err(failure) => failure,
+                };
+
+                let is_one_way = began.elapsed() >= self.timing().lease_term && self.still_follows(leader);
+                if let Some(error) = final_error(&failure, may_be_repeated, is_one_way) {
+                    return Err(error);
+                }
+                match failure {
+                    AttemptError::Lost(why) => tracing::debug!(why, "proposal lost; retrying"),
+                    _ => is_in_progress = false,
                 }
                 next_attempt(&mut metrics).await;
             }
@@ -516,14 +495,6 @@ impl Group {
     }
 }
 
-/// The error after [`PROPOSE_TIMEOUT`]. An attempt in progress may still be committed.
-fn timeout_error(is_in_progress: bool, may_be_repeated: bool) -> GroupError {
-    if is_in_progress && !may_be_repeated {
-        return GroupError::Unknown(format!("no answer within {} s", PROPOSE_TIMEOUT.as_secs()));
-    }
-    GroupError::Unanswered
-}
-
 /// Converts the status of a forwarded request back to an error: the reverse of [`status_of`].
 fn error_of(status: &tonic::Status) -> AttemptError {
     match status.code() {
@@ -630,22 +601,5 @@ mod tests {
             matches!(until_leader_changes(receiver, 1, answered).await, Ok(7)),
             "an available answer is used"
         );
-    }
-
-    #[test]
-    fn a_timeout_of_a_proposal_in_progress_has_an_unknown_result() {
-        for (is_in_progress, may_be_repeated, is_unknown) in [
-            (true, false, true),
-            (true, true, false),
-            (false, false, false),
-            (false, true, false),
-        ] {
-            let error = timeout_error(is_in_progress, may_be_repeated);
-            assert_eq!(
-                matches!(error, GroupError::Unknown(_)),
-                is_unknown,
-                "{is_in_progress} {may_be_repeated}"
-            );
-        }
     }
 }

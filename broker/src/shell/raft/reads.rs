@@ -4,8 +4,8 @@ use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
-use super::batcher::AttemptError;
 use super::state_machine::Raft;
+use crate::attempts::AttemptError;
 
 /// Reads that wait for a quorum round: every stream of a broker may need one.
 const READS_MAX: usize = 1_024;
