@@ -5,7 +5,8 @@ mod imports;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
+use tombolo_daemon::metrics::AddMetric;
 
 pub(crate) use self::imports::ImportMetrics;
 
@@ -40,75 +41,54 @@ impl Metrics {
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let registry = registry.sub_registry_with_prefix("tombolo_agent");
-        // 1 ms to 16 s. The design limit is 1 s at p99.
-        let propagation_seconds = Histogram::new(exponential_buckets(0.001, 2.0, 15));
-        registry.register_with_unit(
-            "propagation",
-            "Delay from a broker sending a change to the snapshot that contains it; needs synchronized clocks",
-            Unit::Seconds,
-            propagation_seconds.clone(),
-        );
-        let mut gauge = |name: &str, help: &str| {
-            let gauge = Gauge::default();
-            registry.register(name, help, gauge.clone());
-            gauge
-        };
-        let manifest_documents = gauge(
-            "manifest_documents",
-            "Services, slices and exports in the manifests",
-        );
-        let manifest_errors = gauge(
-            "manifest_errors",
-            "Manifest documents and files that were skipped because of errors",
-        );
-        let exports = gauge("exports", "Valid exports of this cluster");
-        let imports = gauge("imports", "Imports in the snapshot");
-        let lease_renewed_unix_ms = gauge(
-            "lease_renewed_unix_milliseconds",
-            "When the broker last confirmed a lease renewal, Unix time",
-        );
-        let lease_term_ms = gauge("lease_term_milliseconds", "Term of this cluster's lease");
-        let snapshot_incarnation = gauge("snapshot_incarnation", "Incarnation of the snapshot");
-        let snapshot_revision = gauge("snapshot_revision", "Broker revision of the snapshot");
-        let snapshot_local = gauge("snapshot_local", "Local part of the snapshot's version");
-        let snapshot_fresh = gauge(
-            "snapshot_fresh",
-            "1 while a broker with a quorum confirms the snapshot",
-        );
-        let certificate_end = gauge(
-            "certificate_expiration_timestamp_seconds",
-            "When the cluster's certificate expires, Unix time; it is renewed at half its life",
-        );
-        let mut counter = |name: &str, help: &str| {
-            let counter = Counter::default();
-            registry.register(name, help, counter.clone());
-            counter
-        };
+        let propagation = "Delay from a broker sending a change to the snapshot that contains it; \
+                           needs synchronized clocks";
+
         Self {
-            propagation_seconds,
-            manifest_documents,
-            manifest_errors,
-            exports,
-            imports,
-            publish_accepted: counter("publish_accepted", "Changes that the broker acknowledged"),
-            publish_rejected: counter("publish_rejected", "Exports that the broker refused"),
-            lease_renewals: counter("lease_renewals", "Lease renewals that the broker confirmed"),
-            lease_renewed_unix_ms,
-            lease_term_ms,
-            snapshot_incarnation,
-            snapshot_revision,
-            snapshot_local,
-            snapshot_fresh,
-            certificate_end,
-            broker_sessions: counter("broker_sessions", "Connections to brokers"),
-            broker_failures: counter("broker_failures", "Connections that failed or broke"),
-            watch_rejected: counter(
+            // 1 ms to 16 s. The design limit is 1 s at p99.
+            propagation_seconds: registry.add_seconds(
+                "propagation",
+                propagation,
+                Histogram::new(exponential_buckets(0.001, 2.0, 15)),
+            ),
+            manifest_documents: registry.add(
+                "manifest_documents",
+                "Services, slices and exports in the manifests",
+            ),
+            manifest_errors: registry.add(
+                "manifest_errors",
+                "Manifest documents and files that were skipped because of errors",
+            ),
+            exports: registry.add("exports", "Valid exports of this cluster"),
+            imports: registry.add("imports", "Imports in the snapshot"),
+            lease_renewed_unix_ms: registry.add(
+                "lease_renewed_unix_milliseconds",
+                "When the broker last confirmed a lease renewal, Unix time",
+            ),
+            lease_term_ms: registry.add("lease_term_milliseconds", "Term of this cluster's lease"),
+            snapshot_incarnation: registry.add("snapshot_incarnation", "Incarnation of the snapshot"),
+            snapshot_revision: registry.add("snapshot_revision", "Broker revision of the snapshot"),
+            snapshot_local: registry.add("snapshot_local", "Local part of the snapshot's version"),
+            snapshot_fresh: registry.add(
+                "snapshot_fresh",
+                "1 while a broker with a quorum confirms the snapshot",
+            ),
+            certificate_end: registry.add(
+                "certificate_expiration_timestamp_seconds",
+                "When the cluster's certificate expires, Unix time; it is renewed at half its life",
+            ),
+            publish_accepted: registry.add("publish_accepted", "Changes that the broker acknowledged"),
+            publish_rejected: registry.add("publish_rejected", "Exports that the broker refused"),
+            lease_renewals: registry.add("lease_renewals", "Lease renewals that the broker confirmed"),
+            broker_sessions: registry.add("broker_sessions", "Connections to brokers"),
+            broker_failures: registry.add("broker_failures", "Connections that failed or broke"),
+            watch_rejected: registry.add(
                 "watch_rejected",
                 "Invalid entries from the broker that were skipped",
             ),
-            leaves_issued: counter("leaves_issued", "Leaf certificates issued"),
-            leaves_refused: counter("leaves_refused", "Leaf certificates refused"),
-            store_failures: counter("store_failures", "Files that could not be written"),
+            leaves_issued: registry.add("leaves_issued", "Leaf certificates issued"),
+            leaves_refused: registry.add("leaves_refused", "Leaf certificates refused"),
+            store_failures: registry.add("store_failures", "Files that could not be written"),
         }
     }
 }

@@ -6,7 +6,8 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
+use tombolo_daemon::metrics::AddMetric;
 
 use super::latency::Latency;
 use crate::answer::{Rcode, rtype};
@@ -112,7 +113,7 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new(registry: &mut Registry) -> Metrics {
         let registry = registry.sub_registry_with_prefix("tombolo_dns");
-        let queries = Family::<QueryLabels, Counter>::default();
+        let queries: Family<QueryLabels, Counter> = registry.add("queries", "Queries answered");
         let mut handles = Vec::with_capacity(TRANSPORTS.len() * TYPES.len() * RCODES.len());
         for transport in TRANSPORTS {
             for r#type in TYPES {
@@ -125,75 +126,35 @@ impl Metrics {
                 }
             }
         }
-        let metrics = Metrics {
+
+        Self {
             queries: handles,
-            forwards: Family::default(),
-            latency: Latency::default(),
-            truncated: Counter::default(),
-            slipped: Counter::default(),
-            dropped: Counter::default(),
-            unsent: Counter::default(),
-            connections: Gauge::default(),
-            connections_refused: Counter::default(),
-            zone_records: Gauge::default(),
-            zone_age: Gauge::default(),
-            zone_builds: Counter::default(),
-        };
-        registry.register("queries", "Queries answered", queries);
-        registry.register(
-            "forwards",
-            "Queries forwarded to an upstream",
-            metrics.forwards.clone(),
-        );
-        registry.register_with_unit(
-            "latency",
-            "Time from receiving a query to sending its answer, without forwarded queries",
-            Unit::Seconds,
-            metrics.latency.clone(),
-        );
-        registry.register(
-            "truncated",
-            "Answers truncated to the client's size limit (TC)",
-            metrics.truncated.clone(),
-        );
-        registry.register(
-            "rate_limit_slipped",
-            "Empty answers with TC set that the rate limit sent in place of the full answer",
-            metrics.slipped.clone(),
-        );
-        registry.register(
-            "rate_limit_dropped",
-            "Answers that the rate limit dropped",
-            metrics.dropped.clone(),
-        );
-        registry.register(
-            "unsent",
-            "Answers that the host could not send",
-            metrics.unsent.clone(),
-        );
-        registry.register(
-            "tcp_connections",
-            "Open TCP connections",
-            metrics.connections.clone(),
-        );
-        registry.register(
-            "tcp_connections_refused",
-            "TCP connections closed because of the connection limit",
-            metrics.connections_refused.clone(),
-        );
-        registry.register(
-            "zone_records",
-            "A, AAAA and SRV records in the zone",
-            metrics.zone_records.clone(),
-        );
-        registry.register_with_unit(
-            "zone_age",
-            "Time since the broker last confirmed the snapshot of the zone",
-            Unit::Seconds,
-            metrics.zone_age.clone(),
-        );
-        registry.register("zone_builds", "Zones built", metrics.zone_builds.clone());
-        metrics
+            forwards: registry.add("forwards", "Queries forwarded to an upstream"),
+            latency: registry.add_seconds(
+                "latency",
+                "Time from receiving a query to sending its answer, without forwarded queries",
+                Latency::default(),
+            ),
+            truncated: registry.add("truncated", "Answers truncated to the client's size limit (TC)"),
+            slipped: registry.add(
+                "rate_limit_slipped",
+                "Empty answers with TC set that the rate limit sent in place of the full answer",
+            ),
+            dropped: registry.add("rate_limit_dropped", "Answers that the rate limit dropped"),
+            unsent: registry.add("unsent", "Answers that the host could not send"),
+            connections: registry.add("tcp_connections", "Open TCP connections"),
+            connections_refused: registry.add(
+                "tcp_connections_refused",
+                "TCP connections closed because of the connection limit",
+            ),
+            zone_records: registry.add("zone_records", "A, AAAA and SRV records in the zone"),
+            zone_age: registry.add_seconds(
+                "zone_age",
+                "Time since the broker last confirmed the snapshot of the zone",
+                Gauge::default(),
+            ),
+            zone_builds: registry.add("zone_builds", "Zones built"),
+        }
     }
 
     pub(crate) fn count_answer(&self, transport: Transport, summary: Summary) {

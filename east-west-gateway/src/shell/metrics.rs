@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
+use tombolo_daemon::metrics::AddMetric;
 use tombolo_proxy::telemetry::{self, Bytes, CallOutcome, End, ErrorKind, FlowError, FlowInfo};
 use tombolo_tunnel::Traffic;
 use tombolo_wire::convert::LinkLoad;
@@ -87,6 +88,8 @@ struct ClusterLabels {
     cluster: String,
 }
 
+type OpenSeconds = Family<DirectionLabels, Histogram, fn() -> Histogram>;
+
 /// Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
@@ -96,7 +99,7 @@ pub(super) struct Metrics {
     udp_flows: Family<FlowLabels, Counter>,
     udp_flows_open: Gauge,
     bytes: Family<BytesLabels, Counter>,
-    open_seconds: Family<DirectionLabels, Histogram, fn() -> Histogram>,
+    open_seconds: OpenSeconds,
     redispatched: Counter,
     refused: Family<RefusalLabels, Counter>,
     dial_failures: Family<ClusterLabels, Counter>,
@@ -119,113 +122,47 @@ fn open_histogram() -> Histogram {
 
 impl Metrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
-        let metrics = Self::new();
-        let Self {
-            calls,
-            flows,
-            flows_open,
-            udp_flows,
-            udp_flows_open,
-            bytes,
-            open_seconds,
-            redispatched,
-            refused,
-            dial_failures,
-            link_state,
-            link_rtt_seconds,
-            link_tunnels,
-            link_flows_open,
-            link_sent_bytes,
-            link_received_bytes,
-            link_sent_packets,
-            link_lost_packets,
-            listeners,
-            listeners_failed,
-            datagrams_dropped,
-        } = metrics.clone();
+        let calls = Calls::default();
+        registry.register_collector(Box::new(calls.clone()));
 
-        registry.register_collector(Box::new(calls));
-        registry.register("flows", "TCP flows that ended, by outcome", flows);
-        registry.register("flows_open", "Open TCP flows", flows_open);
-        registry.register("udp_flows", "UDP flows that ended, by outcome", udp_flows);
-        registry.register("udp_flows_open", "Open UDP flows", udp_flows_open);
-        registry.register("bytes", "Payload bytes carried", bytes);
-        registry.register(
-            "flow_open_seconds",
-            "Time from a client's connection to a connected backend",
-            open_seconds,
-        );
-        registry.register(
-            "flows_redispatched",
-            "Flows that needed more than one attempt to connect",
-            redispatched,
-        );
-        registry.register("refused", "Refused flows of peers, by reason", refused);
+        let open_seconds: OpenSeconds = Family::new_with_constructor(open_histogram);
+        let help = "Time from a client's connection to a connected backend";
+        registry.register("flow_open_seconds", help, open_seconds.clone());
 
-        registry.register("dial_failures", "Failed dials of peer gateways", dial_failures);
-        registry.register("link_state", "0 unknown, 1 up, 2 suspect, 3 down", link_state);
-        registry.register(
-            "link_rtt_seconds",
-            "Smoothed round trip time to the best gateway",
-            link_rtt_seconds,
-        );
-        registry.register("link_tunnels", "Open tunnels to the cluster", link_tunnels);
-        registry.register("link_flows_open", "Open flows in these tunnels", link_flows_open);
-        registry.register("link_sent_bytes", "Payload to the cluster", link_sent_bytes);
-        registry.register(
-            "link_received_bytes",
-            "Payload from the cluster",
-            link_received_bytes,
-        );
-        registry.register(
-            "link_sent_packets",
-            "QUIC packets to the cluster",
-            link_sent_packets,
-        );
-        registry.register(
-            "link_lost_packets",
-            "QUIC packets to the cluster that were lost",
-            link_lost_packets,
-        );
-
-        registry.register("listeners", "Bound listeners for clients", listeners);
-        registry.register(
-            "listeners_failed",
-            "Listeners that could not be bound; the gateway tries again",
-            listeners_failed,
-        );
-        registry.register(
-            "datagrams_dropped",
-            "Dropped datagrams: a queue or the flow table was full, or the datagram was too long to send",
-            datagrams_dropped,
-        );
-
-        metrics
-    }
-
-    fn new() -> Self {
         Self {
-            calls: Calls::default(),
-            flows: Family::default(),
-            flows_open: Family::default(),
-            udp_flows: Family::default(),
-            udp_flows_open: Gauge::default(),
-            bytes: Family::default(),
-            open_seconds: Family::new_with_constructor(open_histogram),
-            redispatched: Counter::default(),
-            refused: Family::default(),
-            dial_failures: Family::default(),
-            link_state: Family::default(),
-            link_rtt_seconds: Family::default(),
-            link_tunnels: Family::default(),
-            link_flows_open: Family::default(),
-            link_sent_bytes: Family::default(),
-            link_received_bytes: Family::default(),
-            link_sent_packets: Family::default(),
-            link_lost_packets: Family::default(),
-            listeners: Gauge::default(),
-            listeners_failed: Gauge::default(),
-            datagrams_dropped: Counter::default(),
+            calls,
+            open_seconds,
+            flows: registry.add("flows", "TCP flows that ended, by outcome"),
+            flows_open: registry.add("flows_open", "Open TCP flows"),
+            udp_flows: registry.add("udp_flows", "UDP flows that ended, by outcome"),
+            udp_flows_open: registry.add("udp_flows_open", "Open UDP flows"),
+            bytes: registry.add("bytes", "Payload bytes carried"),
+            redispatched: registry.add(
+                "flows_redispatched",
+                "Flows that needed more than one attempt to connect",
+            ),
+            refused: registry.add("refused", "Refused flows of peers, by reason"),
+            dial_failures: registry.add("dial_failures", "Failed dials of peer gateways"),
+            link_state: registry.add("link_state", "0 unknown, 1 up, 2 suspect, 3 down"),
+            link_rtt_seconds: registry
+                .add("link_rtt_seconds", "Smoothed round trip time to the best gateway"),
+            link_tunnels: registry.add("link_tunnels", "Open tunnels to the cluster"),
+            link_flows_open: registry.add("link_flows_open", "Open flows in these tunnels"),
+            link_sent_bytes: registry.add("link_sent_bytes", "Payload to the cluster"),
+            link_received_bytes: registry.add("link_received_bytes", "Payload from the cluster"),
+            link_sent_packets: registry.add("link_sent_packets", "QUIC packets to the cluster"),
+            link_lost_packets: registry
+                .add("link_lost_packets", "QUIC packets to the cluster that were lost"),
+            listeners: registry.add("listeners", "Bound listeners for clients"),
+            listeners_failed: registry.add(
+                "listeners_failed",
+                "Listeners that could not be bound; the gateway tries again",
+            ),
+            datagrams_dropped: registry.add(
+                "datagrams_dropped",
+                "Dropped datagrams: a queue or the flow table was full, \
+                 or the datagram was too long to send",
+            ),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The common base of all roles. It knows nothing about clusters and services.
 //!
-//! - Pure modules: [`address`], [`backoff`], [`log_limit`].
+//! - Pure modules: [`address`], [`backoff`], [`log_limit`], [`metrics`].
 //! - State that tasks share: [`connection_limit`] (limits concurrent connections), [`pending_connections`] (limits unauthenticated
 //!   connections), [`ready`] (readiness), [`shutdown`] (draining).
 //! - [`relay`]: forwards bytes between two connections.
@@ -18,6 +18,7 @@ pub mod address;
 pub mod backoff;
 pub mod connection_limit;
 pub mod log_limit;
+pub mod metrics;
 pub mod pending_connections;
 pub mod ready;
 pub mod relay;

@@ -10,10 +10,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_daemon::metrics::AddMetric;
 use tombolo_proxy::Callee;
 use tombolo_proxy::telemetry::{self, Bytes, DeniedCall, End, ErrorKind, FlowError, FlowInfo};
 use tombolo_traffic::access::Denial;
@@ -152,69 +153,33 @@ pub struct Metrics {
 impl Metrics {
     /// Registers the metrics in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
-        let metrics = Self {
-            flows: Family::default(),
-            // From one millisecond to the time limit for connecting a flow.
-            connect: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.0, 14))),
-            attempts: Family::default(),
-            flows_open: Gauge::default(),
-            flows_reset_at_drain: Counter::default(),
-            endpoints_ejected: Gauge::default(),
-            listeners: Gauge::default(),
-            datagrams_dropped: Counter::default(),
-            inbound: Family::default(),
-            denied_calls: Family::default(),
-            request_retries: Family::default(),
+        // From one millisecond to the time limit for connecting a flow.
+        let histogram: fn() -> Histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 14));
+
+        Self {
             labelled: Arc::default(),
-        };
-        let Self {
-            flows,
-            connect,
-            attempts,
-            flows_open,
-            flows_reset_at_drain,
-            endpoints_ejected,
-            listeners,
-            datagrams_dropped,
-            inbound,
-            denied_calls,
-            request_retries,
-            labelled: _,
-        } = metrics.clone();
-        registry.register("flows", "Outbound flows by import and result", flows);
-        let help = "Time until a flow was connected to its backend";
-        registry.register_with_unit("flow_connect", help, Unit::Seconds, connect);
-        registry.register(
-            "attempts",
-            "Connection attempts of outbound flows, by kind of backend",
-            attempts,
-        );
-        registry.register("flows_open", "Open outbound flows", flows_open);
-        let help = "Flows reset at the end of a drain";
-        registry.register("flows_reset_at_drain", help, flows_reset_at_drain);
-        registry.register(
-            "endpoints_ejected",
-            "Endpoints ejected because of failures",
-            endpoints_ejected,
-        );
-        registry.register("listeners", "Outbound listeners that are bound", listeners);
-        registry.register(
-            "datagrams_dropped",
-            "UDP datagrams dropped at a limit",
-            datagrams_dropped,
-        );
-        registry.register("inbound_connections", "Inbound connections by result", inbound);
-        registry.register(
-            "denied_calls",
-            "Requests and connections that access rules deny, or would deny (enforced=false)",
-            denied_calls,
-        );
-        registry.register(
-            "request_retries",
-            "Requests that were sent again",
-            request_retries,
-        );
-        metrics
+            flows: registry.add("flows", "Outbound flows by import and result"),
+            connect: registry.add_seconds(
+                "flow_connect",
+                "Time until a flow was connected to its backend",
+                Family::new_with_constructor(histogram),
+            ),
+            attempts: registry.add(
+                "attempts",
+                "Connection attempts of outbound flows, by kind of backend",
+            ),
+            flows_open: registry.add("flows_open", "Open outbound flows"),
+            flows_reset_at_drain: registry.add("flows_reset_at_drain", "Flows reset at the end of a drain"),
+            endpoints_ejected: registry.add("endpoints_ejected", "Endpoints ejected because of failures"),
+            listeners: registry.add("listeners", "Outbound listeners that are bound"),
+            datagrams_dropped: registry.add("datagrams_dropped", "UDP datagrams dropped at a limit"),
+            inbound: registry.add("inbound_connections", "Inbound connections by result"),
+            denied_calls: registry.add(
+                "denied_calls",
+                "Requests and connections that access rules deny, or would deny (enforced=false)",
+            ),
+            request_retries: registry.add("request_retries", "Requests that were sent again"),
+        }
     }
 
     /// Counts a flow that was connected or failed, `after` its arrival. `service` is its label.

@@ -5,6 +5,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tombolo_daemon::metrics::AddMetric;
 
 use crate::reply::Refusal;
 
@@ -120,64 +121,29 @@ pub struct Metrics {
 impl Metrics {
     /// Registers the metrics in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
-        let metrics = Self::default();
-        let Self {
-            tunnels,
-            tunnels_open,
-            handshakes_failed,
-            tunnels_evicted,
-            flows,
-            flows_open,
-            flows_reset,
-            window_bytes,
-            flows_reset_at_drain,
-            flows_reset_stalled,
-            refusals_sent,
-            datagrams_dropped,
-        } = metrics.clone();
-
-        registry.register("tunnels", "Opened tunnels", tunnels);
-        registry.register("tunnels_open", "Tunnels that are open now", tunnels_open);
-        registry.register(
-            "handshakes_failed",
-            "Inbound connections that never became a tunnel",
-            handshakes_failed,
-        );
-        registry.register(
-            "tunnels_evicted",
-            "Tunnels closed because their peer was evicted",
-            tunnels_evicted,
-        );
-        registry.register("flows", "Flows whose header was sent or accepted", flows);
-        registry.register("flows_open", "Open flows", flows_open);
-        registry.register(
-            "flows_reset",
-            "Flows that Tombolo has reset, by reason",
-            flows_reset,
-        );
-        registry.register(
-            "window_bytes",
-            "The used part of the budget for unread data",
-            window_bytes,
-        );
-        registry.register(
-            "flows_reset_at_drain",
-            "Flows reset at the end of a drain",
-            flows_reset_at_drain,
-        );
-        registry.register(
-            "flows_reset_stalled",
-            "Flows reset because too many readers had stopped",
-            flows_reset_stalled,
-        );
-        registry.register("refusals_sent", "Refused flows of peers", refusals_sent);
-        registry.register(
-            "datagrams_dropped",
-            "UDP payloads dropped because a queue was full",
-            datagrams_dropped,
-        );
-
-        metrics
+        Self {
+            tunnels: registry.add("tunnels", "Opened tunnels"),
+            tunnels_open: registry.add("tunnels_open", "Tunnels that are open now"),
+            handshakes_failed: registry.add(
+                "handshakes_failed",
+                "Inbound connections that never became a tunnel",
+            ),
+            tunnels_evicted: registry.add("tunnels_evicted", "Tunnels closed because their peer was evicted"),
+            flows: registry.add("flows", "Flows whose header was sent or accepted"),
+            flows_open: registry.add("flows_open", "Open flows"),
+            flows_reset: registry.add("flows_reset", "Flows that Tombolo has reset, by reason"),
+            window_bytes: registry.add("window_bytes", "The used part of the budget for unread data"),
+            flows_reset_at_drain: registry.add("flows_reset_at_drain", "Flows reset at the end of a drain"),
+            flows_reset_stalled: registry.add(
+                "flows_reset_stalled",
+                "Flows reset because too many readers had stopped",
+            ),
+            refusals_sent: registry.add("refusals_sent", "Refused flows of peers"),
+            datagrams_dropped: registry.add(
+                "datagrams_dropped",
+                "UDP payloads dropped because a queue was full",
+            ),
+        }
     }
 
     pub(crate) fn tunnel_opened(&self, transport: Transport, direction: Direction) {

@@ -5,7 +5,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
+use tombolo_daemon::metrics::AddMetric;
 
 use crate::failure::Failure;
 use crate::plan::Action;
@@ -61,64 +62,40 @@ impl Metrics {
     /// Registers the metrics with the prefix `tombolo_agent_kubernetes`.
     pub(super) fn new(registry: &mut Registry) -> Self {
         let registry = registry.sub_registry_with_prefix("tombolo_agent_kubernetes");
-        // 1 ms to 32 s. One write takes a few milliseconds. Starting in a cluster with thousands of services takes tens of
-        // seconds.
-        let written_seconds = Histogram::new(exponential_buckets(0.001, 2.0, 16));
-        registry.register_with_unit(
-            "written",
-            "Delay from an observed change to the last write that it requires",
-            Unit::Seconds,
-            written_seconds.clone(),
-        );
-        let writes = Family::default();
-        registry.register("writes", "Writes to the API server", writes.clone());
-        let watch_failures = Family::default();
-        registry.register("watch_failures", "Failures of watches", watch_failures.clone());
-        let event_failures = Counter::default();
-        registry.register(
-            "event_failures",
-            "Kubernetes Events that could not be written",
-            event_failures.clone(),
-        );
-        let replica_floor = Family::default();
-        registry.register(
-            "replica_floor",
-            "The least pods that the workload of an export should have",
-            replica_floor.clone(),
-        );
-        let sidecar_lags = Family::default();
-        registry.register(
-            "sidecar_lags",
-            "1 for each sidecar that has lost the process mesh, up to 50 (reported by the leader)",
-            sidecar_lags.clone(),
-        );
-        let mut gauge = |name: &str, help: &str| {
-            let gauge = Gauge::default();
-            registry.register(name, help, gauge.clone());
-            gauge
-        };
+
         Self {
-            written_seconds,
-            queued: gauge("queued", "Items that wait in the work queue"),
-            in_progress: gauge("under_way", "Jobs in progress"),
-            leading: gauge("leading", "1 on the leader, 0 on other replicas"),
-            gateway_ports_allocated: gauge(
+            // 1 ms to 32 s: from one write to the start in a cluster with thousands of services.
+            written_seconds: registry.add_seconds(
+                "written",
+                "Delay from an observed change to the last write that it requires",
+                Histogram::new(exponential_buckets(0.001, 2.0, 16)),
+            ),
+            writes: registry.add("writes", "Writes to the API server"),
+            watch_failures: registry.add("watch_failures", "Failures of watches"),
+            event_failures: registry.add("event_failures", "Kubernetes Events that could not be written"),
+            replica_floor: registry.add(
+                "replica_floor",
+                "The least pods that the workload of an export should have",
+            ),
+            sidecar_lags: registry.add(
+                "sidecar_lags",
+                "1 for each sidecar that has lost the process mesh, up to 50 (reported by the leader)",
+            ),
+            queued: registry.add("queued", "Items that wait in the work queue"),
+            in_progress: registry.add("under_way", "Jobs in progress"),
+            leading: registry.add("leading", "1 on the leader, 0 on other replicas"),
+            gateway_ports_allocated: registry.add(
                 "gateway_ports_held",
                 "Gateway ports in use (reported by the leader)",
             ),
-            gateway_ports_quarantined: gauge(
+            gateway_ports_quarantined: registry.add(
                 "gateway_ports_resting",
                 "Released gateway ports in quarantine (reported by the leader)",
             ),
-            names_resolve: gauge(
+            names_resolve: registry.add(
                 "names_resolve",
                 "Whether pods of this cluster can resolve clusterset.local (1) or not (0)",
             ),
-            sidecar_lags,
-            replica_floor,
-            event_failures,
-            writes,
-            watch_failures,
         }
     }
 

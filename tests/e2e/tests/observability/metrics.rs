@@ -194,7 +194,8 @@ fn registered(file: &str) -> BTreeSet<String> {
     let calls = [
         "register(\"",
         "register_with_unit(\"",
-        "gauge(\"",
+        ".add(\"",
+        ".add_seconds(\"",
         "encode_descriptor(\"",
     ]
     .into_iter();
