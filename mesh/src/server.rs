@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tombolo_clusterset::{DrillId, DrillKind};
+use tombolo_clusterset::DrillId;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::clock::{Clock, unix_ms};
 use tombolo_trust::{SpiffeId, Subject};
@@ -89,7 +89,7 @@ impl Agent for SidecarServer {
         let sender = Arc::clone(&self.sender);
         let updates = drill_stream(self.drills.receiver(), Arc::clone(&self.clock), move |drill| {
             let sends = sends_traffic(drill, sidecar.as_ref())?;
-            if sends && matches!(drill.kind, DrillKind::HttpFault(_)) {
+            if sends && drill.kind.properties().is_in_sidecars {
                 *sender.lock() = Some((drill.id, pod.clone()));
             }
             Some(sends)
@@ -250,9 +250,9 @@ mod tests {
     use std::time::Duration;
 
     use tokio::sync::watch;
-    use tombolo_clusterset::Drill;
     use tombolo_clusterset::drill::HttpFault;
     use tombolo_clusterset::share::Share;
+    use tombolo_clusterset::{Drill, DrillKind};
     use tombolo_daemon::Seams;
     use tombolo_test_support::fixtures::{cluster, key};
     use tombolo_wire::local::RunningDrill;

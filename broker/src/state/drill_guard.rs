@@ -3,7 +3,7 @@
 //! A broker asks this before it proposes the drill. So the rule can change without a new format of the log.
 
 use tombolo_clusterset::drain::outlook_without;
-use tombolo_clusterset::{ClusterId, ClusterView, Drill, DrillKind, Export, ServiceKey, ServiceType};
+use tombolo_clusterset::{ClusterId, ClusterView, Drill, Export, ServiceKey, ServiceType};
 
 use super::{Refusal, State};
 
@@ -16,7 +16,7 @@ impl State {
         let export = self.export(&drill.service, &drill.target);
         let is_headless =
             export.is_some_and(|stored| stored.export.spec.service_type == ServiceType::Headless);
-        if drill.kind == DrillKind::ServiceDown && is_headless {
+        if drill.kind.properties().stops_service && is_headless {
             return Err(Refusal::DrillOfHeadless(drill.service.clone()));
         }
         // The state machine has the better message for a drill that is wrong in another way.
@@ -25,11 +25,11 @@ impl State {
         }
 
         let members: Vec<&ClusterView> = self.members.values().map(|member| &member.view).collect();
-        let affected = self.exports.iter().filter(|(key, _)| affects(drill, key));
+        let affected = self.exports.iter().filter(|(key, _)| drill.takes_away(key));
         let stranded = affected.filter_map(|(key, by_cluster)| {
             let exports: Vec<&Export> = by_cluster.values().map(|stored| &stored.export).collect();
             let may_import =
-                |by: &ClusterId, to: &ClusterId| is_cut_off(drill, to) && self.may_import(key, by, to);
+                |by: &ClusterId, to: &ClusterId| drill.cuts_off(to) && self.may_import(key, by, to);
             let outlook = outlook_without(&drill.target, &members, &exports, may_import)?;
             Some((key.clone(), outlook.obstacle?))
         });
@@ -43,24 +43,5 @@ impl State {
                 obstacle: first.to_string(),
             }),
         }
-    }
-}
-
-fn affects(drill: &Drill, service: &ServiceKey) -> bool {
-    match drill.kind {
-        DrillKind::ClusterDown | DrillKind::GatewayKill => true,
-        // A cut link leaves all endpoints reachable for some clusters.
-        DrillKind::ServiceDown | DrillKind::LinkCut | DrillKind::DnsKill => *service == drill.service,
-        // No endpoint is lost.
-        DrillKind::BrokerLeaderKill | DrillKind::HttpFault(_) => false,
-    }
-}
-
-/// Whether the callers in `cluster` lose the target.
-fn is_cut_off(drill: &Drill, cluster: &ClusterId) -> bool {
-    match drill.kind {
-        DrillKind::LinkCut => *cluster == drill.from,
-        DrillKind::ServiceDown => true,
-        _ => *cluster != drill.target,
     }
 }

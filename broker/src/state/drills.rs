@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tombolo_clusterset::drill::DRILL_MAX;
-use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
+use tombolo_clusterset::drill::{Callers, DRILL_MAX, Services};
+use tombolo_clusterset::{ClusterId, Drill, DrillId};
 
 use super::tokens::millis;
 use super::{Entry, EntryKey, Refusal, State, Verdict};
@@ -76,21 +76,18 @@ impl Entry<'_> {
                 return Err(Refusal::NotAMember(cluster.clone()));
             }
         }
-        match drill.kind {
-            DrillKind::BrokerLeaderKill => {}
-            // No endpoint is lost, and the error budget protects the callers.
-            DrillKind::HttpFault(_) => {
-                if !self.state.exports.contains_key(&drill.service) {
-                    return Err(Refusal::DrillWithoutExport(drill.service));
-                }
-            }
-            _ => {
-                self.state.check_drilled_export_exists(&drill)?;
-                if !force {
-                    self.state.check_drill_leaves_endpoints(&drill)?;
-                }
+        let kind = drill.kind.properties();
+        // No endpoint is lost, and the error budget protects the callers.
+        if kind.is_in_sidecars && !self.state.exports.contains_key(&drill.service) {
+            return Err(Refusal::DrillWithoutExport(drill.service));
+        }
+        if kind.lost_services != Services::None {
+            self.state.check_drilled_export_exists(&drill)?;
+            if !force {
+                self.state.check_drill_leaves_endpoints(&drill)?;
             }
         }
+
         let id = DrillId(self.index);
         drill.id = id;
         let expires_ms = self.state.clock_ms.saturating_add(millis(drill.total()));
@@ -195,10 +192,10 @@ fn check_shape(drill: &Drill) -> Result<(), Refusal> {
         return Err(Refusal::DrillNeedsReal(drill.kind.as_str()));
     }
     let may_be_one = matches!(
-        drill.kind,
-        DrillKind::ServiceDown | DrillKind::BrokerLeaderKill | DrillKind::HttpFault(_)
+        drill.kind.properties().losing_callers,
+        Callers::None | Callers::All
     );
-    if drill.real && drill.kind == DrillKind::ServiceDown {
+    if drill.real && drill.kind.properties().stops_service {
         return Err(Refusal::DrillKillsNothing(drill.kind.as_str()));
     }
     if !may_be_one && drill.target == drill.from {

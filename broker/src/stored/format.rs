@@ -129,7 +129,11 @@ fn of_drill(drill: &Drill) -> u32 {
     match drill.kind {
         DrillKind::HttpFault(_) => HTTP_FAULTS,
         DrillKind::ServiceDown => VERDICTS,
-        _ => FIRST,
+        DrillKind::ClusterDown
+        | DrillKind::GatewayKill
+        | DrillKind::LinkCut
+        | DrillKind::BrokerLeaderKill
+        | DrillKind::DnsKill => FIRST,
     }
 }
 

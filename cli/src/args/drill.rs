@@ -5,19 +5,9 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use tombolo_clusterset::share::Share;
-use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_clusterset::{ClusterId, DrillKind as Kind, ServiceKey};
 
 use super::{Clusters, parse_duration};
-
-/// All kinds but http-fault, which has no target.
-const KINDS_WITH_TARGET: [(&str, &str); 6] = [
-    ("kind", "cluster-down"),
-    ("kind", "service-down"),
-    ("kind", "gateway-kill"),
-    ("kind", "link-cut"),
-    ("kind", "broker-leader-kill"),
-    ("kind", "dns-kill"),
-];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DrillKind {
@@ -38,6 +28,27 @@ pub(crate) enum DrillKind {
     HttpFault,
 }
 
+impl DrillKind {
+    /// The kind in the model. None for http-fault, which also needs [`HttpFaultOptions`].
+    pub(crate) fn without_fault(self) -> Option<Kind> {
+        match self {
+            Self::ClusterDown => Some(Kind::ClusterDown),
+            Self::ServiceDown => Some(Kind::ServiceDown),
+            Self::GatewayKill => Some(Kind::GatewayKill),
+            Self::LinkCut => Some(Kind::LinkCut),
+            Self::BrokerLeaderKill => Some(Kind::BrokerLeaderKill),
+            Self::DnsKill => Some(Kind::DnsKill),
+            Self::HttpFault => None,
+        }
+    }
+}
+
+/// All kinds but http-fault, which has no target.
+fn kinds_with_target() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let kinds = DrillKind::value_variants().iter();
+    kinds.filter_map(|kind| Some(("kind", kind.without_fault()?.as_str())))
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Drill {
     /// Run a drill: steady traffic, a failure, the recovery, a verdict. The failure also affects real traffic
@@ -54,7 +65,7 @@ pub(crate) struct DrillRun {
     #[arg(long, value_enum)]
     pub(crate) kind: DrillKind,
     /// The cluster that fails; not for http-fault
-    #[arg(long, required_if_eq_any = KINDS_WITH_TARGET)]
+    #[arg(long, required_if_eq_any = kinds_with_target())]
     pub(crate) target: Option<ClusterId>,
     /// The service to call during the drill
     #[arg(long, value_name = "NAMESPACE/NAME")]
@@ -135,6 +146,26 @@ mod tests {
         match Args::try_parse_from(args).map_err(|error| error.kind())?.command {
             Command::Drill(Drill::Run(run)) => Ok(*run),
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// Does not compile while a kind of the model has no argument.
+    #[test]
+    fn each_kind_is_an_argument_with_its_name() {
+        for kind in DrillKind::value_variants()
+            .iter()
+            .filter_map(|kind| kind.without_fault())
+        {
+            let argument = match kind {
+                Kind::ClusterDown => DrillKind::ClusterDown,
+                Kind::ServiceDown => DrillKind::ServiceDown,
+                Kind::GatewayKill => DrillKind::GatewayKill,
+                Kind::LinkCut => DrillKind::LinkCut,
+                Kind::BrokerLeaderKill => DrillKind::BrokerLeaderKill,
+                Kind::DnsKill => DrillKind::DnsKill,
+                Kind::HttpFault(_) => DrillKind::HttpFault,
+            };
+            assert_eq!(DrillKind::from_str(kind.as_str(), false), Ok(argument));
         }
     }
 

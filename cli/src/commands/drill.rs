@@ -1,5 +1,6 @@
 //! `tombolo drill`: rehearses a failure under measured traffic.
 
+mod description;
 mod dns_watch;
 mod fault_result;
 mod html_report;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tombolo_clusterset::drill::HttpFault;
+use tombolo_clusterset::drill::{Callers, HttpFault, Processes};
 use tombolo_clusterset::share::Share;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
 use tombolo_wire::v1;
@@ -29,6 +30,7 @@ use crate::local::control::{self, Answer, Request};
 use crate::operator::view::{From, Source, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{confirm, eprint_line, print, print_line};
+use description::effect_on_traffic;
 use result::DrillResult;
 
 /// How long killed processes may take to answer again.
@@ -147,10 +149,11 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     let connector = status::all_brokers(target, &groups)?;
     let view = view?;
     require_broker(&view)?;
-    let (drilled, from) = clusters(&view, args)?;
+    let (drilled, from) = clusters(&view, kind, args)?;
     if args.real {
         check_processes(target, kind, &drilled).await?;
     }
+    let default_path = kind.properties().is_in_sidecars.then(|| "/".to_owned());
     let requested = Drill {
         id: DrillId(0),
         kind,
@@ -158,10 +161,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         from,
         service: args.service.clone(),
         port: args.port,
-        http_get: match kind {
-            DrillKind::HttpFault(_) => Some(args.http_get.clone().unwrap_or_else(|| "/".to_owned())),
-            _ => args.http_get.clone(),
-        },
+        http_get: args.http_get.clone().or(default_path),
         rate_per_second: args.rate,
         baseline: args.baseline,
         duration: args.duration,
@@ -190,7 +190,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
             });
         }
     };
-    if matches!(drill.kind, DrillKind::HttpFault(_)) && !observations.report.error.is_empty() {
+    if drill.kind.properties().is_in_sidecars && !observations.report.error.is_empty() {
         bail!("{} refuses the drill: {}", drill.from, observations.report.error);
     }
     if let Some(real) = &mut observations.real_calls {
@@ -212,14 +212,14 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
 }
 
 /// The cluster that fails, and the calling one.
-fn clusters(view: &View, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
+fn clusters(view: &View, kind: DrillKind, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
     for cluster in args.target.iter().chain(&args.from) {
         view.member(cluster)?;
     }
 
     match (&args.target, &args.from) {
         (Some(target), Some(from)) => Ok((target.clone(), from.clone())),
-        (Some(target), None) if args.kind == args::DrillKind::ServiceDown => {
+        (Some(target), None) if kind.properties().losing_callers == Callers::All => {
             Ok((target.clone(), target.clone()))
         }
         (Some(target), None) => {
@@ -232,32 +232,6 @@ fn clusters(view: &View, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
         (None, Some(from)) => Ok((from.clone(), from.clone())),
         (None, None) => bail!("a drill needs --target, or --from for http-fault"),
     }
-}
-
-/// The effect on real traffic, for the confirmation prompt. Continues a sentence that starts with "This".
-fn effect_on_traffic(drill: &Drill) -> String {
-    let Drill { target, from, .. } = drill;
-    if let DrillKind::HttpFault(fault) = &drill.kind {
-        return format!(
-            "{} for {} s, or until more than {} of them have failed",
-            observe::what_requests_get(drill, fault),
-            drill.duration.as_secs_f64(),
-            fault.error_budget
-        );
-    }
-    let cut = match drill.kind {
-        DrillKind::ServiceDown => format!(
-            "resets all connections to {} in {target}, and keeps its calls away",
-            drill.service
-        ),
-        DrillKind::LinkCut => format!("drops all traffic between {from} and {target}"),
-        _ => format!("drops all traffic between {target} and all other clusters"),
-    };
-    let dns = match drill.kind {
-        DrillKind::ClusterDown => format!("; pods in {target} also cannot resolve clusterset.local"),
-        _ => String::new(),
-    };
-    format!("{cut} for {} s{dns}", drill.duration.as_secs_f64())
 }
 
 async fn start(connector: &BrokerConnector, requested: &Drill, force: bool) -> Result<Drill> {
@@ -280,47 +254,39 @@ async fn start(connector: &BrokerConnector, requested: &Drill, force: bool) -> R
 
 fn kind(args: &DrillRun) -> Result<DrillKind> {
     let fault = &args.http_fault;
-    Ok(match args.kind {
-        args::DrillKind::HttpFault => {
-            let share = |share: Option<Share>, default| share.or_else(|| Share::of_steps(default));
-            DrillKind::HttpFault(HttpFault {
-                status: fault.status,
-                delay: fault.delay.unwrap_or_default(),
-                share: share(fault.share, FAULT_SHARE).context("--share is more than 100%")?,
-                error_budget: share(fault.error_budget, ERROR_BUDGET)
-                    .context("--error-budget is more than 100%")?,
-            })
-        }
-        _ if *fault != args::HttpFaultOptions::default() => {
-            bail!("--status, --delay, --share and --error-budget are only for --kind http-fault")
-        }
-        args::DrillKind::ClusterDown => DrillKind::ClusterDown,
-        args::DrillKind::ServiceDown => DrillKind::ServiceDown,
-        args::DrillKind::GatewayKill => DrillKind::GatewayKill,
-        args::DrillKind::LinkCut => DrillKind::LinkCut,
-        args::DrillKind::BrokerLeaderKill => DrillKind::BrokerLeaderKill,
-        args::DrillKind::DnsKill => DrillKind::DnsKill,
-    })
+    if let Some(kind) = args::DrillKind::without_fault(args.kind) {
+        ensure!(
+            *fault == args::HttpFaultOptions::default(),
+            "--status, --delay, --share and --error-budget are only for --kind http-fault"
+        );
+        return Ok(kind);
+    }
+
+    let share = |share: Option<Share>, default| share.or_else(|| Share::of_steps(default));
+    Ok(DrillKind::HttpFault(HttpFault {
+        status: fault.status,
+        delay: fault.delay.unwrap_or_default(),
+        share: share(fault.share, FAULT_SHARE).context("--share is more than 100%")?,
+        error_budget: share(fault.error_budget, ERROR_BUDGET).context("--error-budget is more than 100%")?,
+    }))
 }
 
 /// Checks the arguments that need no data from the clusterset.
 fn check_args(kind: DrillKind, args: &DrillRun) -> Result<()> {
+    let properties = kind.properties();
+    let name = properties.name;
+
     ensure!(
-        args.latency_budget.is_none() || !matches!(kind, DrillKind::HttpFault(_)),
-        "--latency-budget is not for --kind http-fault"
+        args.latency_budget.is_none() || !properties.is_in_sidecars,
+        "--latency-budget is not for --kind {name}"
     );
-    if args.real && kind == DrillKind::LinkCut {
-        bail!("link-cut does not kill a process; run it without --real, and the gateways drop the traffic");
+    if args.real && properties.kills.is_none() {
+        let effect = properties
+            .cuts
+            .map_or("", |_| ", and the gateways drop the traffic");
+        bail!("{name} does not kill a process; run it without --real{effect}");
     }
-    ensure!(
-        !args.real || kind != DrillKind::ServiceDown,
-        "service-down does not kill a process; run it without --real"
-    );
     if let DrillKind::HttpFault(fault) = kind {
-        ensure!(
-            !args.real,
-            "http-fault does not kill a process; run it without --real"
-        );
         ensure!(
             args.target.is_none(),
             "http-fault has no --target: the sidecars of --from inject the faults, whichever cluster serves"
@@ -331,10 +297,7 @@ fn check_args(kind: DrillKind, args: &DrillRun) -> Result<()> {
         );
     }
     if !args.real && !kind.can_be_simulated() {
-        bail!(
-            "{} always kills a process; pass --real, on the machine where `tombolo up` runs",
-            kind.as_str()
-        );
+        bail!("{name} always kills a process; pass --real, on the machine where `tombolo up` runs");
     }
     if let Some(report) = &args.report {
         // Check this before the drill affects traffic. An existing file keeps its contents until the new
@@ -351,8 +314,8 @@ async fn check_processes(target: &Target, kind: DrillKind, drilled: &ClusterId) 
     let Answer::Status { processes, .. } = control::ask(&layout.root, &Request::Status).await? else {
         bail!("`tombolo up` does not report its processes; it may be stopping");
     };
-    let met = match kind {
-        DrillKind::BrokerLeaderKill => processes.iter().any(|process| process.role == "broker"),
+    let met = match kind.properties().kills {
+        Some(Processes::BrokerLeader) => processes.iter().any(|process| process.role == "broker"),
         _ => processes
             .iter()
             .any(|process| process.cluster == drilled.as_str()),
@@ -362,34 +325,4 @@ async fn check_processes(target: &Target, kind: DrillKind, drilled: &ClusterId) 
         "--real can only kill processes of `tombolo up`, and no process of {drilled} runs here"
     );
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn confirmation_describes_the_effect_on_real_traffic() {
-        for (kind, expected) in [
-            (
-                DrillKind::ClusterDown,
-                "drops all traffic between east and all other clusters for 2 s; pods in east also cannot resolve clusterset.local",
-            ),
-            (
-                DrillKind::GatewayKill,
-                "drops all traffic between east and all other clusters for 2 s",
-            ),
-            (
-                DrillKind::LinkCut,
-                "drops all traffic between west and east for 2 s",
-            ),
-            (
-                plan::tests::http_fault(),
-                "delays 20 % of the HTTP requests from west to shop/checkout by 100 ms and answers them with 503 for 2 s, \
-                 or until more than 1 % of them have failed",
-            ),
-        ] {
-            assert_eq!(effect_on_traffic(&plan::tests::drill(kind)), expected);
-        }
-    }
 }

@@ -13,8 +13,8 @@ use tombolo_clusterset::scaling::paces;
 use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
 use tombolo_clusterset::snapshot::{GatewayPort, History};
 use tombolo_clusterset::{
-    ClusterId, DrillKind, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort,
-    ServiceSpec, ServiceType, SlicePort, shortened_list,
+    ClusterId, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort, ServiceSpec,
+    ServiceType, SlicePort, shortened_list,
 };
 
 use super::failbacks::Failbacks;
@@ -271,7 +271,7 @@ fn needs_detour(inputs: Inputs<'_>, key: &ServiceKey, spec: &ServiceSpec, cluste
 
     // Only a gateway can keep calls from the pods that a drill takes down.
     let mut drills = inputs.watched.drills.values().map(|announced| &announced.drill);
-    let is_drilled = drills.any(|drill| drill.kind == DrillKind::ServiceDown && drill.service == *key);
+    let is_drilled = drills.any(|drill| drill.kind.properties().stops_service && drill.service == *key);
 
     is_drilled || detour::is_needed(spec, &exporters, &inputs.site.cluster, inputs.local_first)
 }

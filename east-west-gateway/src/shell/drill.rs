@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use tombolo_clusterset::{ClusterId, DrillKind};
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::drill::Cut;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_tunnel::Endpoint;
@@ -61,8 +62,7 @@ fn wanted_cut(context: &Context, running: &RunningDrill, now: Instant) -> (BTree
         .collect();
 
     // A cluster or gateway that is down answers nobody, not even clusters that its snapshot does not contain.
-    let alone =
-        matches!(drill.kind, DrillKind::ClusterDown | DrillKind::GatewayKill) && here == &drill.target;
+    let alone = drill.kind.properties().cuts == Some(Cut::Target) && here == &drill.target;
     let everything = alone && drill.cuts(here, &drill.from, age);
     (clusters, everything)
 }

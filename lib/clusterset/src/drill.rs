@@ -1,6 +1,7 @@
 //! Drills: simulated failures that are measured and then ended. Brokers replicate them, and each ends by itself at its expiry.
 
 mod http_fault;
+mod kind;
 mod phases;
 mod real_calls;
 mod result;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use crate::name::{ClusterId, ServiceKey};
 
 pub use http_fault::{DELAY_MAX, FaultTally, FaultedRequest, HttpFault, TALLY_MIN};
+pub use kind::{Callers, Cut, DrillKind, Processes, Properties, Services};
 pub use phases::{FAILOVER_TIME, Phase};
 pub use real_calls::{DrillCalls, judge_real_calls};
 pub use result::{
@@ -22,50 +24,6 @@ pub const DRILL_MAX: Duration = Duration::from_secs(15 * 60);
 /// The id of a drill: the log position at which it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DrillId(pub u64);
-
-/// What fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DrillKind {
-    /// The whole target cluster. Its packets are dropped and no connection is closed.
-    ClusterDown,
-    /// The target's endpoints of the service. They get no calls, also from their own cluster, and their connections are reset.
-    ServiceDown,
-    /// The target's gateway process.
-    GatewayKill,
-    /// The link between `from` and the target. Packets are dropped in both directions, and no connection is closed.
-    LinkCut,
-    /// The Raft leader (`--real` only).
-    BrokerLeaderKill,
-    /// The target's DNS server (`--real` only).
-    DnsKill,
-    /// HTTP requests to the service. The sidecars of the target, which is also `from`, inject the fault.
-    HttpFault(HttpFault),
-}
-
-impl DrillKind {
-    /// The value on the command line.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::ClusterDown => "cluster-down",
-            Self::ServiceDown => "service-down",
-            Self::GatewayKill => "gateway-kill",
-            Self::LinkCut => "link-cut",
-            Self::BrokerLeaderKill => "broker-leader-kill",
-            Self::DnsKill => "dns-kill",
-            Self::HttpFault(_) => "http-fault",
-        }
-    }
-
-    /// Whether gateways, DNS servers and sidecars can simulate the failure without killing a process.
-    #[must_use]
-    pub fn can_be_simulated(self) -> bool {
-        matches!(
-            self,
-            Self::ClusterDown | Self::ServiceDown | Self::GatewayKill | Self::LinkCut | Self::HttpFault(_)
-        )
-    }
-}
 
 /// A drill. The gateway of `from`, or one of its sidecars for [`DrillKind::HttpFault`], sends steady traffic to `service`: first for
 /// `baseline`, then for `duration` while the failure is active, and then for `recovery`.
@@ -104,33 +62,50 @@ impl Drill {
         self.baseline + self.duration + self.recovery
     }
 
+    /// Whether `service` must have another place than the target.
+    #[must_use]
+    pub fn takes_away(&self, service: &ServiceKey) -> bool {
+        match self.kind.properties().lost_services {
+            Services::None => false,
+            Services::Drilled => *service == self.service,
+            Services::All => true,
+        }
+    }
+
+    /// Whether the callers in `cluster` lose the target.
+    #[must_use]
+    pub fn cuts_off(&self, cluster: &ClusterId) -> bool {
+        match self.kind.properties().losing_callers {
+            Callers::None => false,
+            Callers::From => *cluster == self.from,
+            Callers::OutsideTarget => *cluster != self.target,
+            Callers::All => true,
+        }
+    }
+
     /// Whether the drill cuts the path between `here` and `peer`, at `since_start` after its start.
     #[must_use]
     pub fn cuts(&self, here: &ClusterId, peer: &ClusterId, since_start: Duration) -> bool {
         let touches = |a: &ClusterId, b: &ClusterId| (here == a && peer == b) || (here == b && peer == a);
         self.simulates_failure(since_start)
-            && match self.kind {
-                DrillKind::ClusterDown | DrillKind::GatewayKill => {
-                    here == &self.target || peer == &self.target
-                }
-                DrillKind::LinkCut => touches(&self.from, &self.target),
-                DrillKind::ServiceDown
-                | DrillKind::BrokerLeaderKill
-                | DrillKind::DnsKill
-                | DrillKind::HttpFault(_) => false,
-            }
+            && self.kind.properties().cuts.is_some_and(|cut| match cut {
+                Cut::Target => here == &self.target || peer == &self.target,
+                Cut::Link => touches(&self.from, &self.target),
+            })
     }
 
     /// Whether the drill silences `cluster` completely, including its lease and its DNS names, at `since_start` after its start.
     #[must_use]
     pub fn silences(&self, cluster: &ClusterId, since_start: Duration) -> bool {
-        self.simulates_failure(since_start) && self.kind == DrillKind::ClusterDown && cluster == &self.target
+        self.simulates_failure(since_start)
+            && self.kind.properties().silences_target
+            && cluster == &self.target
     }
 
     /// Whether the target's endpoints of the service are down at `since_start` after the start of the drill.
     #[must_use]
     pub fn stops_service(&self, since_start: Duration) -> bool {
-        self.kind == DrillKind::ServiceDown && self.simulates_failure(since_start)
+        self.kind.properties().stops_service && self.simulates_failure(since_start)
     }
 
     /// The fault that the sidecars of `cluster` inject at `since_start` after the start of the drill.

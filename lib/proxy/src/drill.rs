@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
+use tombolo_clusterset::{ClusterId, Drill, DrillId};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_wire::local::{AgentConnection, DrillFeed, Need, RunningDrill};
@@ -113,7 +113,7 @@ pub async fn send_traffic(
 
 /// Whether the requests of `drill` come from a process like this one.
 fn is_sender_of(sender: &Sender, drill: &Drill) -> bool {
-    let needs_sidecar = matches!(drill.kind, DrillKind::HttpFault(_));
+    let needs_sidecar = drill.kind.properties().is_in_sidecars;
     drill.from == sender.upstream().process.cluster && needs_sidecar == matches!(sender, Sender::Sidecar(_))
 }
 
@@ -285,7 +285,7 @@ async fn measure_request(sender: &Sender, drill: &Drill, port: PortId, began: In
 
     let late = || Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
     let served = exchanged.unwrap_or_else(|_| late());
-    if !matches!(drill.kind, DrillKind::HttpFault(_)) {
+    if !drill.kind.properties().is_in_sidecars {
         let took = Duration::from_micros(since() - started_us);
         upstream
             .telemetry

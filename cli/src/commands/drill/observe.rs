@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tombolo_clusterset::drill::HttpFault;
-use tombolo_clusterset::{Drill, DrillKind};
+use tombolo_clusterset::Drill;
+use tombolo_clusterset::drill::Processes;
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
 
+use super::description::what_fails;
 use super::dns_watch::{DnsObservation, DnsWatch, resolves_to_endpoints};
 use super::plan;
 use super::real_calls::{self, RealCalls};
@@ -70,7 +71,8 @@ pub(super) async fn run(
         Schedule::of(drill).rate_per_second(),
         drill.total().as_secs_f64()
     ));
-    let needs_dns = !matches!(drill.kind, DrillKind::HttpFault(_) | DrillKind::ServiceDown);
+    let kind = drill.kind.properties();
+    let needs_dns = !kind.is_in_sidecars && !kind.stops_service;
     let watch = DnsWatch::of(view, drill).filter(|_| needs_dns);
     let mut killed = None;
     let mut answers = Vec::new();
@@ -129,38 +131,6 @@ async fn progress(drill: &Drill, started: Instant) {
     }
 }
 
-/// The failure in one line.
-pub(super) fn what_fails(drill: &Drill) -> String {
-    let Drill { target, from, .. } = drill;
-    match (drill.kind, drill.real) {
-        (DrillKind::ClusterDown, false) => format!("{target} drops all packets; connections are not closed"),
-        (DrillKind::ClusterDown, true) => format!("all processes of {target} are killed"),
-        (DrillKind::ServiceDown, _) => format!("the pods of {} in {target} get no calls", drill.service),
-        (DrillKind::GatewayKill, false) => format!("the gateway of {target} drops all packets"),
-        (DrillKind::GatewayKill, true) => format!("the gateway of {target} is killed"),
-        (DrillKind::LinkCut, _) => format!("all packets between {from} and {target} are dropped"),
-        (DrillKind::BrokerLeaderKill, _) => "the leader of the brokers is killed".to_owned(),
-        (DrillKind::DnsKill, _) => format!("the DNS server of {target} is killed"),
-        (DrillKind::HttpFault(fault), _) => {
-            format!("each sidecar of {from} {}", what_requests_get(drill, &fault))
-        }
-    }
-}
-
-/// What happens to the requests, as the end of a sentence about a sidecar or a drill.
-pub(super) fn what_requests_get(drill: &Drill, fault: &HttpFault) -> String {
-    let requests = format!(
-        "{} of the HTTP requests from {} to {}",
-        fault.share, drill.from, drill.service
-    );
-    let delay = fault.delay.as_millis();
-    match (fault.status, delay) {
-        (Some(status), 0) => format!("answers {requests} with {status}"),
-        (Some(status), _) => format!("delays {requests} by {delay} ms and answers them with {status}"),
-        (None, _) => format!("delays {requests} by {delay} ms"),
-    }
-}
-
 /// Kills the processes at the planned time if the drill uses `--real`.
 async fn kill(
     target: &Target,
@@ -174,8 +144,8 @@ async fn kill(
     // Ask for the leader in advance, so that the kill itself is on time.
     let ahead = Duration::from_millis(500).min(drill.baseline);
     sleep_until(started + drill.baseline - ahead).await;
-    let leader = match drill.kind {
-        DrillKind::BrokerLeaderKill => leader(connector).await,
+    let leader = match drill.kind.properties().kills {
+        Some(Processes::BrokerLeader) => leader(connector).await,
         _ => None,
     };
     let request: Request = plan::kill(drill, leader)?;
@@ -227,11 +197,10 @@ async fn report(connector: &BrokerConnector, drill: &Drill, started: Instant) ->
         }
         sleep(RETRY_PAUSE).await;
     }
-    let check = match drill.kind {
-        DrillKind::HttpFault(_) => {
-            "check that it has sidecars of this release (`tombolo get meshed` lists those in pods), and the logs of its agent"
-        }
-        _ => "check the logs of its gateway and its agent",
+    let check = if drill.kind.properties().is_in_sidecars {
+        "check that it has sidecars of this release (`tombolo get meshed` lists those in pods), and the logs of its agent"
+    } else {
+        "check the logs of its gateway and its agent"
     };
     let what = format!(
         "{} sent no report within {} s after the drill; {check}",

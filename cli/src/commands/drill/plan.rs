@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tombolo_clusterset::drill::{Outcome, Sample};
-use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, LinkState, ServiceKey};
+use tombolo_clusterset::drill::{Outcome, Processes, Sample};
+use tombolo_clusterset::{ClusterId, Drill, Lease, LinkState, ServiceKey};
 use tombolo_wire::v1;
 
 use crate::local::control::Request;
@@ -30,17 +30,14 @@ pub(super) fn default_from(view: &View, target: &ClusterId, service: &ServiceKey
 /// The request for `up` to kill processes and to keep them stopped for the duration of the failure.
 pub(super) fn kill(drill: &Drill, leader: Option<u64>) -> Result<Request> {
     let target = drill.target.to_string();
-    let (cluster, role) = match drill.kind {
-        DrillKind::ClusterDown => (target, None),
-        DrillKind::GatewayKill => (target, Some("gateway")),
-        DrillKind::DnsKill => (target, Some("dns")),
-        DrillKind::BrokerLeaderKill => {
+    let (cluster, role) = match drill.kind.properties().kills {
+        Some(Processes::Cluster) => (target, None),
+        Some(Processes::Role(role)) => (target, Some(role)),
+        Some(Processes::BrokerLeader) => {
             let leader = leader.context("the brokers have no leader to kill; see `tombolo status`")?;
             (format!("broker-{leader}"), Some("broker"))
         }
-        DrillKind::ServiceDown | DrillKind::LinkCut | DrillKind::HttpFault(_) => {
-            bail!("{} does not kill a process", drill.kind.as_str())
-        }
+        None => bail!("{} does not kill a process", drill.kind.as_str()),
     };
     let hold_ms = u64::try_from(drill.duration.as_millis()).unwrap_or(u64::MAX);
     Ok(Request::Kill {
@@ -85,6 +82,7 @@ pub(super) fn samples(report: &v1::DrillReport) -> Vec<Sample> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use tombolo_clusterset::DrillKind;
     use tombolo_clusterset::drill::HttpFault;
     use tombolo_clusterset::share::Share;
 

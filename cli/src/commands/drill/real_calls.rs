@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tombolo_clusterset::drill::{DrillCalls, FAILOVER_TIME};
-use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, shortened_list};
+use tombolo_clusterset::{ClusterId, Drill, Lease, shortened_list};
 
 use crate::commands::counts::{BLINDNESS, Counts, evidence};
 use crate::operator::BrokerConnector;
@@ -54,7 +54,7 @@ pub(super) struct RealCallsResult {
 
 /// Waits for the counts of the members that were alive at the start. None for a kind that its own requests judge.
 pub(super) async fn gather(connector: &BrokerConnector, view: &View, drill: &Drill) -> Option<RealCalls> {
-    if matches!(drill.kind, DrillKind::HttpFault(_)) {
+    if drill.kind.properties().is_in_sidecars {
         return None;
     }
 
@@ -156,6 +156,7 @@ impl RealCalls {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use tombolo_clusterset::DrillKind;
     use tombolo_clusterset::evidence::{Count, CountedCall, Outcome};
 
     use super::super::plan::tests::drill;

@@ -10,9 +10,10 @@ use tombolo_clusterset::{Drill, DrillKind};
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
 
+use super::description::what_fails;
 use super::dns_watch::{DnsObservation, relative_to_report};
 use super::fault_result::FaultResult;
-use super::observe::{Observations, what_fails};
+use super::observe::Observations;
 use super::plan;
 use super::real_calls::RealCallsResult;
 use super::standby::{self, Standby};
@@ -282,7 +283,7 @@ fn rate_per_second(drill: &Drill, report: &v1::DrillReport) -> u32 {
         return planned;
     };
     let seconds = last.started_us.saturating_sub(first.started_us) as f64 / 1e6;
-    if !matches!(drill.kind, DrillKind::HttpFault(_)) || seconds < 1.0 {
+    if !drill.kind.properties().is_in_sidecars || seconds < 1.0 {
         return planned;
     }
     let sent = (report.samples.len() - 1) as f64 / seconds;

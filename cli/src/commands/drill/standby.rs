@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 use tombolo_clusterset::drain::{Exporters, Requirement, Wait};
+use tombolo_clusterset::drill::Cut;
 use tombolo_clusterset::steering::ALL_PERCENT;
-use tombolo_clusterset::{Drill, DrillKind, shortened_list};
+use tombolo_clusterset::{Drill, shortened_list};
 
 use crate::operator::view::from_brokers;
 use crate::operator::{BrokerConnector, BrokerRecords};
@@ -32,11 +33,9 @@ pub(super) struct Standby {
 /// The pods that the failure of `drill` calls for.
 pub(super) fn expected(records: &BrokerRecords, drill: &Drill) -> Vec<Standby> {
     let members = records.member_views();
-    let is_concerned = |wait: &Wait| match drill.kind {
-        DrillKind::ClusterDown | DrillKind::GatewayKill => true,
-        DrillKind::ServiceDown => wait.service == drill.service,
-        DrillKind::LinkCut => wait.cluster == drill.from,
-        DrillKind::BrokerLeaderKill | DrillKind::DnsKill | DrillKind::HttpFault(_) => false,
+    let is_concerned = |wait: &Wait| match drill.kind.properties().cuts {
+        Some(Cut::Link) => wait.cluster == drill.from,
+        _ => drill.kind.moves_calls() && drill.takes_away(&wait.service),
     };
 
     let waits = records.services().into_iter().flat_map(|(key, exports)| {

@@ -1,6 +1,5 @@
 //! Sends the running drill to the other processes of this cluster.
 
-use tombolo_clusterset::DrillKind;
 use tombolo_wire::local::RunningDrill;
 use tombolo_wire::v1;
 
@@ -26,7 +25,7 @@ impl Agent {
                 _ => RunningDrill {
                     began: now.checked_sub(start.age(&announced, broker_unix_ms)).unwrap_or(now),
                     // The sidecars of pods are spread over all agents of the cluster. The first report counts.
-                    sends_traffic: is_leading || matches!(announced.drill.kind, DrillKind::HttpFault(_)),
+                    sends_traffic: is_leading || announced.drill.kind.properties().is_in_sidecars,
                     drill: announced.drill,
                 },
             });
@@ -53,7 +52,7 @@ impl Agent {
         let Some(RunningDrill { drill, .. }) = running.filter(|running| running.sends_traffic) else {
             return;
         };
-        let needs_sidecar = matches!(drill.kind, DrillKind::HttpFault(_)) && drill.from == self.site.cluster;
+        let needs_sidecar = drill.kind.properties().is_in_sidecars && drill.from == self.site.cluster;
         if !needs_sidecar || self.sidecars.can_call(&drill.service) {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Drill, DrillKind};
+use super::{Callers, Drill};
 use crate::name::{ClusterId, ServiceKey};
 
 /// New calls must have failed over after this time.
@@ -44,20 +44,18 @@ impl Drill {
     /// Whether the real calls to `service` are judged. `is_at_target`: the target exports it.
     #[must_use]
     pub fn concerns(&self, service: &ServiceKey, is_at_target: bool) -> bool {
-        match self.kind {
-            DrillKind::HttpFault(_) => false,
-            DrillKind::ServiceDown => *service == self.service,
-            _ => is_at_target,
+        let kind = self.kind.properties();
+        if kind.stops_service {
+            return *service == self.service;
         }
+        is_at_target && !kind.is_in_sidecars
     }
 
     /// Whether the callers in `cluster` count. Those in a cluster that is cut off are a part of the failure.
     #[must_use]
     pub fn judges_callers_in(&self, cluster: &ClusterId) -> bool {
-        match self.kind {
-            DrillKind::HttpFault(_) => false,
-            DrillKind::ClusterDown | DrillKind::GatewayKill | DrillKind::DnsKill => *cluster != self.target,
-            DrillKind::LinkCut | DrillKind::ServiceDown | DrillKind::BrokerLeaderKill => true,
-        }
+        let kind = self.kind.properties();
+        let is_failing = kind.losing_callers == Callers::OutsideTarget && *cluster == self.target;
+        !is_failing && !kind.is_in_sidecars
     }
 }

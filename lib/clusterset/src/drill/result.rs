@@ -6,7 +6,7 @@ mod http_fault;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Drill, DrillKind};
+use super::{Drill, Processes};
 use crate::evidence::{self, Count, CountedCall, Tally};
 use crate::name::ClusterId;
 use crate::share::Share;
@@ -157,9 +157,10 @@ pub fn judge(drill: &Drill, samples: &[Sample], dns: &[DnsSample]) -> DrillResul
     let phases = Phases::of(drill, samples);
     let failures = samples.iter().filter(|sample| sample.failed());
     // The target resets connections when the failure begins by its own clock.
-    let slack = match drill.kind {
-        DrillKind::ServiceDown => micros(FAILURE_START_SLACK),
-        _ => 0,
+    let slack = if drill.kind.properties().stops_service {
+        micros(FAILURE_START_SLACK)
+    } else {
+        0
     };
     let (interrupted, failed): (Vec<&Sample>, Vec<&Sample>) = failures.partition(|sample| {
         sample.started_us < phases.failure_start + slack && sample.ended_us + slack >= phases.failure_start
@@ -367,12 +368,9 @@ fn tally<'s>(drill: &Drill, samples: impl Iterator<Item = &'s Sample>) -> Tally 
 
 /// Whether the whole target cluster is unreachable for `from`, so that only another cluster can serve.
 fn makes_cluster_unreachable(drill: &Drill) -> bool {
-    match drill.kind {
-        DrillKind::ClusterDown | DrillKind::ServiceDown | DrillKind::LinkCut => true,
-        // A real kill ends one process. Another gateway of the cluster, or the restarted one, may still serve.
-        DrillKind::GatewayKill => !drill.real,
-        DrillKind::BrokerLeaderKill | DrillKind::DnsKill | DrillKind::HttpFault(_) => false,
-    }
+    // After the kill of one process, another one of the cluster, or the restarted one, may still serve.
+    let kills_one = drill.real && matches!(drill.kind.properties().kills, Some(Processes::Role(_)));
+    drill.kind.moves_calls() && !kills_one
 }
 
 /// Microseconds from the start of the failure to the first success that shows a failover, of a request that was in flight at that

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tombolo_clusterset::{Drill, DrillKind, ServiceKey};
+use tombolo_clusterset::{Drill, ServiceKey};
 
 use super::Interest;
 
@@ -66,10 +66,10 @@ impl Sidecar {
 /// faults.
 #[must_use]
 pub fn sends_traffic(drill: &Drill, sidecar: Option<&Sidecar>) -> Option<bool> {
-    match (drill.kind, sidecar) {
-        (DrillKind::HttpFault(_), sidecar) => Some(sidecar?.sends_to(&drill.service)),
-        (_, sidecar) => Some(sidecar.is_none()),
+    if drill.kind.properties().is_in_sidecars {
+        return Some(sidecar?.sends_to(&drill.service));
     }
+    Some(sidecar.is_none())
 }
 
 impl Drop for Sidecar {

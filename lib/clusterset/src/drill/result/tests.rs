@@ -1,5 +1,5 @@
 use super::*;
-use crate::drill::DrillId;
+use crate::drill::{DrillId, DrillKind};
 use crate::fixtures::{id, key};
 use proptest::prelude::*;
 
