@@ -5,7 +5,7 @@
 //! document → read (checked against its schema) → kinds (translated) → policies (merged)
 //! ```
 //!
-//! To add a field, put it into `FIELDS` of its module in [`kinds`], and translate it there.
+//! To add a field, put it into its struct in [`kinds`], and translate it there.
 #![cfg_attr(
     test,
     allow(

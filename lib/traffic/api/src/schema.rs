@@ -3,10 +3,12 @@
 //! [`check`] compares an object with its table. So a misspelt field or value is found before a sidecar uses the object. The guide's
 //! page of fields is made from the same data.
 
+mod declare;
 mod forms;
 
 use serde_json::Value;
 
+pub(crate) use self::declare::{CamelCase, HasShape, before, declare_fields};
 pub use self::forms::valid_part;
 pub(crate) use self::forms::{needs_release_3, remove_mistaken, rename_aliases};
 use crate::finding::{Defect, Finding, Findings, Severity};

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
@@ -19,102 +18,79 @@ use super::access::{is_trial, listed, texts};
 use super::{edge_target, spec};
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, Shape, applied, declare_fields};
 
 /// Time limit for the answer of an authorizer, unless the policy has one. It includes the first connection.
 const AUTHORIZER_TIMEOUT: Duration = Duration::from_secs(1);
 
 const VALUES: Shape = Shape::Many(&[applied("name", Shape::Name), applied("values", Shape::Texts)]);
 
-/// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
+const AUTHORIZER: &[Field] = &[
+    applied("address", Shape::Name),
+    applied("timeout", Shape::Duration),
+    applied("failureMode", Shape::Word(&["Deny", "Allow"])).not(&["failOpen"]),
     applied(
-        "targetRefs",
-        Shape::Many(&[
-            applied("group", Shape::Text),
-            applied(
-                "kind",
-                Shape::Word(&["Service", "Gateway", "HTTPRoute", "GRPCRoute", "VirtualService"]),
-            ),
-            applied("name", Shape::Name),
-            applied("sectionName", Shape::Name),
-        ]),
-    )
-    .not(&["targetRef", "selector"]),
-    applied(
-        "mtls",
-        Shape::Word(&["EndToEnd", "Strict", "Permissive", "Disabled"]),
-    )
-    .not(&["mode"]),
-    applied("egress", Shape::Word(&["Any", "Audit", "Registered"])),
-    applied("action", Shape::Word(&["Allow", "Deny", "Ask"])),
-    applied(
-        "authorizer",
+        "http",
         Shape::One(&[
-            applied("address", Shape::Name),
-            applied("timeout", Shape::Duration),
-            applied("failureMode", Shape::Word(&["Deny", "Allow"])).not(&["failOpen"]),
-            applied(
-                "http",
-                Shape::One(&[
-                    applied("path", Shape::Name),
-                    applied("backendHeaders", Shape::Texts)
-                        .not(&["headersToUpstreamOnAllow", "headersToBackend"]),
-                    applied("responseHeaders", Shape::Texts).not(&["headersToDownstreamOnAllow"]),
-                ]),
-            ),
-        ]),
-    )
-    .not(&["provider"]),
-    applied(
-        "rules",
-        Shape::Many(&[
-            applied(
-                "from",
-                Shape::Many(&[
-                    applied("cluster", Shape::Name),
-                    applied("namespace", Shape::Name),
-                    applied("serviceAccount", Shape::Name).not(&["principal"]),
-                    applied("spiffeId", Shape::Name),
-                    applied("proof", Shape::Word(&["Certificate", "Address"])),
-                ]),
-            ),
-            applied("addresses", Shape::Texts).not(&["ipBlocks", "remoteIpBlocks"]),
-            applied("notAddresses", Shape::Texts),
-            applied("ports", Shape::Counts),
-            applied("methods", Shape::Texts),
-            applied("paths", Shape::Texts),
-            applied("headers", VALUES),
-            applied("claims", VALUES),
-        ]),
-    ),
-    applied(
-        "tokens",
-        Shape::Many(&[
-            applied("issuer", Shape::Name),
-            applied("audiences", Shape::Texts),
-            applied("jwks", Shape::Name),
-            applied("jwksUri", Shape::Name),
+            applied("path", Shape::Name),
+            applied("backendHeaders", Shape::Texts).not(&["headersToUpstreamOnAllow", "headersToBackend"]),
+            applied("responseHeaders", Shape::Texts).not(&["headersToDownstreamOnAllow"]),
         ]),
     ),
 ];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    target_refs: Vec<TargetRef>,
-    mtls: Option<String>,
-    action: Option<String>,
-    rules: Option<Vec<Value>>,
-    tokens: Option<Vec<Value>>,
-    authorizer: Option<Value>,
-}
+const RULE: &[Field] = &[
+    applied(
+        "from",
+        Shape::Many(&[
+            applied("cluster", Shape::Name),
+            applied("namespace", Shape::Name),
+            applied("serviceAccount", Shape::Name).not(&["principal"]),
+            applied("spiffeId", Shape::Name),
+            applied("proof", Shape::Word(&["Certificate", "Address"])),
+        ]),
+    ),
+    applied("addresses", Shape::Texts).not(&["ipBlocks", "remoteIpBlocks"]),
+    applied("notAddresses", Shape::Texts),
+    applied("ports", Shape::Counts),
+    applied("methods", Shape::Texts),
+    applied("paths", Shape::Texts),
+    applied("headers", VALUES),
+    applied("claims", VALUES),
+];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct TargetRef {
-    name: String,
-    section_name: Option<String>,
+const TOKEN: &[Field] = &[
+    applied("issuer", Shape::Name),
+    applied("audiences", Shape::Texts),
+    applied("jwks", Shape::Name),
+    applied("jwksUri", Shape::Name),
+];
+
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
+
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        target_refs: Vec<TargetRef> => not(&["targetRef", "selector"]),
+        mtls: Option<String> = Shape::Word(&["EndToEnd", "Strict", "Permissive", "Disabled"])
+            => not(&["mode"]),
+        + applied("egress", Shape::Word(&["Any", "Audit", "Registered"])),
+        action: Option<String> = Shape::Word(&["Allow", "Deny", "Ask"]),
+        authorizer: Option<Value> = Shape::One(AUTHORIZER) => not(&["provider"]),
+        rules: Option<Vec<Value>> = Shape::Many(RULE),
+        tokens: Option<Vec<Value>> = Shape::Many(TOKEN),
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct TargetRef {
+        + applied("group", Shape::Text),
+        + applied("kind", Shape::Word(&["Service", "Gateway", "HTTPRoute", "GRPCRoute", "VirtualService"])),
+        name: String = Shape::Name,
+        section_name: Option<String> = Shape::Name,
+    }
 }
 
 /// The mTLS modes that the object sets.

@@ -2,7 +2,6 @@
 
 mod attributes;
 
-use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::Namespace;
 use tombolo_traffic::access::{Action, Condition, Policy, Rule};
@@ -13,76 +12,72 @@ use super::selection::{SELECTOR, Selection, TARGET};
 use super::spec;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, Shape, applied, declare_fields};
 
-/// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("selector", SELECTOR),
-    applied("targetRefs", Shape::Many(TARGET)),
-    applied("targetRef", Shape::One(TARGET)),
-    applied("action", Shape::Word(&["ALLOW", "DENY", "AUDIT", "CUSTOM"])),
-    applied("provider", Shape::One(&[applied("name", Shape::Name)])),
+const RULE: &[Field] = &[
     applied(
-        "rules",
+        "from",
+        Shape::Many(&[applied(
+            "source",
+            Shape::One(&[
+                applied("principals", Shape::Texts),
+                applied("notPrincipals", Shape::Texts),
+                applied("requestPrincipals", Shape::Texts),
+                applied("notRequestPrincipals", Shape::Texts),
+                applied("namespaces", Shape::Texts),
+                applied("notNamespaces", Shape::Texts),
+                applied("serviceAccounts", Shape::Texts),
+                applied("notServiceAccounts", Shape::Texts),
+                applied("ipBlocks", Shape::Texts),
+                applied("notIpBlocks", Shape::Texts),
+                applied("remoteIpBlocks", Shape::Texts),
+                applied("notRemoteIpBlocks", Shape::Texts),
+                applied("trustDomains", Shape::Texts),
+                applied("notTrustDomains", Shape::Texts),
+            ]),
+        )]),
+    ),
+    applied(
+        "to",
+        Shape::Many(&[applied(
+            "operation",
+            Shape::One(&[
+                applied("hosts", Shape::Texts),
+                applied("notHosts", Shape::Texts),
+                applied("ports", Shape::Texts),
+                applied("notPorts", Shape::Texts),
+                applied("methods", Shape::Texts),
+                applied("notMethods", Shape::Texts),
+                applied("paths", Shape::Texts),
+                applied("notPaths", Shape::Texts),
+            ]),
+        )]),
+    ),
+    applied(
+        "when",
         Shape::Many(&[
-            applied(
-                "from",
-                Shape::Many(&[applied(
-                    "source",
-                    Shape::One(&[
-                        applied("principals", Shape::Texts),
-                        applied("notPrincipals", Shape::Texts),
-                        applied("requestPrincipals", Shape::Texts),
-                        applied("notRequestPrincipals", Shape::Texts),
-                        applied("namespaces", Shape::Texts),
-                        applied("notNamespaces", Shape::Texts),
-                        applied("serviceAccounts", Shape::Texts),
-                        applied("notServiceAccounts", Shape::Texts),
-                        applied("ipBlocks", Shape::Texts),
-                        applied("notIpBlocks", Shape::Texts),
-                        applied("remoteIpBlocks", Shape::Texts),
-                        applied("notRemoteIpBlocks", Shape::Texts),
-                        applied("trustDomains", Shape::Texts),
-                        applied("notTrustDomains", Shape::Texts),
-                    ]),
-                )]),
-            ),
-            applied(
-                "to",
-                Shape::Many(&[applied(
-                    "operation",
-                    Shape::One(&[
-                        applied("hosts", Shape::Texts),
-                        applied("notHosts", Shape::Texts),
-                        applied("ports", Shape::Texts),
-                        applied("notPorts", Shape::Texts),
-                        applied("methods", Shape::Texts),
-                        applied("notMethods", Shape::Texts),
-                        applied("paths", Shape::Texts),
-                        applied("notPaths", Shape::Texts),
-                    ]),
-                )]),
-            ),
-            applied(
-                "when",
-                Shape::Many(&[
-                    applied("key", Shape::Name),
-                    applied("values", Shape::Texts),
-                    applied("notValues", Shape::Texts),
-                ]),
-            ),
+            applied("key", Shape::Name),
+            applied("values", Shape::Texts),
+            applied("notValues", Shape::Texts),
         ]),
     ),
 ];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Spec {
-    #[serde(flatten)]
-    selection: Selection,
-    action: Option<String>,
-    provider: Option<Value>,
-    rules: Vec<Value>,
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
+
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        - #[serde(flatten)] selection: Selection,
+        + applied("selector", SELECTOR),
+        + applied("targetRefs", Shape::Many(TARGET)),
+        + applied("targetRef", Shape::One(TARGET)),
+        action: Option<String> = Shape::Word(&["ALLOW", "DENY", "AUDIT", "CUSTOM"]),
+        provider: Option<Value> = Shape::One(&[applied("name", Shape::Name)]),
+        rules: Vec<Value> = Shape::Many(RULE),
+    }
 }
 
 /// The access rules of the object.

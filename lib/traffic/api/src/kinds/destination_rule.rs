@@ -1,7 +1,6 @@
 //! `networking.istio.io` DestinationRule.
 
 mod balancer;
-mod schema;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,126 +15,170 @@ use tombolo_traffic::model::{
 };
 
 use self::balancer::{LocalitySpec, WarmupSpec};
-pub(crate) use self::schema::FIELDS;
 use self::tls::{Scope, Tls};
 use super::export_to::exported_to;
 use super::spec;
 use crate::duration::protobuf as duration;
-use crate::finding::Findings;
+use crate::finding::{Findings, Severity};
 use crate::object::Object;
+use crate::schema::{Field, HasShape, Shape, applied, declare_fields, ignored, refused};
 use crate::settings::{Overrides, Settings, SubsetRule};
 
 /// The label that selects a cluster.
 const CLUSTER_LABEL: &str = "topology.istio.io/cluster";
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    host: String,
-    traffic_policy: Option<Policy>,
-    subsets: Vec<SubsetSpec>,
-    export_to: Vec<String>,
-    workload_selector: Option<Selector>,
-}
+const ALGORITHMS: &[&str] = &[
+    "UNSPECIFIED",
+    "LEAST_REQUEST",
+    "LEAST_CONN",
+    "ROUND_ROBIN",
+    "RANDOM",
+    "PASSTHROUGH",
+];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Selector {
-    match_labels: BTreeMap<String, String>,
-}
+/// The fields of a [`Policy`] for one port.
+const PORT_SETTINGS: &[Field] = &[
+    applied("port", PortSelector::SHAPE),
+    applied("loadBalancer", LoadBalancer::SHAPE),
+    applied("connectionPool", ConnectionPool::SHAPE),
+    applied("outlierDetection", OutlierDetection::SHAPE),
+    applied("tls", Tls::SHAPE),
+];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct SubsetSpec {
-    name: String,
-    labels: BTreeMap<String, String>,
-    traffic_policy: Option<Policy>,
-}
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Policy {
-    port: Option<PortSelector>,
-    load_balancer: Option<LoadBalancer>,
-    connection_pool: Option<ConnectionPool>,
-    outlier_detection: Option<OutlierDetection>,
-    tls: Option<Tls>,
-    retry_budget: Option<RetryBudget>,
-    port_level_settings: Vec<Policy>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        host: String = Shape::Name => not(&["hosts"]),
+        traffic_policy: Option<Policy>,
+        subsets: Vec<SubsetSpec>,
+        export_to: Vec<String>,
+        workload_selector: Option<Selector> => since_release_3(),
+    }
 
-#[derive(Debug, Deserialize)]
-struct PortSelector {
-    number: u16,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Selector {
+        match_labels: BTreeMap<String, String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct LoadBalancer {
-    simple: Option<String>,
-    consistent_hash: Option<ConsistentHash>,
-    locality_lb_setting: LocalitySpec,
-    warmup: Option<WarmupSpec>,
-    warmup_duration_secs: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct SubsetSpec {
+        name: String = Shape::Name,
+        labels: BTreeMap<String, String>,
+        traffic_policy: Option<Policy>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ConsistentHash {
-    http_header_name: Option<String>,
-    http_cookie: Option<Cookie>,
-    use_source_ip: bool,
-    http_query_parameter_name: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Policy {
+        - port: Option<PortSelector>,
+        load_balancer: Option<LoadBalancer>,
+        connection_pool: Option<ConnectionPool>,
+        outlier_detection: Option<OutlierDetection>,
+        tls: Option<Tls>,
+        retry_budget: Option<RetryBudget>,
+        port_level_settings: Vec<Policy> = Shape::Many(PORT_SETTINGS),
+        + refused("tunnel", "only Istio's gateways have tunnels"),
+        + refused("proxyProtocol", "applications get no PROXY header"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Cookie {
-    name: String,
-    path: Option<String>,
-    ttl: Option<String>,
-}
+    struct PortSelector {
+        number: u16,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ConnectionPool {
-    tcp: Option<TcpPool>,
-    http: Option<HttpPool>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct LoadBalancer {
+        simple: Option<String> = Shape::Word(ALGORITHMS),
+        consistent_hash: Option<ConsistentHash>,
+        locality_lb_setting: LocalitySpec,
+        + ignored("zoneAwareLbSetting", "`trafficDistribution` of the Service decides about zones"),
+        + ignored("backendUtilization", "endpoints get requests by their measured latency"),
+        warmup: Option<WarmupSpec> => mistakes_are(Severity::Warning),
+        warmup_duration_secs: Option<String> = Shape::Seconds => mistakes_are(Severity::Warning),
+    }
 
-#[derive(Debug, Default, Clone, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct TcpPool {
-    max_connections: Option<u32>,
-    connect_timeout: Option<String>,
-    idle_timeout: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct ConsistentHash {
+        http_header_name: Option<String> = Shape::Name,
+        http_cookie: Option<Cookie>,
+        use_source_ip: bool,
+        http_query_parameter_name: Option<String> = Shape::Name,
+        + ignored("ringHash", "the hash needs no ring"),
+        + ignored("maglev", "the hash needs no table"),
+        + ignored("minimumRingSize", "the hash needs no ring"),
+    }
 
-#[derive(Debug, Default, Clone, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct HttpPool {
-    http1_max_pending_requests: Option<u32>,
-    http2_max_requests: Option<u32>,
-    max_requests_per_connection: Option<u64>,
-    h2_upgrade_policy: Option<String>,
-    idle_timeout: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Cookie {
+        name: String = Shape::Name,
+        path: Option<String>,
+        ttl: Option<String> = Shape::Seconds,
+        + refused("attributes", "use `path` and `ttl`").replaced_by(&["path", "ttl"]),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct OutlierDetection {
-    #[serde(rename = "consecutive5xxErrors")]
-    consecutive_5xx_errors: Option<u32>,
-    consecutive_gateway_errors: Option<u32>,
-    base_ejection_time: Option<String>,
-    max_ejection_percent: Option<u8>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct ConnectionPool {
+        tcp: Option<TcpPool>,
+        http: Option<HttpPool>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RetryBudget {
-    percent: Option<Percent>,
-    min_retry_concurrency: Option<u32>,
+    #[derive(Default, Clone)]
+    #[serde(default)]
+    struct TcpPool {
+        max_connections: Option<u32>,
+        connect_timeout: Option<String> = Shape::Seconds,
+        idle_timeout: Option<String> = Shape::Seconds,
+        + ignored("tcpKeepalive", "connections are checked in any case"),
+        + ignored("maxConnectionDuration", "sidecars have fixed age limits"),
+    }
+
+    #[derive(Default, Clone)]
+    #[serde(default)]
+    struct HttpPool {
+        http1_max_pending_requests: Option<u32>,
+        http2_max_requests: Option<u32>,
+        idle_timeout: Option<String> = Shape::Seconds,
+        max_requests_per_connection: Option<u64> => mistakes_are(Severity::Warning),
+        + ignored("maxRetries", "the retry budget limits retries"),
+        h2_upgrade_policy: Option<String> = Shape::Word(&["DEFAULT", "DO_NOT_UPGRADE", "UPGRADE"])
+            => mistakes_are(Severity::Warning),
+        + ignored("useClientProtocol", "sidecars keep the protocol of the client by default"),
+        + ignored("maxConcurrentStreams", "the server sets this limit"),
+        + ignored("http2KeepAlive", "frequent pings make gRPC servers close the connection"),
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct OutlierDetection {
+        consecutive_5xx_errors: Option<u32>,
+        consecutive_gateway_errors: Option<u32> => not(&["consecutiveGatewayFailure"]),
+        base_ejection_time: Option<String> = Shape::Seconds,
+        max_ejection_percent: Option<u8>,
+        + ignored("consecutiveErrors", "Istio ignores it too; use `consecutive5xxErrors`"),
+        + ignored("outlierDetectionHttpErrorCodes", "every 5xx counts, and no other status"),
+        + ignored("failurePercentageThreshold", "outlier detection counts only consecutive failures"),
+        + ignored("interval", "an endpoint is ejected at its last failure"),
+        + ignored("minHealthPercent", "at most `maxEjectionPercent` of the endpoints are ejected"),
+        + ignored("splitExternalLocalOriginErrors", "failed connections always count"),
+        + ignored("consecutiveLocalOriginFailures", "failed connections count like other failures"),
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct RetryBudget {
+        percent: Option<Percent> = Shape::WrappedNumber,
+        min_retry_concurrency: Option<u32>,
+        + ignored("budgetInterval", "the budget counts the requests of 10 s"),
+    }
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]

@@ -13,7 +13,7 @@ use tombolo_traffic::request::HeaderMatch;
 use super::Parent;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, ignored, refused};
+use crate::schema::{Field, Shape, applied, before, declare_fields, ignored, refused};
 
 /// The group of our own kinds. A backend of kind `Subset` in it is a part of a service.
 pub(crate) const OWN_GROUP: &str = "mesh.tombolo.io";
@@ -24,18 +24,6 @@ const UNKNOWN_BACKEND: &str = "unknown";
 /// The group of ServiceImport.
 const MCS_GROUP: &str = "multicluster.x-k8s.io";
 
-pub(crate) const PARENT_REFS: Field = applied(
-    "parentRefs",
-    Shape::Many(&[
-        applied("group", Shape::Text),
-        applied("kind", Shape::Text),
-        applied("namespace", Shape::Name),
-        applied("name", Shape::Name),
-        applied("sectionName", Shape::Name).since_release_3(),
-        applied("port", Shape::Count),
-    ]),
-);
-
 pub(crate) const HOSTNAMES: Field = ignored(
     "hostnames",
     "only an ingress gateway uses it; for a Service as parent, match the header Host instead",
@@ -44,99 +32,28 @@ pub(crate) const HOSTNAMES: Field = ignored(
 pub(crate) const DEFAULT_GATEWAYS: Field =
     ignored("useDefaultGateways", "it is for the controllers of Gateways");
 
-pub(crate) const HEADER_MATCHES: Field = applied(
-    "headers",
-    Shape::Many(&[
-        applied("type", Shape::Word(&["Exact", "RegularExpression"])),
-        applied("name", Shape::Name),
-        applied("value", Shape::Text),
-    ]),
-);
-
-const PAIRS: Shape = Shape::Many(&[applied("name", Shape::Name), applied("value", Shape::Text)]);
-
-pub(crate) const HEADER_CHANGES: Shape = Shape::One(&[
-    applied("set", PAIRS),
-    applied("add", PAIRS),
-    applied("remove", Shape::Texts),
-]);
-
-const BACKEND_NAME: [Field; 5] = [
-    applied("group", Shape::Text),
-    applied("kind", Shape::Text),
-    applied("namespace", Shape::Name),
-    applied("name", Shape::Name),
-    applied("port", Shape::Count),
-];
-
-pub(crate) const MIRROR: Shape = Shape::One(&[
-    applied("backendRef", Shape::One(&BACKEND_NAME)),
-    applied("percent", Shape::Count),
-    applied(
-        "fraction",
-        Shape::One(&[
-            applied("numerator", Shape::Count),
-            applied("denominator", Shape::Count),
-        ]),
-    ),
-]);
-
-pub(crate) const FILTERS_OF_BACKEND: Field = applied(
-    "filters",
-    Shape::Many(&[
-        applied(
-            "type",
-            Shape::Word(&["RequestHeaderModifier", "ResponseHeaderModifier"]),
-        ),
-        applied("requestHeaderModifier", HEADER_CHANGES),
-        applied("responseHeaderModifier", HEADER_CHANGES),
-        refused("requestMirror", OF_RULE),
-        refused("requestRedirect", OF_RULE),
-        refused("urlRewrite", OF_RULE),
-        refused("cors", OF_RULE),
-        EXTERNAL_AUTH,
-        EXTENSION_REF,
-    ]),
-);
-
 const OF_RULE: &str = "a backend can only change headers; use a filter of the rule";
 
 pub(crate) const EXTERNAL_AUTH: Field = refused("externalAuth", "use an AccessPolicy with `action: Ask`");
 
 pub(crate) const EXTENSION_REF: Field = refused("extensionRef", "Tombolo has no extensions for filters");
 
-pub(crate) const BACKEND_REFS: Field = {
-    const FIELDS: [Field; 7] = {
-        let [group, kind, namespace, name, port] = BACKEND_NAME;
-        [
-            group,
-            kind,
-            namespace,
-            name,
-            port,
-            applied("weight", Shape::Count),
-            FILTERS_OF_BACKEND,
-        ]
-    };
-    applied("backendRefs", Shape::Many(&FIELDS))
-};
-
 pub(crate) const SESSION_PERSISTENCE: Field = refused(
     "sessionPersistence",
     "use a TrafficPolicy with `loadBalancing.hashOn.cookie`",
 );
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ParentRef {
-    #[serde(default = "gateway_group")]
-    group: String,
-    #[serde(default = "gateway_kind")]
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    section_name: Option<String>,
-    port: Option<u16>,
+declare_fields! {
+    pub(crate) struct ParentRef {
+        #[serde(default = "gateway_group")]
+        group: String,
+        #[serde(default = "gateway_kind")]
+        kind: String,
+        namespace: Option<String> = Shape::Name,
+        name: String = Shape::Name,
+        section_name: Option<String> = Shape::Name => since_release_3(),
+        port: Option<u16>,
+    }
 }
 
 fn gateway_group() -> String {
@@ -147,20 +64,20 @@ fn gateway_kind() -> String {
     "Gateway".to_owned()
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct BackendRef {
-    #[serde(default)]
-    group: String,
-    #[serde(default = "service_kind")]
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    port: Option<u16>,
-    #[serde(default = "one")]
-    weight: u32,
-    #[serde(default)]
-    filters: Vec<BackendFilter>,
+declare_fields! {
+    pub(crate) struct BackendRef {
+        #[serde(default)]
+        group: String,
+        #[serde(default = "service_kind")]
+        kind: String,
+        namespace: Option<String> = Shape::Name,
+        name: String = Shape::Name,
+        port: Option<u16>,
+        #[serde(default = "one")]
+        weight: u32,
+        #[serde(default)]
+        filters: Vec<BackendFilter>,
+    }
 }
 
 fn service_kind() -> String {
@@ -171,53 +88,59 @@ fn one() -> u32 {
     1
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct BackendFilter {
-    request_header_modifier: Changes,
-    response_header_modifier: Changes,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct BackendFilter {
+        + applied("type", Shape::Word(&["RequestHeaderModifier", "ResponseHeaderModifier"])),
+        request_header_modifier: Changes,
+        response_header_modifier: Changes,
+        + refused("requestMirror", OF_RULE),
+        + refused("requestRedirect", OF_RULE),
+        + refused("urlRewrite", OF_RULE),
+        + refused("cors", OF_RULE),
+        + EXTERNAL_AUTH,
+        + EXTENSION_REF,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Changes {
-    set: Vec<Pair>,
-    add: Vec<Pair>,
-    remove: Vec<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(crate) struct Changes {
+        set: Vec<Pair>,
+        add: Vec<Pair>,
+        remove: Vec<String>,
+    }
 
-#[derive(Debug, Deserialize)]
-struct Pair {
-    name: String,
-    value: String,
-}
+    struct Pair {
+        name: String = Shape::Name,
+        value: String,
+    }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct MirrorFilter {
-    backend_ref: BackendRef,
-    percent: Option<u32>,
-    fraction: Option<Fraction>,
-}
+    pub(crate) struct MirrorFilter {
+        backend_ref: BackendRef = Shape::One(before("weight", BackendRef::FIELDS)),
+        percent: Option<u32>,
+        fraction: Option<Fraction>,
+    }
 
-#[derive(Debug, Deserialize)]
-struct Fraction {
-    numerator: u32,
-    #[serde(default = "hundred")]
-    denominator: u32,
+    struct Fraction {
+        numerator: u32,
+        #[serde(default = "hundred")]
+        denominator: u32,
+    }
 }
 
 fn hundred() -> u32 {
     100
 }
 
-#[derive(Debug, Deserialize)]
-pub(crate) struct HeaderCondition {
-    #[serde(default, rename = "type")]
-    pub(crate) kind: Option<String>,
-    pub(crate) name: String,
-    #[serde(default)]
-    pub(crate) value: String,
+declare_fields! {
+    pub(crate) struct HeaderCondition {
+        #[serde(default)]
+        pub(crate) kind as "type": Option<String> = Shape::Word(&["Exact", "RegularExpression"]),
+        pub(crate) name: String = Shape::Name,
+        #[serde(default)]
+        pub(crate) value: String,
+    }
 }
 
 impl Changes {

@@ -2,102 +2,67 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::model::{Action, Rule, Timeouts};
 use tombolo_traffic::request::{PathMatch, RequestMatch, TextMatch};
 use tombolo_traffic::routes::{Entry, Precedence};
 
 use super::gateway_api::{
-    BACKEND_REFS, BackendRef, Changes, DEFAULT_GATEWAYS, EXTENSION_REF, HEADER_CHANGES, HEADER_MATCHES,
-    HOSTNAMES, HeaderCondition, MIRROR, MirrorFilter, PARENT_REFS, ParentRef, SESSION_PERSISTENCE,
-    header_matches, parents,
+    BackendRef, Changes, DEFAULT_GATEWAYS, EXTENSION_REF, HOSTNAMES, HeaderCondition, MirrorFilter,
+    ParentRef, SESSION_PERSISTENCE, header_matches, parents,
 };
 use super::{Routes, spec};
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, Shape, applied, declare_fields};
 
 /// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    PARENT_REFS,
-    HOSTNAMES,
-    DEFAULT_GATEWAYS,
-    applied(
-        "rules",
-        Shape::Many(&[
-            applied("name", Shape::Name),
-            applied(
-                "matches",
-                Shape::Many(&[
-                    applied(
-                        "method",
-                        Shape::One(&[
-                            applied("type", Shape::Word(&["Exact", "RegularExpression"])),
-                            applied("service", Shape::Name),
-                            applied("method", Shape::Name),
-                        ]),
-                    ),
-                    HEADER_MATCHES,
-                ]),
-            ),
-            applied(
-                "filters",
-                Shape::Many(&[
-                    applied(
-                        "type",
-                        Shape::Word(&["RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror"]),
-                    ),
-                    applied("requestHeaderModifier", HEADER_CHANGES),
-                    applied("responseHeaderModifier", HEADER_CHANGES),
-                    applied("requestMirror", MIRROR),
-                    EXTENSION_REF,
-                ]),
-            ),
-            BACKEND_REFS,
-            SESSION_PERSISTENCE,
-        ]),
-    ),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    parent_refs: Vec<ParentRef>,
-    rules: Vec<RuleSpec>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        parent_refs: Vec<ParentRef>,
+        + HOSTNAMES,
+        + DEFAULT_GATEWAYS,
+        rules: Vec<RuleSpec>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RuleSpec {
-    name: Option<String>,
-    matches: Vec<Condition>,
-    filters: Vec<Filter>,
-    backend_refs: Vec<BackendRef>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RuleSpec {
+        name: Option<String> = Shape::Name,
+        matches: Vec<Condition>,
+        filters: Vec<Filter>,
+        backend_refs: Vec<BackendRef>,
+        + SESSION_PERSISTENCE,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Condition {
-    method: Option<MethodCondition>,
-    headers: Vec<HeaderCondition>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Condition {
+        method: Option<MethodCondition>,
+        headers: Vec<HeaderCondition>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MethodCondition {
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    service: Option<String>,
-    method: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct MethodCondition {
+        kind as "type": Option<String> = Shape::Word(&["Exact", "RegularExpression"]),
+        service: Option<String> = Shape::Name,
+        method: Option<String> = Shape::Name,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Filter {
-    request_header_modifier: Option<Changes>,
-    response_header_modifier: Option<Changes>,
-    request_mirror: Option<MirrorFilter>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct Filter {
+        + applied("type", Shape::Word(&["RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror"])),
+        request_header_modifier: Option<Changes>,
+        response_header_modifier: Option<Changes>,
+        request_mirror: Option<MirrorFilter>,
+        + EXTENSION_REF,
+    }
 }
 
 pub(crate) fn routes(object: &Object, findings: &mut Findings) -> Option<Routes> {

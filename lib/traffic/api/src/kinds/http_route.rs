@@ -1,12 +1,10 @@
 //! `gateway.networking.k8s.io` HTTPRoute.
 
 mod filters;
-mod schema;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::model::{Action, Rule, Timeouts};
 use tombolo_traffic::path::normalized;
@@ -14,61 +12,75 @@ use tombolo_traffic::request::{PathMatch, QueryMatch, RequestMatch, TextMatch};
 use tombolo_traffic::routes::{Entry, Precedence};
 
 use self::filters::Filter;
-pub(crate) use self::schema::FIELDS;
-use super::gateway_api::{BackendRef, HeaderCondition, ParentRef, header_matches, parents, retry};
+use super::gateway_api::{
+    BackendRef, DEFAULT_GATEWAYS, HOSTNAMES, HeaderCondition, ParentRef, SESSION_PERSISTENCE, header_matches,
+    parents, retry,
+};
 use super::{Routes, spec, text_match};
 use crate::duration::gateway_api as duration;
 use crate::finding::Findings;
 use crate::object::Object;
+use crate::schema::{Field, Shape, declare_fields};
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    parent_refs: Vec<ParentRef>,
-    rules: Vec<RuleSpec>,
-}
+const METHODS: &[&str] = &[
+    "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",
+];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RuleSpec {
-    name: Option<String>,
-    matches: Vec<Condition>,
-    filters: Vec<Filter>,
-    backend_refs: Vec<BackendRef>,
-    timeouts: TimeoutSpec,
-    retry: Option<RetrySpec>,
-}
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Condition {
-    path: Option<PathCondition>,
-    headers: Vec<HeaderCondition>,
-    query_params: Vec<HeaderCondition>,
-    method: Option<String>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        parent_refs: Vec<ParentRef>,
+        + HOSTNAMES,
+        + DEFAULT_GATEWAYS,
+        rules: Vec<RuleSpec>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct PathCondition {
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    value: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RuleSpec {
+        name: Option<String> = Shape::Name,
+        matches: Vec<Condition> => not(&["match"]),
+        filters: Vec<Filter>,
+        backend_refs: Vec<BackendRef>,
+        timeouts: TimeoutSpec => not(&["timeout"]),
+        retry: Option<RetrySpec> => not(&["retries"]),
+        + SESSION_PERSISTENCE,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct TimeoutSpec {
-    request: Option<String>,
-    backend_request: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Condition {
+        path: Option<PathCondition>,
+        headers: Vec<HeaderCondition>,
+        query_params: Vec<HeaderCondition>,
+        method: Option<String> = Shape::Word(METHODS),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RetrySpec {
-    codes: Vec<u16>,
-    attempts: Option<u32>,
-    backoff: Option<String>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct PathCondition {
+        kind as "type": Option<String> = Shape::Word(&["Exact", "PathPrefix", "RegularExpression"]),
+        value: Option<String>,
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct TimeoutSpec {
+        request: Option<String> = Shape::Duration,
+        backend_request: Option<String> = Shape::Duration,
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct RetrySpec {
+        codes: Vec<u16>,
+        attempts: Option<u32>,
+        backoff: Option<String> = Shape::Duration,
+    }
 }
 
 pub(crate) fn routes(object: &Object, findings: &mut Findings) -> Option<Routes> {

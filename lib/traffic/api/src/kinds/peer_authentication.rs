@@ -2,42 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use tombolo_traffic::mtls::{Covers, ModeRule, MtlsMode};
 
 use super::access::everything;
 use super::spec;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, Shape, declare_fields};
 
 const MODES: Shape = Shape::Word(&["UNSET", "DISABLE", "PERMISSIVE", "STRICT"]);
 
 /// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("selector", Shape::One(&[applied("matchLabels", Shape::Map)])),
-    applied("mtls", Shape::One(&[applied("mode", MODES)])),
-    applied("portLevelMtls", Shape::Each(&[applied("mode", MODES)])),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    selector: Selector,
-    mtls: Mode,
-    port_level_mtls: BTreeMap<String, Mode>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        selector: Selector,
+        mtls: Mode,
+        port_level_mtls: BTreeMap<String, Mode>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Selector {
-    match_labels: BTreeMap<String, String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Selector {
+        match_labels: BTreeMap<String, String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Mode {
-    mode: Option<String>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct Mode {
+        mode: Option<String> = MODES,
+    }
 }
 
 impl Mode {

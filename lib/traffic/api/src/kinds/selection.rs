@@ -10,16 +10,11 @@ use tombolo_traffic::{Kind, ObjectName};
 
 use super::access::{everything, is_root};
 use crate::finding::Findings;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, HasShape, Shape, declare_fields};
 
-pub(super) const SELECTOR: Shape = Shape::One(&[applied("matchLabels", Shape::Map)]);
+pub(super) const SELECTOR: Shape = Selector::SHAPE;
 
-pub(super) const TARGET: &[Field] = &[
-    applied("group", Shape::Text),
-    applied("kind", Shape::Name),
-    applied("name", Shape::Name),
-    applied("namespace", Shape::Text),
-];
+pub(super) const TARGET: &[Field] = Target::FIELDS;
 
 /// `selector`, `targetRefs` and the older `targetRef`.
 #[derive(Debug, Default, Deserialize)]
@@ -30,19 +25,21 @@ pub(super) struct Selection {
     target_ref: Option<Target>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Selector {
-    match_labels: BTreeMap<String, String>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Selector {
+        match_labels: BTreeMap<String, String>,
+    }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-struct Target {
-    group: String,
-    kind: String,
-    name: String,
-    namespace: String,
+    #[derive(Clone, Default)]
+    #[serde(default)]
+    struct Target {
+        group: String,
+        kind: String = Shape::Name,
+        name: String = Shape::Name,
+        namespace: String,
+    }
 }
 
 impl Selection {

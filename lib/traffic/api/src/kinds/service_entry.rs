@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use serde::Deserialize;
 use tombolo_clusterset::egress::EgressProtocol;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 use tombolo_traffic::egress::{Address, Endpoint, GatewayName, ListedPort};
@@ -16,7 +15,7 @@ use super::export_to::exported_to;
 use super::spec;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, ignored, instead, refused};
+use crate::schema::{Field, Shape, declare_fields, ignored, instead, refused};
 
 /// The protocols that Istio knows.
 pub(super) const PROTOCOLS: &[&str] = &[
@@ -26,69 +25,46 @@ pub(super) const PROTOCOLS: &[&str] = &[
 /// Most `subjectAltNames`. A handshake checks the certificate once for each.
 const NAMES_MAX: usize = 32;
 
+const RESOLUTIONS: &[&str] = &["NONE", "STATIC", "DNS", "DNS_ROUND_ROBIN", "DYNAMIC_DNS"];
+
 /// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("hosts", Shape::Texts).not(&["host"]),
-    applied("addresses", Shape::Texts),
-    applied(
-        "ports",
-        Shape::Many(&[
-            applied("number", Shape::Count),
-            applied("name", Shape::Text),
-            applied("protocol", Shape::Text),
-            applied("targetPort", Shape::Count),
-        ]),
-    ),
-    applied("location", Shape::Word(&["MESH_EXTERNAL", "MESH_INTERNAL"])),
-    applied(
-        "resolution",
-        Shape::Word(&["NONE", "STATIC", "DNS", "DNS_ROUND_ROBIN", "DYNAMIC_DNS"]),
-    ),
-    applied(
-        "endpoints",
-        Shape::Many(&[
-            applied("address", Shape::Name),
-            applied("ports", Shape::Numbers),
-            applied("labels", Shape::Map),
-            ignored("weight", "endpoints get requests by their latency"),
-            ignored("network", "endpoints are called at their address"),
-            ignored("locality", "endpoints get requests by their latency"),
-            ignored("serviceAccount", "the certificate must have the name of the host"),
-        ]),
-    ),
-    refused("workloadSelector", "create a Service that selects the pods"),
-    applied("exportTo", Shape::Texts),
-    applied("subjectAltNames", Shape::Texts),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    hosts: Vec<String>,
-    addresses: Vec<String>,
-    ports: Vec<PortSpec>,
-    location: Option<String>,
-    resolution: Option<String>,
-    endpoints: Vec<EndpointSpec>,
-    export_to: Vec<String>,
-    subject_alt_names: Vec<String>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        hosts: Vec<String> => not(&["host"]),
+        addresses: Vec<String>,
+        ports: Vec<PortSpec>,
+        location: Option<String> = Shape::Word(&["MESH_EXTERNAL", "MESH_INTERNAL"]),
+        resolution: Option<String> = Shape::Word(RESOLUTIONS),
+        endpoints: Vec<EndpointSpec>,
+        + refused("workloadSelector", "create a Service that selects the pods"),
+        export_to: Vec<String>,
+        subject_alt_names: Vec<String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct PortSpec {
-    number: u16,
-    name: String,
-    protocol: String,
-    target_port: Option<u16>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct PortSpec {
+        number: u16,
+        name: String,
+        protocol: String,
+        target_port: Option<u16>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct EndpointSpec {
-    address: String,
-    ports: BTreeMap<String, u16>,
-    labels: BTreeMap<String, String>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct EndpointSpec {
+        address: String = Shape::Name,
+        ports: BTreeMap<String, u16>,
+        labels: BTreeMap<String, String>,
+        + ignored("weight", "endpoints get requests by their latency"),
+        + ignored("network", "endpoints are called at their address"),
+        + ignored("locality", "endpoints get requests by their latency"),
+        + ignored("serviceAccount", "the certificate must have the name of the host"),
+    }
 }
 
 /// The hosts of the object. None if it cannot be read.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use serde_json::Value;
 use tombolo_traffic::model::Share;
 use tombolo_traffic::telemetry::AccessLog;
@@ -11,7 +10,7 @@ use super::spec;
 use super::telemetry_policy::Parts;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, ignored};
+use crate::schema::{Field, Shape, declare_fields, ignored};
 
 /// Istio's provider of access logs on the standard output.
 const STANDARD_OUTPUT: &str = "envoy";
@@ -21,97 +20,68 @@ const ERRORS: &str = "response.code>=400";
 
 const ONLY_GATEWAYS: &str = "an object with targets is for gateways and waypoints";
 
-const MATCH: Field = applied(
-    "match",
-    Shape::One(&[applied(
-        "mode",
-        Shape::Word(&["CLIENT_AND_SERVER", "CLIENT", "SERVER"]),
-    )]),
-);
-
 /// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("selector", Shape::One(&[applied("matchLabels", Shape::Map)])),
-    ignored("targetRef", ONLY_GATEWAYS),
-    ignored("targetRefs", ONLY_GATEWAYS),
-    applied(
-        "accessLogging",
-        Shape::Many(&[
-            MATCH,
-            applied("providers", Shape::Many(&[applied("name", Shape::Name)])),
-            applied("disabled", Shape::Flag),
-            applied("filter", Shape::One(&[applied("expression", Shape::Text)])),
-        ]),
-    ),
-    applied(
-        "tracing",
-        Shape::Many(&[
-            MATCH,
-            ignored("providers", "a TelemetryPolicy names the collector"),
-            applied("randomSamplingPercentage", Shape::Number),
-            ignored(
-                "disableSpanReporting",
-                "a traced request has spans in all sidecars",
-            ),
-            ignored("disableContextPropagation", "sidecars always pass the context on"),
-            ignored("customTags", "spans have fixed attributes"),
-            ignored("enableIstioTags", "spans have fixed attributes"),
-            ignored("useRequestIdForTraceSampling", "sidecars sample at random"),
-        ]),
-    ),
-    ignored("metrics", "sidecars always have the same metrics"),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    selector: Selector,
-    target_ref: Option<Value>,
-    target_refs: Option<Value>,
-    access_logging: Vec<Log>,
-    tracing: Vec<Tracing>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        - target_ref: Option<Value>,
+        - target_refs: Option<Value>,
+        selector: Selector,
+        + ignored("targetRef", ONLY_GATEWAYS),
+        + ignored("targetRefs", ONLY_GATEWAYS),
+        access_logging: Vec<Log>,
+        tracing: Vec<Tracing>,
+        + ignored("metrics", "sidecars always have the same metrics"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Selector {
-    match_labels: BTreeMap<String, String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Selector {
+        match_labels: BTreeMap<String, String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Log {
-    #[serde(rename = "match")]
-    side: Side,
-    providers: Vec<Provider>,
-    disabled: bool,
-    filter: Filter,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Log {
+        side as "match": Side,
+        providers: Vec<Provider>,
+        disabled: bool,
+        filter: Filter,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Tracing {
-    #[serde(rename = "match")]
-    side: Side,
-    random_sampling_percentage: Option<f64>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Tracing {
+        side as "match": Side,
+        + ignored("providers", "a TelemetryPolicy names the collector"),
+        random_sampling_percentage: Option<f64>,
+        + ignored("disableSpanReporting", "a traced request has spans in all sidecars"),
+        + ignored("disableContextPropagation", "sidecars always pass the context on"),
+        + ignored("customTags", "spans have fixed attributes"),
+        + ignored("enableIstioTags", "spans have fixed attributes"),
+        + ignored("useRequestIdForTraceSampling", "sidecars sample at random"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Side {
-    mode: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Side {
+        mode: Option<String> = Shape::Word(&["CLIENT_AND_SERVER", "CLIENT", "SERVER"]),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Provider {
-    name: String,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Provider {
+        name: String = Shape::Name,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Filter {
-    expression: String,
+    #[derive(Default)]
+    #[serde(default)]
+    struct Filter {
+        expression: String,
+    }
 }
 
 /// None if the object cannot be read, or is not for sidecars.

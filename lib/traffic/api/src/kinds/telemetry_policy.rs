@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use tombolo_traffic::model::Share;
 use tombolo_traffic::server::Server;
 use tombolo_traffic::telemetry::{AccessLog, Tracing};
@@ -10,47 +9,31 @@ use tombolo_traffic::telemetry::{AccessLog, Tracing};
 use super::spec;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied};
+use crate::schema::{Field, Shape, declare_fields};
 
 /// The share of the requests that are traced, unless the policy has one. Istio has the same.
 const PERCENT: f64 = 1.0;
 
 /// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied(
-        "accessLog",
-        Shape::One(&[
-            applied("calls", Shape::Word(&["All", "Errors", "None"])).not(&["requests", "filter"]),
-            applied("format", Shape::Word(&["JSON", "Text"])),
-        ]),
-    )
-    .not(&["accessLogging"]),
-    applied(
-        "tracing",
-        Shape::One(&[
-            applied("collector", Shape::Name).not(&["endpoint", "address"]),
-            applied("percent", Shape::Number).not(&["randomSamplingPercentage", "sampling"]),
-        ]),
-    ),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    access_log: Option<LogSpec>,
-    tracing: Option<TracingSpec>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        access_log: Option<LogSpec> => not(&["accessLogging"]),
+        tracing: Option<TracingSpec>,
+    }
 
-#[derive(Debug, Deserialize)]
-struct LogSpec {
-    calls: Option<String>,
-    format: Option<String>,
-}
+    struct LogSpec {
+        calls: Option<String> = Shape::Word(&["All", "Errors", "None"]) => not(&["requests", "filter"]),
+        format: Option<String> = Shape::Word(&["JSON", "Text"]),
+    }
 
-#[derive(Debug, Deserialize)]
-struct TracingSpec {
-    collector: Option<String>,
-    percent: Option<f64>,
+    struct TracingSpec {
+        collector: Option<String> = Shape::Name => not(&["endpoint", "address"]),
+        percent: Option<f64> => not(&["randomSamplingPercentage", "sampling"]),
+    }
 }
 
 /// The parts of one object. A part that is not set is left to other objects.

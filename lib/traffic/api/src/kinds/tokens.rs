@@ -16,74 +16,51 @@ use super::selection::{SELECTOR, Selection, TARGET};
 use super::{access_policy, lenient, spec};
 use crate::finding::{Findings, is_of};
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, ignored};
+use crate::schema::{Field, Shape, applied, declare_fields, ignored};
 
 /// The fields of `spec` of a RequestAuthentication.
-pub(crate) const FIELDS: &[Field] = &[
-    applied("selector", SELECTOR),
-    applied("targetRefs", Shape::Many(TARGET)),
-    applied("targetRef", Shape::One(TARGET)),
-    applied(
-        "jwtRules",
-        Shape::Many(&[
-            applied("issuer", Shape::Name),
-            applied("audiences", Shape::Texts),
-            applied("jwks", Shape::Name),
-            applied("jwksUri", Shape::Name).or("jwks_uri"),
-            applied(
-                "fromHeaders",
-                Shape::Many(&[applied("name", Shape::Name), applied("prefix", Shape::Text)]),
-            ),
-            applied("fromParams", Shape::Texts),
-            applied("fromCookies", Shape::Texts),
-            applied("outputPayloadToHeader", Shape::Name),
-            applied("forwardOriginalToken", Shape::Flag),
-            applied(
-                "outputClaimToHeaders",
-                Shape::Many(&[applied("header", Shape::Name), applied("claim", Shape::Name)]),
-            ),
-            applied("spaceDelimitedClaims", Shape::Texts),
-            applied("presence", Shape::Word(&["OPTIONAL", "REQUIRED"])),
-            ignored("timeout", "the agent waits 5 s for keys"),
-        ]),
-    ),
-];
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-/// An issuer in an object.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Rule {
-    issuer: Option<Box<str>>,
-    audiences: Vec<Box<str>>,
-    jwks: Option<String>,
-    from_headers: Vec<HeaderPlace>,
-    from_params: Vec<Box<str>>,
-    from_cookies: Vec<Box<str>>,
-    output_payload_to_header: Option<Box<str>>,
-    forward_original_token: bool,
-    output_claim_to_headers: Vec<ClaimHeader>,
-    space_delimited_claims: Vec<Box<str>>,
-}
-
-#[derive(Debug, Deserialize)]
-struct HeaderPlace {
-    name: String,
+declare_fields! {
+    /// An issuer in an object.
+    #[derive(Default)]
     #[serde(default)]
-    prefix: Box<str>,
-}
+    struct Rule {
+        issuer: Option<Box<str>> = Shape::Name,
+        audiences: Vec<Box<str>>,
+        jwks: Option<String> = Shape::Name,
+        + applied("jwksUri", Shape::Name).or("jwks_uri"),
+        from_headers: Vec<HeaderPlace>,
+        from_params: Vec<Box<str>>,
+        from_cookies: Vec<Box<str>>,
+        output_payload_to_header: Option<Box<str>> = Shape::Name,
+        forward_original_token: bool,
+        output_claim_to_headers: Vec<ClaimHeader>,
+        space_delimited_claims: Vec<Box<str>>,
+        + applied("presence", Shape::Word(&["OPTIONAL", "REQUIRED"])),
+        + ignored("timeout", "the agent waits 5 s for keys"),
+    }
 
-#[derive(Debug, Deserialize)]
-struct ClaimHeader {
-    header: Box<str>,
-    claim: String,
-}
+    struct HeaderPlace {
+        name: String = Shape::Name,
+        #[serde(default)]
+        prefix: Box<str>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    #[serde(flatten)]
-    selection: Selection,
-    jwt_rules: Vec<Value>,
+    struct ClaimHeader {
+        header: Box<str> = Shape::Name,
+        claim: String = Shape::Name,
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        - #[serde(flatten)] selection: Selection,
+        + applied("selector", SELECTOR),
+        + applied("targetRefs", Shape::Many(TARGET)),
+        + applied("targetRef", Shape::One(TARGET)),
+        jwt_rules: Vec<Value> = Shape::Many(Rule::FIELDS),
+    }
 }
 
 /// The tokens that `object` accepts. None if it is not about tokens.

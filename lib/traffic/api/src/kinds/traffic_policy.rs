@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::hosts::Host;
@@ -18,7 +17,7 @@ use super::{access_policy, edge_target, spec};
 use crate::duration::gateway_api as duration;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, instead};
+use crate::schema::{Field, Shape, applied, declare_fields, instead};
 use crate::settings::{Settings, SubsetRule};
 
 const ALGORITHMS: &[&str] = &[
@@ -40,226 +39,126 @@ const GRPC_CODES: [(&str, u16); 5] = [
     ("Unavailable", 14),
 ];
 
-/// The fields of `spec`.
-pub(crate) const FIELDS: &[Field] = &[
-    applied(
-        "targetRefs",
-        Shape::Many(&[
-            applied("group", Shape::Text),
-            applied(
-                "kind",
-                Shape::Word(&[
-                    "Service",
-                    "ServiceImport",
-                    "Gateway",
-                    "HTTPRoute",
-                    "GRPCRoute",
-                    "VirtualService",
-                ]),
-            ),
-            applied("name", Shape::Name),
-        ]),
-    )
-    .not(&["targetRef"]),
-    applied(
-        "subsets",
-        Shape::Many(&[
-            applied("name", Shape::Name),
-            applied("labels", Shape::Map),
-            applied("clusters", Shape::Texts),
-        ]),
-    ),
-    applied(
-        "loadBalancing",
-        Shape::One(&[
-            applied("algorithm", Shape::Word(ALGORITHMS)),
-            applied(
-                "hashOn",
-                Shape::One(&[
-                    applied("header", Shape::Name),
-                    applied(
-                        "cookie",
-                        Shape::One(&[applied("name", Shape::Name), applied("lifetime", Shape::Duration)]),
-                    ),
-                    applied("query", Shape::Name),
-                    applied("address", Shape::Flag),
-                ]),
-            ),
-        ]),
-    ),
-    applied(
-        "timeouts",
-        Shape::One(&[
-            applied("request", Shape::Duration),
-            applied("backendRequest", Shape::Duration),
-            applied("idle", Shape::Duration),
-            applied("connect", Shape::Duration),
-        ]),
-    ),
-    applied(
-        "retries",
-        Shape::One(&[
-            applied("attempts", Shape::Count),
-            applied("codes", Shape::Counts),
-            applied("on", Shape::Texts),
-            applied("backoff", Shape::Duration),
-            applied(
-                "budget",
-                Shape::One(&[
-                    applied("percent", Shape::Number),
-                    applied("minPerSecond", Shape::Count),
-                ]),
-            ),
-        ]),
-    )
-    .not(&["retry"]),
-    applied(
-        "ejection",
-        Shape::One(&[
-            applied("enabled", Shape::Flag),
-            applied("consecutiveFailures", Shape::Count),
-            applied("time", Shape::Duration),
-            applied("maxTime", Shape::Duration),
-            applied("maxPercent", Shape::Count),
-        ]),
-    )
-    .not(&["outlierDetection", "circuitBreaker"]),
-    applied(
-        "limits",
-        Shape::One(&[
-            applied("connections", Shape::Count),
-            applied("pendingRequests", Shape::Count),
-            applied("requests", Shape::Count),
-        ]),
-    ),
-    applied(
-        "rateLimits",
-        Shape::Many(&[
-            applied("requests", Shape::Count),
-            applied("per", Shape::Duration),
-            applied("burst", Shape::Count),
-            applied("scope", Shape::Word(&["Sidecar", "Service"])),
-            applied(
-                "by",
-                Shape::Many(&[
-                    applied("type", Shape::Word(&["Caller", "Address", "Path", "Header"])),
-                    applied("header", Shape::Name),
-                ]),
-            ),
-            applied("exceptAddresses", Shape::Texts).since_release_3(),
-        ]),
-    )
-    .not(&["rateLimit"]),
+const TARGET_KINDS: &[&str] = &[
+    "Service",
+    "ServiceImport",
+    "Gateway",
+    "HTTPRoute",
+    "GRPCRoute",
+    "VirtualService",
 ];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    target_refs: Vec<TargetRef>,
-    subsets: Vec<SubsetSpec>,
-    load_balancing: BalancingSpec,
-    timeouts: TimeoutSpec,
-    retries: Option<RetrySpec>,
-    ejection: EjectionSpec,
-    limits: LimitSpec,
-    rate_limits: Vec<RateSpec>,
-}
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Deserialize)]
-struct TargetRef {
-    name: String,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        target_refs: Vec<TargetRef> => not(&["targetRef"]),
+        subsets: Vec<SubsetSpec>,
+        load_balancing: BalancingSpec,
+        timeouts: TimeoutSpec,
+        retries: Option<RetrySpec> => not(&["retry"]),
+        ejection: EjectionSpec => not(&["outlierDetection", "circuitBreaker"]),
+        limits: LimitSpec,
+        rate_limits: Vec<RateSpec> => not(&["rateLimit"]),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct SubsetSpec {
-    name: String,
-    labels: BTreeMap<String, String>,
-    clusters: Vec<String>,
-}
+    struct TargetRef {
+        + applied("group", Shape::Text),
+        + applied("kind", Shape::Word(TARGET_KINDS)),
+        name: String = Shape::Name,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct BalancingSpec {
-    algorithm: Option<String>,
-    hash_on: Option<HashSpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct SubsetSpec {
+        name: String = Shape::Name,
+        labels: BTreeMap<String, String>,
+        clusters: Vec<String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct HashSpec {
-    header: Option<String>,
-    cookie: Option<CookieSpec>,
-    query: Option<String>,
-    address: bool,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct BalancingSpec {
+        algorithm: Option<String> = Shape::Word(ALGORITHMS),
+        hash_on: Option<HashSpec>,
+    }
 
-#[derive(Debug, Deserialize)]
-struct CookieSpec {
-    name: String,
-    lifetime: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct HashSpec {
+        header: Option<String> = Shape::Name,
+        cookie: Option<CookieSpec>,
+        query: Option<String> = Shape::Name,
+        address: bool,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct TimeoutSpec {
-    request: Option<String>,
-    backend_request: Option<String>,
-    idle: Option<String>,
-    connect: Option<String>,
-}
+    struct CookieSpec {
+        name: String = Shape::Name,
+        lifetime: Option<String> = Shape::Duration,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RetrySpec {
-    attempts: Option<u32>,
-    codes: Vec<u16>,
-    on: Vec<String>,
-    backoff: Option<String>,
-    budget: Option<BudgetSpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct TimeoutSpec {
+        request: Option<String> = Shape::Duration,
+        backend_request: Option<String> = Shape::Duration,
+        idle: Option<String> = Shape::Duration,
+        connect: Option<String> = Shape::Duration,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct BudgetSpec {
-    percent: Option<f64>,
-    min_per_second: Option<u32>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RetrySpec {
+        attempts: Option<u32>,
+        codes: Vec<u16>,
+        on: Vec<String>,
+        backoff: Option<String> = Shape::Duration,
+        budget: Option<BudgetSpec>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct EjectionSpec {
-    enabled: Option<bool>,
-    consecutive_failures: Option<u32>,
-    time: Option<String>,
-    max_time: Option<String>,
-    max_percent: Option<u8>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct BudgetSpec {
+        percent: Option<f64>,
+        min_per_second: Option<u32>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct LimitSpec {
-    connections: Option<u32>,
-    pending_requests: Option<u32>,
-    requests: Option<u32>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct EjectionSpec {
+        enabled: Option<bool>,
+        consecutive_failures: Option<u32>,
+        time: Option<String> = Shape::Duration,
+        max_time: Option<String> = Shape::Duration,
+        max_percent: Option<u8>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RateSpec {
-    except_addresses: Vec<String>,
-    requests: Option<u32>,
-    per: Option<String>,
-    burst: Option<u32>,
-    scope: Option<String>,
-    by: Vec<KeySpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct LimitSpec {
+        connections: Option<u32>,
+        pending_requests: Option<u32>,
+        requests: Option<u32>,
+    }
 
-#[derive(Debug, Deserialize)]
-struct KeySpec {
-    #[serde(rename = "type")]
-    kind: String,
-    header: Option<String>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct RateSpec {
+        requests: Option<u32>,
+        per: Option<String> = Shape::Duration,
+        burst: Option<u32>,
+        scope: Option<String> = Shape::Word(&["Sidecar", "Service"]),
+        by: Vec<KeySpec>,
+        except_addresses: Vec<String> => since_release_3(),
+    }
+
+    struct KeySpec {
+        kind as "type": String = Shape::Word(&["Caller", "Address", "Path", "Header"]),
+        header: Option<String> = Shape::Name,
+    }
 }
 
 /// The settings of the object. None if it cannot be read.

@@ -5,11 +5,9 @@ mod connections;
 mod filters;
 mod headers;
 mod retry;
-mod schema;
 
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::external::Externals;
 use tombolo_traffic::hosts::Host;
 use tombolo_traffic::model::{Action, Backend, DirectResponse, HeaderChanges, Mirror, Rule, Share, Timeouts};
@@ -19,73 +17,79 @@ use tombolo_traffic::routes::{Entry, Precedence};
 use self::conditions::Condition;
 use self::filters::{CorsSpec, DirectSpec, FaultSpec, Percentage, RedirectSpec, RewriteSpec};
 use self::headers::{Changes, HeaderOperations};
-pub(crate) use self::schema::FIELDS;
 use super::export_to::exported_to;
 use super::{Parent, Routes, spec};
 use crate::duration::protobuf as duration;
-use crate::finding::Findings;
+use crate::finding::{Findings, Severity};
 use crate::object::Object;
+use crate::schema::{Field, Shape, applied, declare_fields, ignored, refused};
 
 /// The word in `gateways` that means sidecars.
 pub(super) const MESH: &str = "mesh";
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    hosts: Vec<String>,
-    http: Vec<HttpRoute>,
-    tcp: Vec<connections::Route>,
-    tls: Vec<connections::Route>,
-    export_to: Vec<String>,
-}
+/// The fields of `spec`.
+pub(crate) const FIELDS: &[Field] = Spec::FIELDS;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct HttpRoute {
-    name: Option<String>,
-    #[serde(rename = "match")]
-    matches: Vec<Condition>,
-    route: Vec<WeightedDestination>,
-    redirect: Option<RedirectSpec>,
-    direct_response: Option<DirectSpec>,
-    rewrite: Option<RewriteSpec>,
-    timeout: Option<String>,
-    retries: Option<retry::Spec>,
-    fault: Option<FaultSpec>,
-    mirror: Option<Destination>,
-    mirrors: Vec<MirrorSpec>,
-    mirror_percentage: Option<Percentage>,
-    mirror_percent: Option<u32>,
-    cors_policy: Option<CorsSpec>,
-    headers: HeaderOperations,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    struct Spec {
+        hosts: Vec<String> => not(&["host"]),
+        + applied("gateways", Shape::Texts),
+        http: Vec<HttpRoute>,
+        tls: Vec<connections::Route> = Shape::Many(connections::TLS) => mistakes_are(Severity::Warning),
+        tcp: Vec<connections::Route> = Shape::Many(connections::TCP) => mistakes_are(Severity::Warning),
+        export_to: Vec<String>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct WeightedDestination {
-    destination: Destination,
-    weight: u32,
-    headers: HeaderOperations,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct HttpRoute {
+        name: Option<String> = Shape::Name,
+        matches as "match": Vec<Condition> => not(&["matches"]),
+        route: Vec<WeightedDestination> => not(&["routes"]),
+        redirect: Option<RedirectSpec>,
+        direct_response: Option<DirectSpec>,
+        + refused("delegate", "copy the rules of the delegate into this VirtualService"),
+        rewrite: Option<RewriteSpec>,
+        timeout: Option<String> = Shape::Seconds => not(&["timeouts"]),
+        retries: Option<retry::Spec> => not(&["retry"]),
+        fault: Option<FaultSpec>,
+        mirror: Option<Destination>,
+        mirrors: Vec<MirrorSpec>,
+        mirror_percentage: Option<Percentage>,
+        mirror_percent: Option<u32> => or("mirror_percent"),
+        cors_policy: Option<CorsSpec> => not(&["cors"]),
+        headers: HeaderOperations,
+        + ignored("websocketUpgrade", "upgrades pass in any case"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Destination {
-    host: String,
-    subset: Option<String>,
-    port: Option<PortSelector>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct WeightedDestination {
+        destination: Destination,
+        weight: u32,
+        headers: HeaderOperations,
+    }
 
-#[derive(Debug, Deserialize)]
-struct PortSelector {
-    number: u16,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct Destination {
+        host: String = Shape::Name,
+        subset: Option<String> = Shape::Name,
+        port: Option<PortSelector>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MirrorSpec {
-    destination: Destination,
-    percentage: Option<Percentage>,
+    struct PortSelector {
+        number: u16,
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct MirrorSpec {
+        destination: Destination,
+        percentage: Option<Percentage>,
+    }
 }
 
 /// The object that is translated, and the hosts that its destinations can mean.

@@ -2,44 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use tombolo_traffic::locality::{Distribution, Localities, Places};
 use tombolo_traffic::model::{Share, Warmup};
 
 use crate::duration::protobuf as duration;
 use crate::finding::{Findings, Severity};
+use crate::schema::{Shape, declare_fields, ignored};
 
 /// Istio's default for the least weight of a new endpoint.
 const MINIMUM_PERCENT: f64 = 10.0;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct WarmupSpec {
-    duration: String,
-    minimum_percent: Option<f64>,
-    aggression: Option<f64>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct WarmupSpec {
+        duration: String = Shape::Seconds,
+        minimum_percent: Option<f64>,
+        aggression: Option<f64>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct LocalitySpec {
-    enabled: Option<bool>,
-    distribute: Vec<DistributionSpec>,
-    failover: Vec<FailoverSpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct LocalitySpec {
+        enabled: Option<bool>,
+        distribute: Vec<DistributionSpec> => mistakes_are(Severity::Unmet),
+        failover: Vec<FailoverSpec> => mistakes_are(Severity::Warning),
+        + ignored("failoverPriority", "sidecars compare only regions and zones"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct DistributionSpec {
-    from: String,
-    to: BTreeMap<String, u64>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct DistributionSpec {
+        from: String = Shape::Name,
+        to: BTreeMap<String, u64>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct FailoverSpec {
-    from: String,
-    to: String,
+    #[derive(Default)]
+    #[serde(default)]
+    struct FailoverSpec {
+        from: String = Shape::Name,
+        to: String = Shape::Name,
+    }
 }
 
 impl WarmupSpec {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_clusterset::foreign::ForeignId;
 use tombolo_traffic::hosts::{Host, external_name};
 use tombolo_traffic::model::{Credential, HostKeys, HostTrust, Tls as Origination};
 
-use crate::finding::Findings;
+use crate::finding::{Findings, Severity};
 use crate::kinds::service_entry::can_check;
+use crate::schema::{Shape, declare_fields, ignored};
 
 /// Values of `caCertificates` that mean the public authorities, which sidecars trust.
 const PUBLIC_AUTHORITIES: [&str; 3] = ["", "system", "/etc/ssl/certs/ca-certificates.crt"];
@@ -16,18 +16,21 @@ const PUBLIC_AUTHORITIES: [&str; 3] = ["", "system", "/etc/ssl/certs/ca-certific
 /// Longest path of a file, as in Linux.
 const PATH_MAX: usize = 4096;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct Tls {
-    mode: Option<String>,
-    sni: Option<String>,
-    subject_alt_names: Vec<String>,
-    ca_certificates: String,
-    client_certificate: String,
-    private_key: String,
-    ca_crl: String,
-    credential_name: String,
-    ca_cert_credential_name: String,
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct Tls {
+        mode: Option<String> = Shape::Word(&["DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL"]),
+        sni: Option<String> = Shape::Name,
+        subject_alt_names: Vec<String>,
+        ca_certificates: String,
+        ca_crl: String,
+        credential_name: String,
+        ca_cert_credential_name: String,
+        client_certificate: String => mistakes_are(Severity::Warning),
+        private_key: String => mistakes_are(Severity::Warning),
+        + ignored("insecureSkipVerify", "sidecars always check the certificate"),
+    }
 }
 
 /// What a policy is for.

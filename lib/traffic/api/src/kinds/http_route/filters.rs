@@ -2,61 +2,74 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::model::{Cors, Redirect, RedirectPort, Rewrite, Rule};
 use tombolo_traffic::path::PathChange;
 use tombolo_traffic::request::TextMatch;
 
 use crate::finding::Findings;
-use crate::kinds::gateway_api::{Changes, MirrorFilter};
+use crate::kinds::gateway_api::{Changes, EXTENSION_REF, EXTERNAL_AUTH, MirrorFilter};
 use crate::object::Object;
+use crate::schema::{Shape, applied, declare_fields};
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct Filter {
-    #[serde(rename = "type")]
-    pub(super) kind: String,
-    request_header_modifier: Option<Changes>,
-    response_header_modifier: Option<Changes>,
-    request_mirror: Option<MirrorFilter>,
-    request_redirect: Option<RedirectFilter>,
-    url_rewrite: Option<RewriteFilter>,
-    cors: Option<CorsFilter>,
-}
+const FILTER_TYPES: &[&str] = &[
+    "RequestHeaderModifier",
+    "ResponseHeaderModifier",
+    "RequestMirror",
+    "RequestRedirect",
+    "URLRewrite",
+    "CORS",
+];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RedirectFilter {
-    scheme: Option<String>,
-    hostname: Option<String>,
-    path: Option<PathChangeSpec>,
-    port: Option<u16>,
-    status_code: Option<u16>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct Filter {
+        pub(super) kind as "type": String = Shape::Word(FILTER_TYPES),
+        request_header_modifier: Option<Changes>,
+        response_header_modifier: Option<Changes>,
+        request_mirror: Option<MirrorFilter>,
+        request_redirect: Option<RedirectFilter>,
+        url_rewrite: Option<RewriteFilter>,
+        cors: Option<CorsFilter>,
+        + EXTENSION_REF,
+        + EXTERNAL_AUTH,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RewriteFilter {
-    hostname: Option<String>,
-    path: Option<PathChangeSpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RedirectFilter {
+        scheme: Option<String> = Shape::Word(&["http", "https"]),
+        hostname: Option<String> = Shape::Name,
+        path: Option<PathChangeSpec>,
+        port: Option<u16>,
+        status_code: Option<u16>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct PathChangeSpec {
-    replace_full_path: Option<String>,
-    replace_prefix_match: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RewriteFilter {
+        hostname: Option<String> = Shape::Name,
+        path: Option<PathChangeSpec>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct CorsFilter {
-    allow_origins: Vec<String>,
-    allow_credentials: bool,
-    allow_methods: Vec<String>,
-    allow_headers: Vec<String>,
-    expose_headers: Vec<String>,
-    max_age: Option<u64>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct PathChangeSpec {
+        + applied("type", Shape::Word(&["ReplaceFullPath", "ReplacePrefixMatch"])),
+        replace_full_path: Option<String>,
+        replace_prefix_match: Option<String>,
+    }
+
+    #[derive(Default)]
+    #[serde(default)]
+    struct CorsFilter {
+        allow_origins: Vec<String>,
+        allow_credentials: bool,
+        allow_methods: Vec<String>,
+        allow_headers: Vec<String>,
+        expose_headers: Vec<String>,
+        max_age: Option<u64>,
+    }
 }
 
 impl Filter {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_clusterset::Namespace;
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::model::Rule;
@@ -12,30 +11,35 @@ use tombolo_traffic::routes::Entry;
 
 use super::MESH;
 use crate::finding::Findings;
+use crate::schema::{Shape, declare_fields, ignored};
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct Condition {
-    uri: Option<StringMatch>,
-    scheme: Option<StringMatch>,
-    method: Option<StringMatch>,
-    authority: Option<StringMatch>,
-    headers: BTreeMap<String, StringMatch>,
-    without_headers: BTreeMap<String, StringMatch>,
-    query_params: BTreeMap<String, StringMatch>,
-    port: u16,
-    gateways: Vec<String>,
-    ignore_uri_case: bool,
-    source_namespace: Option<String>,
-    source_labels: BTreeMap<String, String>,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct Condition {
+        + ignored("name", "it is only a name"),
+        uri: Option<StringMatch>,
+        scheme: Option<StringMatch>,
+        method: Option<StringMatch>,
+        authority: Option<StringMatch>,
+        headers: BTreeMap<String, StringMatch>,
+        without_headers: BTreeMap<String, StringMatch>,
+        query_params: BTreeMap<String, StringMatch>,
+        port: u16,
+        ignore_uri_case: bool,
+        gateways: Vec<String>,
+        source_namespace: Option<String> = Shape::Name,
+        source_labels: BTreeMap<String, String> => since_release_3(),
+        + ignored("statPrefix", "metrics have the name of the service"),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct StringMatch {
-    pub(super) exact: Option<String>,
-    prefix: Option<String>,
-    regex: Option<String>,
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct StringMatch {
+        pub(super) exact: Option<String>,
+        prefix: Option<String>,
+        regex: Option<String>,
+    }
 }
 
 impl Condition {

@@ -14,6 +14,45 @@ use tombolo_traffic::model::Backend;
 use super::{MESH, Source, WeightedDestination};
 use crate::finding::{Findings, Severity};
 use crate::kinds::Parent;
+use crate::schema::{Field, Shape, applied, before, ignored};
+
+const CONNECTION_ROUTE: Field = applied(
+    "route",
+    Shape::Many(before("headers", WeightedDestination::FIELDS)),
+);
+
+const SUBNETS: Field = ignored("destinationSubnets", "a condition with it matches no connection");
+
+/// The fields of a rule in `tcp`. They differ from those in `tls`, but [`Rule`] reads both.
+pub(super) const TCP: &[Field] = &[
+    applied(
+        "match",
+        Shape::Many(&[
+            applied("port", Shape::Count),
+            applied("gateways", Shape::Texts),
+            applied("sourceNamespace", Shape::Name),
+            applied("sourceLabels", Shape::Map),
+            SUBNETS,
+            ignored("sourceSubnet", "Istio ignores it too"),
+        ]),
+    ),
+    CONNECTION_ROUTE,
+];
+
+pub(super) const TLS: &[Field] = &[
+    applied(
+        "match",
+        Shape::Many(&[
+            applied("sniHosts", Shape::Texts),
+            applied("port", Shape::Count),
+            applied("gateways", Shape::Texts),
+            applied("sourceNamespace", Shape::Name),
+            applied("sourceLabels", Shape::Map),
+            SUBNETS,
+        ]),
+    ),
+    CONNECTION_ROUTE,
+];
 
 /// A rule as it is written. It is read on its own, so that a number out of range does not refuse the object.
 #[derive(Debug, Default, Deserialize)]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::model::{Abort, Cors, DirectResponse, Fault, Redirect, RedirectPort, Rewrite, Share};
 use tombolo_traffic::path::{PathChange, Substitution};
 use tombolo_traffic::re2;
@@ -14,87 +13,95 @@ use super::retry;
 use crate::duration::protobuf as duration;
 use crate::finding::Findings;
 use crate::kinds::is_status;
+use crate::schema::{Shape, declare_fields, ignored, refused};
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct RedirectSpec {
-    uri: String,
-    prefix_rewrite: Option<String>,
-    authority: Option<String>,
-    port: Option<u16>,
-    derive_port: Option<String>,
-    scheme: Option<String>,
-    redirect_code: u16,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct RedirectSpec {
+        uri: String,
+        authority: Option<String> = Shape::Name,
+        port: Option<u16>,
+        derive_port: Option<String> = Shape::Word(&["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"])
+            => since_release_3(),
+        prefix_rewrite: Option<String> = Shape::Name => or("prefix_rewrite").since_release_3(),
+        scheme: Option<String> = Shape::Word(&["http", "https"]),
+        redirect_code: u16,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct DirectSpec {
-    status: u16,
-    body: BodySpec,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct DirectSpec {
+        status: u16,
+        body: BodySpec,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct BodySpec {
-    string: String,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct BodySpec {
+        string: String,
+        + refused("bytes", "use `string`").replaced_by(&["string"]),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct RewriteSpec {
-    uri: String,
-    uri_regex_rewrite: Option<RegexRewrite>,
-    authority: Option<String>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct RewriteSpec {
+        uri: String,
+        authority: Option<String> = Shape::Name,
+        uri_regex_rewrite: Option<RegexRewrite> => since_release_3(),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RegexRewrite {
-    #[serde(rename = "match")]
-    pattern: String,
-    rewrite: String,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    struct RegexRewrite {
+        pattern as "match": String = Shape::Name,
+        rewrite: String,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct FaultSpec {
-    delay: Option<DelaySpec>,
-    abort: Option<AbortSpec>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct FaultSpec {
+        delay: Option<DelaySpec>,
+        abort: Option<AbortSpec>,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct DelaySpec {
-    fixed_delay: String,
-    percentage: Option<Percentage>,
-    percent: Option<u32>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct DelaySpec {
+        fixed_delay: String = Shape::Seconds,
+        percentage: Option<Percentage>,
+        percent: Option<u32>,
+        + refused("exponentialDelay", "use `fixedDelay`").replaced_by(&["fixedDelay"]),
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct AbortSpec {
-    http_status: Option<u16>,
-    grpc_status: Option<String>,
-    percentage: Option<Percentage>,
-}
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct AbortSpec {
+        http_status: Option<u16>,
+        grpc_status: Option<String> = Shape::Name,
+        + refused("http2Error", "use `httpStatus` or `grpcStatus`")
+            .replaced_by(&["httpStatus", "grpcStatus"]),
+        percentage: Option<Percentage>,
+    }
 
-#[derive(Debug, Default, Clone, Copy, Deserialize)]
-#[serde(default)]
-pub(super) struct Percentage {
-    pub(super) value: f64,
-}
+    #[derive(Default, Clone, Copy)]
+    #[serde(default)]
+    pub(super) struct Percentage {
+        pub(super) value: f64,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct CorsSpec {
-    allow_origin: Vec<String>,
-    allow_origins: Vec<StringMatch>,
-    allow_methods: Vec<String>,
-    allow_headers: Vec<String>,
-    expose_headers: Vec<String>,
-    max_age: Option<String>,
-    allow_credentials: bool,
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct CorsSpec {
+        allow_origin: Vec<String>,
+        allow_origins: Vec<StringMatch>,
+        allow_methods: Vec<String>,
+        allow_headers: Vec<String>,
+        expose_headers: Vec<String>,
+        max_age: Option<String> = Shape::Seconds,
+        allow_credentials: bool,
+        + ignored("unmatchedPreflights", "preflight requests that match nothing are forwarded"),
+    }
 }
 
 impl RedirectSpec {

@@ -3,26 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Deserialize;
 use tombolo_traffic::model::HeaderChanges;
 use tombolo_traffic::template::{self, HeaderTemplate, Part};
 
 use crate::finding::Findings;
 use crate::kinds::gateway_api::check_headers;
+use crate::schema::declare_fields;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct HeaderOperations {
-    request: Operations,
-    response: Operations,
-}
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct HeaderOperations {
+        request: Operations,
+        response: Operations,
+    }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Operations {
-    set: BTreeMap<String, String>,
-    add: BTreeMap<String, String>,
-    remove: Vec<String>,
+    #[derive(Default)]
+    #[serde(default)]
+    struct Operations {
+        set: BTreeMap<String, String>,
+        add: BTreeMap<String, String>,
+        remove: Vec<String>,
+    }
 }
 
 /// The changes of a rule or of a destination.

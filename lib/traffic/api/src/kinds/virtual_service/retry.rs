@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
 use tombolo_traffic::model::{Retry, RetryOn};
 
 use crate::duration::protobuf as duration;
 use crate::finding::Findings;
 use crate::kinds::gateway_api::{BACKOFF, BACKOFF_GROWTH};
-use crate::schema::instead;
+use crate::schema::{Shape, declare_fields, ignored, instead};
 
 /// Istio's default for `retryOn`.
 const DEFAULT: &str = "connect-failure,refused-stream,unavailable,cancelled";
@@ -16,13 +15,17 @@ const DEFAULT: &str = "connect-failure,refused-stream,unavailable,cancelled";
 /// Tries after the first one where other fields are set without `attempts`. Istio refuses that, and this is its usual number.
 const ATTEMPTS: u32 = 2;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct Spec {
-    attempts: Option<u32>,
-    per_try_timeout: Option<String>,
-    retry_on: Option<String>,
-    backoff: Option<String>,
+declare_fields! {
+    #[derive(Default)]
+    #[serde(default)]
+    pub(super) struct Spec {
+        attempts: Option<u32>,
+        per_try_timeout: Option<String> = Shape::Seconds,
+        retry_on: Option<String>,
+        backoff: Option<String> = Shape::Seconds,
+        + ignored("retryRemoteLocalities", "retries reach other localities and clusters by default"),
+        + ignored("retryIgnorePreviousHosts", "retries prefer other endpoints in any case"),
+    }
 }
 
 /// Names of gRPC's status codes that `retryOn` accepts.
