@@ -1,12 +1,13 @@
 //! Whether a global load balancer should send public traffic to a Gateway of this cluster.
 
+use crate::endpoint::ready_pods;
 use crate::name::{ClusterId, ServiceKey};
 use crate::reachability::{Lease, LinkState};
 use crate::snapshot::Snapshot;
 
 /// False if this cluster is drained or `drilled`, and another one can take over.
 ///
-/// A serving cluster must run a `gateway` of the same name. One must also export one of the `backends`, if any is exported.
+/// A serving cluster must run a `gateway` of the same name. One must also have a ready pod of one of the `backends`, if any is exported.
 #[must_use]
 pub fn wants_traffic<'a>(
     snapshot: &Snapshot,
@@ -36,8 +37,13 @@ pub fn wants_traffic<'a>(
     let takes_over = |id: &ClusterId| !is_out(id) && is_alive(id);
 
     let mut imports = backends.filter_map(|key| snapshot.imports.get(key)).peekable();
-    let has_backend =
-        imports.peek().is_none() || imports.any(|import| import.clusters.keys().any(takes_over));
+    let has_backend = imports.peek().is_none()
+        || imports.any(|import| {
+            import
+                .clusters
+                .iter()
+                .any(|(id, one)| takes_over(id) && ready_pods(&one.slices) > 0)
+        });
     let has_gateway = snapshot
         .clusters
         .values()
@@ -49,7 +55,7 @@ pub fn wants_traffic<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{World, id};
+    use crate::fixtures::{World, endpoint, id};
 
     #[test]
     fn it_fails_only_while_another_cluster_takes_over() {
@@ -72,7 +78,9 @@ mod tests {
                 .member("east", "us")
                 .member("hub", "us")
                 .lease("east", lease);
-            let world = world.serves("home", Vec::new()).serves("east", Vec::new());
+            let world = world
+                .serves("home", Vec::new())
+                .serves("east", vec![endpoint("10.0.0.1", "")]);
             let mut snapshot = world.whole();
             for cluster in drained {
                 snapshot

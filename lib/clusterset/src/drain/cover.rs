@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::outlook::{declared_ports, share_a_caller};
-use crate::capacity::Capacity;
+use crate::capacity::{Capacity, Constraint, REPLICAS_MAX};
+use crate::endpoint::Readiness;
 use crate::export::Export;
 use crate::name::ClusterId;
 use crate::policy::follows_drains;
@@ -52,6 +53,7 @@ impl Site<'_> {
     pub fn usual(&self) -> u32 {
         self.capacity
             .map_or_else(|| self.export.ready_replicas(), |capacity| capacity.usual)
+            .max(self.unmeasured_failures())
     }
 
     /// Whether it can take the calls of others.
@@ -63,7 +65,24 @@ impl Site<'_> {
     /// See [`Capacity::is_failing`].
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        self.capacity.is_some_and(|capacity| capacity.is_failing)
+        self.capacity.is_some_and(|capacity| capacity.is_failing) || self.unmeasured_failures() > 0
+    }
+
+    /// Its pods, if none is ready and its agent cannot read the workload.
+    fn unmeasured_failures(&self) -> u32 {
+        let is_measured = self
+            .capacity
+            .is_some_and(|one| one.constraint != Constraint::Setup);
+        if is_measured || self.export.ready_replicas() > 0 {
+            return 0;
+        }
+
+        let slices = &self.export.slices;
+        let of_one_family = slices.iter().filter(|slice| slice.family == slices[0].family);
+        let unready = of_one_family
+            .flat_map(|slice| &slice.endpoints)
+            .filter(|pod| pod.readiness == Readiness::NotReady);
+        unready.take(REPLICAS_MAX as usize).count() as u32
     }
 
     /// The pods that others must add for it.

@@ -105,7 +105,11 @@ impl Tally {
     pub fn count_outcome(&mut self, call: CountedCall<'_>) {
         self.total.add(call.count);
         self.requests += u64::from(call.is_request);
+        self.count_for_service(call);
+    }
 
+    /// Counts a call for its service alone.
+    pub fn count_for_service(&mut self, call: CountedCall<'_>) {
         if let Some(service) = call.service {
             self.add_service(service, call.count);
         }

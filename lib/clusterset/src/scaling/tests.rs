@@ -323,6 +323,18 @@ fn a_drained_workload_may_stop_below_its_range() {
 }
 
 #[test]
+fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale() {
+    let mut stage = Stage::new(0, None);
+    let mut east = sized("east", 3, None);
+    for pod in &mut east.export.slices[0].endpoints {
+        pod.readiness = crate::Readiness::NotReady;
+    }
+
+    stage.service.others = vec![Arc::new(east)];
+    assert_eq!(stage.run(2), [Write::Replicas(3)]);
+}
+
+#[test]
 fn the_pods_stay_if_the_covered_cluster_leaves_for_good() {
     let mut stage = Stage::covering(0, None);
     stage.service.others.clear();

@@ -1,12 +1,16 @@
 //! Answers the probes of a global load balancer, for every host and before all routes and policies.
 
+use std::sync::Arc;
+
 use tombolo_clusterset::gateway_health::wants_traffic;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_traffic::Request;
+use tombolo_traffic::gateway::short_name;
 
 use super::Edge;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
+use crate::telemetry::{DrainedCluster, JudgedCall, JudgedService};
 
 impl Edge {
     /// None unless `head` asks for the health path.
@@ -41,5 +45,31 @@ impl Edge {
         };
         answer.head.headers.set("cache-control", "no-store");
         Some(answer)
+    }
+
+    /// The health path moves all requests to `gateway`, also those without a route or an import. So a drain judges them together,
+    /// as the service `gateway-NAME`.
+    pub(super) fn judged_call(&self, gateway: &ServiceKey) -> Option<JudgedCall> {
+        self.settings.health_path.as_ref()?;
+        let snapshot = self.outbound.upstream.process.snapshots.current()?;
+        let drain = snapshot.clusters.values().find_map(|view| {
+            Some(DrainedCluster {
+                step: view.steering.step.filter(|_| view.ingresses.contains(gateway))?,
+                cluster: view.id.clone(),
+                accepted_percent: view.steering.accepted_percent,
+                due: 0,
+            })
+        })?;
+
+        let name = short_name(&format!("gateway-{}", gateway.name))?;
+        Some(JudgedCall {
+            to: Arc::new(JudgedService {
+                service: ServiceKey::new(gateway.namespace.clone(), name),
+                drain: Some(drain),
+                is_drilled: false,
+            }),
+            is_balanced: false,
+            can_move: false,
+        })
     }
 }

@@ -87,6 +87,9 @@ impl Requests {
         let settings =
             both.map(|(served, router)| served.policies.telemetry(&served.gateway, &router.policies));
         record.count_request(head, settings.as_deref());
+        if let Some(call) = self.edge.judged_call(&connection.gateway.service) {
+            record.judge_at_gateway(call);
+        }
 
         let router = router.map_err(|error| answer::error(head, 503, &error.to_string()))?;
         if head.is("CONNECT") {

@@ -57,6 +57,8 @@ pub(super) struct RunningCall {
     is_request: bool,
     /// Whether it may replace a call that a drain has ended.
     is_successor: bool,
+    /// Whether the totals have it already, as a call to another service.
+    pub(super) is_duplicate: bool,
     /// The cluster of its last try.
     pub(super) served_by: Option<ClusterId>,
     /// What it counts as if its time ends now.
@@ -157,6 +159,7 @@ impl Ledger {
             began: now,
             is_request,
             is_successor,
+            is_duplicate: false,
             served_by: None,
             outcome: Outcome::Silence,
             latency: None,
@@ -288,6 +291,10 @@ impl Ledger {
             (Some(drain), Some(step), _) if step.counted.step.drain == drain.step.drain => {
                 if step.counted.step.number == 0 {
                     counted.count.early = early(step.began);
+                }
+
+                if running.is_duplicate {
+                    return step.counted.tally.count_for_service(counted);
                 }
 
                 // A call that began in an earlier step counts for the outcomes, but not for the share of a

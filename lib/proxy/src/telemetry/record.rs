@@ -65,6 +65,7 @@ pub(crate) struct Record<'t> {
     pub(crate) faulted: FaultedRequest,
     /// Set if a running drain or drill concerns the request.
     judged: Option<Ticket>,
+    judged_at_gateway: Option<Ticket>,
     /// The bytes of the body without which the response is no answer.
     answer_bytes: u64,
     /// What was decided about a call to the application. None for probes of the kubelet.
@@ -165,6 +166,7 @@ impl<'t> Record<'t> {
             fault: None,
             faulted: FaultedRequest::default(),
             judged: None,
+            judged_at_gateway: None,
             answer_bytes: 0,
             admission: None,
         }
@@ -173,6 +175,27 @@ impl<'t> Record<'t> {
     /// Counts the request for a running drain or drill.
     pub(crate) fn judge(&mut self, call: Option<JudgedCall>) {
         self.judged = call.and_then(|call| self.telemetry.begin_judged(call, true));
+        if let (Some(_), Some(ticket)) = (self.judged, self.judged_at_gateway) {
+            self.telemetry
+                .note_judged(ticket, |call| call.is_duplicate = true);
+        }
+    }
+
+    /// Counts the request for the Gateway at which it enters, up to the head of its response.
+    pub(crate) fn judge_at_gateway(&mut self, call: JudgedCall) {
+        self.judged_at_gateway = self.telemetry.begin_judged(call, true);
+        if let Some(ticket) = self.judged_at_gateway {
+            let here = self.telemetry.process.cluster.clone();
+            self.telemetry
+                .note_judged(ticket, |call| call.served_by = Some(here));
+        }
+    }
+
+    fn end_at_gateway(&mut self) {
+        if let Some(ticket) = self.judged_at_gateway.take() {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = self.outcome());
+        }
     }
 
     /// The failure of a drill ends a try that has no response yet.
@@ -306,6 +329,7 @@ impl<'t> Record<'t> {
     fn responds(&mut self, head: &mut ResponseHead) {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
+        self.end_at_gateway();
 
         self.answer_bytes = match head.length {
             Length::Known(bytes) => bytes,
@@ -396,6 +420,7 @@ impl<'t> Record<'t> {
 
     /// Counts the request, unless it is counted already.
     fn complete(&mut self) {
+        self.end_at_gateway();
         if let Some(ticket) = self.judged.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());

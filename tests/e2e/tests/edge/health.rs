@@ -8,9 +8,17 @@ use tombolo_test_support::eventually;
 use super::address;
 use super::site::Site;
 use crate::client::{LIMIT, curl, wait_for};
+use crate::shop::apply;
 use crate::{AKS, EKS};
 
 const PATH: &str = "/tombolo-health";
+
+const WITHOUT_ROUTES: &str = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: site, namespace: shop}
+spec: {gatewayClassName: tombolo, listeners: [{name: http, protocol: HTTP, port: 8080}]}
+";
 
 #[test]
 fn public_traffic_follows_a_drill_and_a_drain() {
@@ -56,4 +64,30 @@ fn public_traffic_follows_a_drill_and_a_drain() {
 
     assert_eq!(tombolo(&format!("undrain {AKS} --now")).code, 0);
     wait_for(200, edge, PATH, &[]);
+}
+
+#[test]
+fn a_drain_rolls_back_if_the_other_gateway_lacks_the_route() {
+    let site = Site::start(&format!("health_path = '{PATH}'"));
+    apply(&site.clusterset, EKS, "site", WITHOUT_ROUTES);
+    let standby = address(&site.clusterset, EKS, "site", "http");
+    wait_for(200, standby, PATH, &[]);
+
+    let drained = thread::scope(|scope| {
+        let drain = scope.spawn(|| {
+            site.clusterset
+                .tombolo(&["drain", AKS, "--steps=0", "--step-duration=5s", "--force"])
+        });
+        while !drain.is_finished() {
+            let is_healthy = curl(site.edge, PATH, &[]).status == 200;
+            curl(if is_healthy { site.edge } else { standby }, "/", &[]);
+        }
+        drain.join().expect("the command runs")
+    });
+
+    assert!(
+        drained.code == 1 && drained.stdout.contains("calls to shop/gateway-site"),
+        "{drained:?}"
+    );
+    wait_for(200, site.edge, PATH, &[]);
 }
