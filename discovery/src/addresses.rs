@@ -225,7 +225,7 @@ fn assigned_by_platform(assigned: &AssignedAddresses, remotes: &RemoteEndpoints)
     let stand_ins = assigned
         .stand_ins
         .iter()
-        .filter(|(remote, _)| wanted.contains(*remote) && !assigned.new_stand_ins.contains(*remote));
+        .filter(|(remote, _)| wanted.contains(*remote));
     ServiceAddresses {
         ips: assigned.ips.clone(),
         stand_ins: stand_ins.map(|(remote, ip)| (remote.clone(), *ip)).collect(),

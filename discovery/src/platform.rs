@@ -63,7 +63,7 @@ pub struct AssignedAddresses {
     /// The pod that each stand-in belongs to. One without an entry is for the pod that has the address in its key.
     pub stand_in_pods: BTreeMap<(ClusterId, IpAddr), PodName>,
     /// The stand-ins that are so new that some nodes may not know them. No name leads to them yet.
-    pub new_stand_ins: BTreeSet<(ClusterId, IpAddr)>,
+    pub new_stand_ins: Vec<IpAddr>,
     /// For each of [`RequiredAddresses::gateway_ports`], the port on which this cluster's gateways listen.
     pub gateway_ports: BTreeMap<GatewayPort, u16>,
     /// The stored [`RequiredAddresses::claims`].

@@ -333,7 +333,7 @@ fn hosts<'a>(
                 .map(|(port, number)| (port.name.clone(), port.protocol.as_str(), number))
                 .collect();
             for endpoint in &slice.endpoints {
-                let Some(grade) = grade(endpoint.readiness, verdict) else {
+                let Some(mut grade) = grade(endpoint.readiness, verdict) else {
                     continue;
                 };
                 let stand_in = imported.stand_ins.get(&endpoint.address);
@@ -341,6 +341,13 @@ fn hosts<'a>(
                 // is not listed without any. Endpoints that are reached directly are listed even without ports (§2.4.1).
                 if stand_in.is_some() && ports.is_empty() && !import.spec.ports.is_empty() {
                     continue;
+                }
+                // A connection that begins before kube-proxy knows the stand-in can hang. Yet a rollout must not empty the service.
+                if stand_in.is_some_and(|address| import.history.new_stand_ins.contains(address)) {
+                    if endpoint.hostname.is_some() {
+                        continue;
+                    }
+                    grade = Grade::LastResort;
                 }
                 let label = endpoint.host_label();
                 let name = Builder::new()

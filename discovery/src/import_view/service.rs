@@ -200,6 +200,10 @@ pub(super) fn compute(
             usually_ready: None,
             short_names: claims.short_names(inputs.watched),
             stand_in_pods,
+            new_stand_ins: addresses
+                .of_platform(key)
+                .map(|one| one.new_stand_ins.clone())
+                .unwrap_or_default(),
             paces: BTreeMap::new(),
         },
     };

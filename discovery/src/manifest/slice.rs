@@ -107,8 +107,15 @@ impl<Text: Default + Into<String>, Address: ToIp> Raw<Text, Address> {
             ));
         }
         let family = self.address_type.0;
+        let is_ending: Vec<bool> = self
+            .endpoints
+            .iter()
+            .map(|raw| raw.conditions.terminating == Some(true))
+            .collect();
         let endpoints = self.endpoints.into_iter().map(|raw| endpoint(&name, family, raw));
-        let endpoints = endpoints.collect::<Result<_, _>>()?;
+        let mut endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+        mark_replaced(&mut endpoints, &is_ending);
+
         Ok(SliceManifest {
             line,
             service,
@@ -120,6 +127,24 @@ impl<Text: Default + Into<String>, Address: ToIp> Raw<Text, Address> {
                 endpoints,
             },
         })
+    }
+}
+
+/// With `publishNotReadyAddresses`, an ended pod is still ready when the next one has its address.
+fn mark_replaced(endpoints: &mut [Endpoint], is_ending: &[bool]) {
+    if !is_ending.contains(&true) {
+        return;
+    }
+    let running = endpoints
+        .iter()
+        .zip(is_ending)
+        .filter(|(_, is_ending)| !**is_ending);
+    let taken: BTreeSet<IpAddr> = running.map(|(endpoint, _)| endpoint.address).collect();
+
+    for (endpoint, is_ending) in endpoints.iter_mut().zip(is_ending) {
+        if *is_ending && endpoint.readiness == Readiness::Ready && taken.contains(&endpoint.address) {
+            endpoint.readiness = Readiness::NotReady;
+        }
     }
 }
 

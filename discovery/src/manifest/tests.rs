@@ -678,3 +678,17 @@ fn the_edge_gets_a_route_that_sidecars_refuse() {
 
     assert_eq!((parsed.policies.len(), parsed.edge.len()), (0, 1));
 }
+
+#[test]
+fn an_ended_pod_loses_its_address_to_the_next_one() {
+    let text = slice(
+        "addressType: IPv4
+endpoints:
+- {addresses: [10.0.0.1], hostname: ended, conditions: {ready: true, terminating: true}}
+- {addresses: [10.0.0.1], hostname: next}
+",
+    );
+    let parsed = read(&[file("a.yaml", &text)]);
+    let endpoints = &parsed.slices[&key("shop/web")]["web-1"].slice.endpoints;
+    assert_eq!(endpoints[0].host_label(), "next");
+}

@@ -380,3 +380,30 @@ fn a_short_name_leads_only_to_its_own_cluster() {
         &Expect::Records(&["a.db.shop A 1 10.2.0.1"], &[]),
     );
 }
+
+#[test]
+fn a_new_stand_in_is_listed_only_without_a_host_name_and_as_a_last_resort() {
+    let mut db = import(
+        "shop/db",
+        &[],
+        &[port("sql", Protocol::Tcp, 5432)],
+        &[(EKS, &["10.2.0.7", "a@10.2.0.1"])],
+    );
+    let [unnamed, named] = ["127.11.70.7", "127.11.70.1"].map(ip);
+    for cluster in db.clusters.values_mut() {
+        cluster.stand_ins = [(ip("10.2.0.7"), unnamed), (ip("10.2.0.1"), named)].into();
+    }
+
+    for (new, records) in [
+        (vec![unnamed], &["db.shop A 1 127.11.70.1"]),
+        (vec![unnamed, named], &["db.shop A 1 127.11.70.7"]),
+    ] {
+        db.history.new_stand_ins = new;
+        check(
+            &zone(&snapshot([db.clone()]), &[]),
+            "db.shop.svc.clusterset.local.",
+            RecordType::A,
+            &Expect::Records(records, &[]),
+        );
+    }
+}

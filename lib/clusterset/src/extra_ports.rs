@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::endpoint::{Protocol, SlicePort};
-use crate::export::{Export, MAX_PORTS, ServicePort, ServiceType};
+use crate::export::{Export, MAX_PORTS, ServicePort, ServiceSpec, ServiceType};
 
 /// The annotation in `exportedAnnotations` with such ports, like `4567,4568/UDP`.
 pub const EXTRA_PORTS_ANNOTATION: &str = "tombolo.io/extra-ports";
@@ -22,6 +22,16 @@ pub fn parse(text: &str) -> Option<BTreeSet<(Protocol, u16)>> {
 
     let ports: BTreeSet<(Protocol, u16)> = text.split(',').map(str::trim).map(port).collect::<Option<_>>()?;
     (ports.len() <= MAX_PORTS).then_some(ports)
+}
+
+/// Whether the annotation in `spec` lists this TCP port.
+#[must_use]
+pub fn is_extra_port(spec: &ServiceSpec, port: u16) -> bool {
+    let ports = spec
+        .annotations
+        .get(EXTRA_PORTS_ANNOTATION)
+        .and_then(|text| parse(text));
+    ports.is_some_and(|ports| ports.contains(&(Protocol::Tcp, port)))
 }
 
 /// `export` with the ports of its own annotation, as far as their numbers are free.

@@ -129,6 +129,8 @@ pub struct History {
     /// The pod of each stand-in that has gateway ports. The key is the pod's cluster and first address. Without an entry, the
     /// stand-in leads to that address.
     pub stand_in_pods: BTreeMap<(ClusterId, IpAddr), PodName>,
+    /// The stand-ins that some nodes may not know yet. No name of a pod leads to them.
+    pub new_stand_ins: Vec<IpAddr>,
     /// The cluster of each pod that also has a name without a cluster.
     pub short_names: BTreeMap<Label, ClusterId>,
     /// The cheaper clusters whose calls wait for their pods.

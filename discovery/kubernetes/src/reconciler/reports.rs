@@ -102,8 +102,8 @@ impl Reconciler {
         self.new_stand_ins
             .update(key, stand_ins.values().copied(), is_initial, now);
         let new = stand_ins
-            .iter()
-            .filter(|(_, address)| self.new_stand_ins.contains(key, **address, now));
+            .values()
+            .filter(|address| self.new_stand_ins.contains(key, **address, now));
 
         AssignedAddresses {
             ips: own
@@ -111,7 +111,7 @@ impl Reconciler {
                 .map(|observed| observed.object.ips.clone())
                 .unwrap_or_default(),
             stand_in_pods: pods.collect(),
-            new_stand_ins: new.map(|(endpoint, _)| endpoint.clone()).collect(),
+            new_stand_ins: new.copied().collect(),
             stand_ins,
             gateway_ports,
             claims: own

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
+use tombolo_clusterset::extra_ports::is_extra_port;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::{Scope, Snapshot};
 
@@ -248,11 +249,10 @@ impl RefusalProbe {
 
     fn ways_to_service(&self, view: View<'_>, id: PortId, target: &Target) -> Option<Ways> {
         let upstream = &self.upstream;
-        let declared = view
-            .snapshot
-            .service(id.scope, &id.service)?
-            .port(id.protocol, id.port)?;
-        if app_protocol(declared) == AppProtocol::Http {
+        let service = view.snapshot.service(id.scope, &id.service)?;
+        let declared = service.port(id.protocol, id.port)?;
+        // The listener of a state transfer accepts one connection, and a probe would take it.
+        if app_protocol(declared) == AppProtocol::Http || is_extra_port(&service.spec, id.port) {
             return None;
         }
 

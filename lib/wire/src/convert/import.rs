@@ -135,6 +135,13 @@ impl From<&Import> for v1::Import {
             external_ips: import.external_ips.iter().copied().map(address_bytes).collect(),
             failbacks: failback_messages(&import.history),
             stand_in_pods: stand_in_pod_messages(&import.history),
+            new_stand_ins: import
+                .history
+                .new_stand_ins
+                .iter()
+                .copied()
+                .map(address_bytes)
+                .collect(),
             short_names: short_name_messages(&import.history),
             paces: super::capacity::pace_messages(&import.history.paces),
             usually_ready: import
@@ -163,6 +170,11 @@ fn parse_history(import: &v1::Import) -> Result<History, InvalidField> {
     };
 
     Ok(History {
+        new_stand_ins: import
+            .new_stand_ins
+            .iter()
+            .map(|ip| address("new_stand_ins", ip))
+            .collect::<Result<_, _>>()?,
         short_names: import
             .short_names
             .iter()
