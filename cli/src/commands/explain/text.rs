@@ -94,7 +94,7 @@ fn merge_lines(merge: &Merge) -> Vec<String> {
         let by = if older == 0 {
             String::new()
         } else {
-            format!(" ({} before {})", format_duration(older), second.cluster)
+            format!(" ({} is {} older)", first.cluster, format_duration(older))
         };
         lines.push(format!("  precedence: {}{by}", order.join(", ")));
     }
@@ -195,7 +195,7 @@ mod tests {
             "shop/checkout from west: ClusterSetIP at 127.11.64.1\n\
              \n\
              Merge: west wins, because its export is the oldest\n  \
-               precedence: west, east (100ms before east)\n  \
+               precedence: west, east (west is 100ms older)\n  \
                when a cluster is lost: degrade\n  \
                TypeConflict: type is ClusterSetIP in west (oldest, wins) but Headless in east\n\
              \n\
