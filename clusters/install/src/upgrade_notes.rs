@@ -244,6 +244,12 @@ const NOTES: &[Note] = &[
         change: "`drain --close-after` leaves the connections to named pods of a headless Service open, and a drain succeeds beside them",
         remedy: "to end these connections as before, stop the pods after the drain",
     },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: false,
+        change: "after a failed connection, proxies probe a port that is not HTTP, and refuse its clients until it opens",
+        remedy: "if a server of a headless export accepts only one connection, list its port in `tombolo.io/extra-ports`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
