@@ -4,6 +4,7 @@
 //! turns that into writes, takes them back, and measures the [capacity](crate::capacity) that the export publishes.
 
 mod claims;
+mod departures;
 mod floor;
 mod losses;
 mod need;

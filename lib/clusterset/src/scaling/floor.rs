@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claims;
+use super::departures::Departures;
 use super::need::{PodDemand, ScaledService, Situation};
 use super::request::Range;
 use super::size::{Growth, Peak};
@@ -38,6 +39,8 @@ pub struct Memory {
     is_frozen: bool,
     /// The pods that its own calls must need, although `usual` is frozen.
     grown: u32,
+    /// The ready pods of the Service that belong to other workloads, such as a canary.
+    unscaled: u32,
     /// The pods that a release leaves: the start of the range, or a cover without which the service cannot run.
     kept: u32,
     /// How many of the desired pods have been ready together.
@@ -54,6 +57,7 @@ pub struct Floor {
     pub memory: Memory,
     peak: Peak,
     growth: Growth,
+    departures: Departures,
     disturbed_at: Instant,
     needed_at: Instant,
     unready_since: Instant,
@@ -70,6 +74,7 @@ impl Floor {
             memory,
             peak,
             growth: Growth::default(),
+            departures: Departures::default(),
             disturbed_at: now,
             needed_at: now,
             unready_since: now,
@@ -101,9 +106,14 @@ impl Floor {
 
         let size = self.own_size(workload).clamp(min, REPLICAS_MAX);
         let mut need = service.need(self.memory.usual.unwrap_or(size), max, situation);
+        self.cover_departures(&mut need, service, max, situation.now);
         need.is_disturbed |= self.is_failing(ready);
         self.measure_usual(size, workload, &need, situation.now);
         self.measure_growth(size, &need);
+        let unscaled = ready.saturating_sub(workload.created);
+        if !self.memory.is_frozen || (need.leaving_percent == 0 && unscaled < self.memory.unscaled) {
+            self.memory.unscaled = unscaled;
+        }
 
         // Without an autoscaler, nothing would remove the pods of the dearer clusters.
         let base = min.max(workload.autoscaler.map_or(0, |_| need.for_price));
@@ -123,8 +133,10 @@ impl Floor {
 
         match self.growth.observe(workload, situation.now) {
             _ if self.memory.is_contested => self.halt(ready),
-            Some((scheduled, constraint)) => self.publish(ready, scheduled.min(max), constraint),
-            None => self.publish(ready, max, Constraint::Range),
+            Some((scheduled, constraint)) => {
+                self.publish(ready, scheduled.min(max) + self.memory.unscaled, constraint)
+            }
+            None => self.publish(ready, max + self.memory.unscaled, Constraint::Range),
         }
         write
     }
@@ -166,7 +178,7 @@ impl Floor {
 
     fn publish(&mut self, ready: u32, limit: u32, constraint: Constraint) {
         self.memory.capacity = Some(Capacity {
-            usual: self.memory.usual.unwrap_or(ready).max(self.memory.grown),
+            usual: self.memory.usual.unwrap_or(ready).max(self.memory.grown) + self.memory.unscaled,
             limit,
             constraint,
             is_failing: constraint != Constraint::Setup && self.is_failing(ready),
@@ -186,6 +198,17 @@ impl Floor {
         let overdue = u32::from(now >= self.unready_since + START_MAX);
 
         self.memory.proven = self.memory.proven.max(ready).max(overdue).min(workload.replicas);
+    }
+
+    fn cover_departures(&mut self, need: &mut PodDemand, service: &ScaledService, max: u32, now: Instant) {
+        let is_covering = self.memory.cover > 0;
+        let part = self
+            .departures
+            .observe(service.others.len(), need.usual_elsewhere, is_covering, now);
+
+        if let Some((usual, part)) = self.memory.usual.zip(part) {
+            need.cover = need.cover.max(usual + part).min(max);
+        }
     }
 
     fn own_size(&self, workload: &Workload) -> u32 {
@@ -247,7 +270,7 @@ impl Floor {
         let is_indispensable = |elsewhere: u32| 2 * (size_without + elsewhere) <= cover;
 
         // The covered cluster has left for good, or an undrain has returned the calls to a workload that the user had stopped.
-        if is_indispensable(need.usual_elsewhere) {
+        if need.cover < cover && is_indispensable(need.usual_elsewhere) {
             memory.kept = memory.kept.max(cover);
         }
 

@@ -20,6 +20,7 @@ struct Stage {
     now: Instant,
     quota: u32,
     ready_max: u32,
+    canaries: u32,
     writes_fail: bool,
 }
 
@@ -58,6 +59,7 @@ impl Stage {
             now,
             quota: u32::MAX,
             ready_max: u32::MAX,
+            canaries: 0,
             writes_fail: false,
         };
         assert_eq!(stage.run(1), []);
@@ -79,7 +81,7 @@ impl Stage {
     fn step(&mut self) -> Option<Write> {
         self.now += Duration::from_secs(1);
         self.workload.created = self.workload.replicas.min(self.quota);
-        let ready = self.workload.created.min(self.ready_max);
+        let ready = self.workload.created.min(self.ready_max) + self.canaries;
         Arc::make_mut(&mut self.service.own).slices = sized("home", ready, None).export.slices;
         self.losses
             .observe(&self.snapshot, &[(id("east"), self.link)].into(), self.now);
@@ -332,6 +334,22 @@ fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale() {
 
     stage.service.others = vec![Arc::new(east)];
     assert_eq!(stage.run(2), [Write::Replicas(3)]);
+}
+
+#[test]
+fn an_evicted_cluster_is_covered() {
+    let mut stage = Stage::new(0, None);
+    stage.service.others.clear();
+    assert_eq!(stage.run(2_000), [Write::Replicas(6)]);
+}
+
+#[test]
+fn others_must_cover_canaries_too() {
+    let mut stage = Stage::new(1, None);
+    stage.canaries = 3;
+    stage.link = LinkState::Down;
+    assert_eq!(stage.run(15), [Write::Replicas(7)]);
+    assert_eq!(stage.capacity().usual, 4);
 }
 
 #[test]
