@@ -3,7 +3,8 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{EndpointSlice, Label};
 use tombolo_gateway::Transport;
@@ -142,4 +143,22 @@ async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counte
     for address in &addresses[..2] {
         eventually("clients are served again", async || ask(*address, "q").await.ok()).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_client_gets_the_only_connection_of_its_server() {
+    let world = World::new(&BOTH);
+    let pod = world.backend("kind", 0);
+    let world = world.with(Service::tcp("transfer", 0).at("kind", [pod]));
+    let _sites = world.start_all(Transport::Auto).await;
+    let address = world.vip("aks", 0);
+    eventually("the client is refused", async || {
+        (TcpStream::connect(address).await.err()?.kind() == ErrorKind::ConnectionRefused).then_some(())
+    })
+    .await;
+
+    let (mut server, _) = TcpListener::bind(pod).await.unwrap().accept().await.unwrap();
+    let mut client = eventually("it connects", async || TcpStream::connect(address).await.ok()).await;
+    client.write_u8(7).await.unwrap();
+    assert_eq!(server.read_u8().await.unwrap(), 7);
 }

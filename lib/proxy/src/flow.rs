@@ -60,7 +60,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
     loop {
         // Short steps are boxed, so that their memory is free while the flow lasts.
         let connected = tokio::select! {
-            connected = Box::pin(upstream.connect(&route)) => connected,
+            connected = Box::pin(upstream.connect_flow(&route)) => connected,
             () = client.abandoned() => return Err(FlowError::abandoned()),
         };
         let BackendConnection {

@@ -4,6 +4,7 @@
 //! a failed flow starts a [`RefusalProbe`], and the kernel refuses further clients until a probe connects.
 
 mod period;
+mod spares;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -22,8 +23,9 @@ use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::{Scope, Snapshot};
 
 use self::period::Period;
+use self::spares::Spares;
 use super::backends::Side;
-use super::{Attempt, Route, Upstream, View};
+use super::{Attempt, BackendConnection, Route, Upstream, View};
 use crate::callee::{Callee, PortId};
 use crate::telemetry::{Direction, FlowError, FlowRecord};
 
@@ -44,6 +46,7 @@ const ENDPOINTS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Probes {
     places: Arc<Semaphore>,
+    spares: Arc<Spares>,
     /// The last periods at whose end the target still refused, each with that time.
     expired: Mutex<VecDeque<(Subject, Period, Instant)>>,
 }
@@ -52,6 +55,7 @@ impl Default for Probes {
     fn default() -> Self {
         Self {
             places: Arc::new(Semaphore::new(REFUSED_TARGETS_MAX)),
+            spares: Arc::default(),
             expired: Mutex::default(),
         }
     }
@@ -69,6 +73,19 @@ impl Probes {
         let mut expired = self.expired.lock();
         expired.push_front((subject, period, now));
         expired.truncate(REFUSED_TARGETS_MAX);
+    }
+}
+
+impl Upstream {
+    /// Connects a flow, unless a probe has just done so for its client.
+    pub(crate) async fn connect_flow(
+        self: &Arc<Self>,
+        route: &Route,
+    ) -> Result<BackendConnection, FlowError> {
+        if let Some(spare) = self.probes.spares.take(route) {
+            return Ok(spare);
+        }
+        self.connect(route).await
     }
 }
 
@@ -209,7 +226,13 @@ impl RefusalProbe {
 
     async fn probe(&self, route: &Route) -> Option<FlowError> {
         let connected = timeout(PROBE_TIMEOUT, self.upstream.connect(route)).await.ok()?;
-        connected.err().filter(|error| error.is_refusal)
+        match connected {
+            Ok(connection) => {
+                Arc::clone(&self.upstream.probes.spares).offer(route.clone(), connection);
+                None
+            }
+            Err(error) => error.is_refusal.then_some(error),
+        }
     }
 
     /// None if clients must not be refused.
@@ -251,7 +274,7 @@ impl RefusalProbe {
         let upstream = &self.upstream;
         let service = view.snapshot.service(id.scope, &id.service)?;
         let declared = service.port(id.protocol, id.port)?;
-        // The listener of a state transfer accepts one connection, and a probe would take it.
+        // The listener of a state transfer accepts one connection, and its client may come too late for that of a probe.
         if app_protocol(declared) == AppProtocol::Http || is_extra_port(&service.spec, id.port) {
             return None;
         }
