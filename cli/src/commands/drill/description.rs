@@ -13,7 +13,9 @@ pub(super) fn effect_on_traffic(drill: &Drill) -> String {
         DrillKind::ClusterDown => {
             format!("{isolation}; pods in {target} also cannot resolve clusterset.local")
         }
-        DrillKind::GatewayKill | DrillKind::BrokerLeaderKill | DrillKind::DnsKill => isolation,
+        DrillKind::GatewayKill => isolation,
+        DrillKind::BrokerLeaderKill => "kills the leader of the brokers".to_owned(),
+        DrillKind::DnsKill => format!("kills the DNS server of {target}"),
         DrillKind::ServiceDown => format!(
             "resets all connections to {} in {target}, and keeps its calls away for {seconds} s",
             drill.service
