@@ -225,7 +225,6 @@ pub(crate) fn gateway(site: ClusterSite, listen: SocketAddr, own_ports: bool) ->
         },
         own_ports,
         layout: FileLayout::Shared,
-        has_health_path: false,
     };
     Part::start(|seams, shutdown| async move {
         tombolo_gateway::run(config, seams, shutdown)
