@@ -262,7 +262,7 @@ impl Outbound {
 
         let connected = async {
             let route = self.route(destination, server_name, record)?;
-            let connected = self.upstream.connect(&route).await?;
+            let connected = self.upstream.connect_flow(&route).await?;
             let placement = route.placement(&connected.labels(&self.upstream.process.cluster).cluster);
             Ok::<_, FlowError>((connected, placement))
         }
