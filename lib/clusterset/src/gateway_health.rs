@@ -52,6 +52,14 @@ pub fn wants_traffic<'a>(
     !(has_gateway && has_backend)
 }
 
+/// The service as which a drain judges all requests to `gateway`. A real service often has the name of its Gateway.
+#[must_use]
+pub fn judged_as(gateway: &ServiceKey) -> Option<ServiceKey> {
+    let name = format!("gateway-{:.55}", gateway.name.as_str());
+    let name = name.trim_end_matches('-').parse().ok()?;
+    Some(ServiceKey::new(gateway.namespace.clone(), name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

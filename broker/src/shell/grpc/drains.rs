@@ -1,10 +1,12 @@
 //! The DrainReports service: agents send what the callers of their cluster have counted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tombolo_clusterset::caller_reports::CallerReport;
 use tombolo_clusterset::drain::Drain;
 use tombolo_clusterset::evidence::StepTally;
+use tombolo_clusterset::gateway_health::judged_as;
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tonic::{Request, Response, Status};
@@ -26,9 +28,15 @@ impl DrainReports for DrainService {
         let mut report = StepTally::try_from(request.get_ref()).map_err(invalid)?;
         // Reports about other steps, and unknown names, do not reach the log.
         let is_current = self.0.read(|state| {
+            let drained = state
+                .running_drain()
+                .and_then(|drain| state.members.get(&drain.cluster));
+            let ingresses = drained.into_iter().flat_map(|member| &member.view.ingresses);
+            let gateways: BTreeSet<_> = ingresses.filter_map(judged_as).collect();
+
             report
                 .tally
-                .retain_services(|key| state.exports.contains_key(key));
+                .retain_services(|key| state.exports.contains_key(key) || gateways.contains(key));
             report.tally.served.retain(|id, _| state.members.contains_key(id));
             state.running_drain().and_then(Drain::step) == Some(report.step)
         });

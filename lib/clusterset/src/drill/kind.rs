@@ -76,7 +76,7 @@ pub enum Services {
 /// Callers, by their cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Callers {
-    /// Nobody.
+    /// No caller.
     None,
     /// Those in `from`.
     From,

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::gateway_health::wants_traffic;
+use tombolo_clusterset::gateway_health::{judged_as, wants_traffic};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_traffic::Request;
-use tombolo_traffic::gateway::short_name;
 
 use super::Edge;
 use crate::codec::message::RequestHead;
@@ -47,8 +46,7 @@ impl Edge {
         Some(answer)
     }
 
-    /// The health path moves all requests to `gateway`, also those without a route or an import. So a drain judges them together,
-    /// as the service `gateway-NAME`.
+    /// The health path moves all requests to `gateway`, also those without a route or an import. So a drain judges them together.
     pub(super) fn judged_call(&self, gateway: &ServiceKey) -> Option<JudgedCall> {
         self.settings.health_path.as_ref()?;
         let snapshot = self.outbound.upstream.process.snapshots.current()?;
@@ -61,10 +59,9 @@ impl Edge {
             })
         })?;
 
-        let name = short_name(&format!("gateway-{}", gateway.name))?;
         Some(JudgedCall {
             to: Arc::new(JudgedService {
-                service: ServiceKey::new(gateway.namespace.clone(), name),
+                service: judged_as(gateway)?,
                 drain: Some(drain),
                 is_drilled: false,
             }),
