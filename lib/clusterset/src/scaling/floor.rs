@@ -246,7 +246,7 @@ impl Floor {
             return;
         }
 
-        let is_primary = memory.usual.is_some_and(|usual| usual > need.usual_elsewhere);
+        let is_primary = memory.usual.is_some_and(|usual| usual >= need.usual_elsewhere);
         let has_grown = memory.is_frozen && is_primary && size > memory.floor;
         memory.grown = if has_grown {
             size.saturating_sub(need.usual_elsewhere)
