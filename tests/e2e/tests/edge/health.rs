@@ -70,6 +70,13 @@ fn public_traffic_follows_a_drill_and_a_drain() {
 fn a_drain_rolls_back_if_the_other_gateway_lacks_the_route() {
     let site = Site::start(&format!("health_path = '{PATH}'"));
     apply(&site.clusterset, EKS, "site", WITHOUT_ROUTES);
+    eventually(LIMIT, "the standby has the Gateway", || {
+        let listed = site
+            .clusterset
+            .tombolo(&["get", "gateways", "--cluster", EKS])
+            .stdout;
+        listed.contains("site") && listed.contains("127.12.48.2:")
+    });
     let standby = address(&site.clusterset, EKS, "site", "http");
     wait_for(200, standby, PATH, &[]);
 
