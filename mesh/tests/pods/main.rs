@@ -185,6 +185,21 @@ async fn a_pod_restarts_its_sidecar_six_hours_after_all_agents_have_gone() {
     pods[1].connect(&pods[0]).await;
 }
 
+/// Requests on a connection to a Service get 503 if the Service leaves the snapshot.
+#[tokio::test]
+async fn a_restarted_sidecar_keeps_the_services_of_its_stored_snapshot() {
+    let cluster = Cluster::start(4).await;
+    let stored = cluster.agent.snapshot();
+    let mut pod = Pod::new(&cluster, 0);
+    pod.store(&stored);
+    pod.start();
+
+    within(STEP, "the sidecar is ready", || pod.is_ready()).await;
+    let has_news = || async { !pod.state().await["unchanged_seconds"].is_null() };
+    within(STEP, "`mesh` has sent a snapshot", has_news).await;
+    assert_eq!(pod.state().await["snapshot"]["imports"], stored.imports.len());
+}
+
 /// Its agent stops at the same time, so a sidecar that stays hears of no new gateway.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_stops_sends_its_sidecars_away() {

@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_daemon::seam::net::FaultyNetwork;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_sidecar::pod::PodConfig;
@@ -23,6 +23,7 @@ use tombolo_trust::{
     CertStore, CertificateDer, Permit, Root, ServiceAccount, TrustStore, Usage, WallClock, client_config,
     server_config, verify_chain,
 };
+use tombolo_wire::local::encode_snapshot;
 
 use crate::Cluster;
 
@@ -129,6 +130,11 @@ impl Pod {
             stream.read_to_string(&mut answer).await.unwrap();
         }
         answer
+    }
+
+    /// Stores a snapshot as an earlier sidecar of the pod would have.
+    pub(crate) fn store(&self, snapshot: &Snapshot) {
+        std::fs::write(self.config.state.join("snapshot"), encode_snapshot(snapshot)).unwrap();
     }
 
     pub(crate) fn has_snapshot(&self) -> bool {

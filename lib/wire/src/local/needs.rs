@@ -17,6 +17,9 @@ use crate::version::PROTOCOL_VERSION;
 /// the pods have a sidecar.
 pub const NEEDS_MAX: usize = 3_000;
 
+/// Most headless Services that a restarted sidecar asks for again. A name takes up to seven times the room of an address.
+const RESUMED_NAMES_MAX: usize = 64;
+
 /// Something that a sidecar needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
@@ -63,6 +66,21 @@ impl Needs {
             first,
             asked: watch::Sender::new(asked),
             answered: watch::Sender::new(0),
+        }
+    }
+
+    /// Asks for the Services that an earlier process has `stored`. The sidecar serves them without asking, so they must be in the
+    /// agent's first snapshot too.
+    pub(super) fn resume(&self, stored: &Snapshot) {
+        let services = || stored.services.values().chain(stored.imports.values());
+        let addresses = services().filter_map(|service| service.ips.first().copied().map(Need::Address));
+        let headless = services().filter(|service| service.ips.is_empty());
+        let names = headless.map(|service| Need::Service(service.key.clone()));
+
+        for need in names.take(RESUMED_NAMES_MAX).chain(addresses) {
+            if !self.ask(&need, stored) {
+                return;
+            }
         }
     }
 

@@ -100,6 +100,10 @@ impl SnapshotFeed {
         stored: Option<Arc<Snapshot>>,
         seams: Seams,
     ) -> Self {
+        if let Some(stored) = &stored {
+            needs.resume(stored);
+        }
+
         let client = agent.client().max_decoding_message_size(SNAPSHOT_MESSAGE_MAX);
         let mesh = agent
             .mesh_client()
