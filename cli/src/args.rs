@@ -141,6 +141,9 @@ pub(crate) enum Command {
         /// Address of /livez and /metrics
         #[arg(long, value_name = "IP:PORT")]
         admin: Option<std::net::SocketAddr>,
+        /// Also run the proxies of the pods on this node. The DaemonSet sets it in node mode
+        #[arg(long, env = "TOMBOLO_PROXIES_OF_NODE", hide = true, requires = "admin")]
+        proxies_of_node: Option<String>,
         #[command(flatten)]
         threads: Threads,
     },
@@ -270,6 +273,12 @@ pub(crate) enum Command {
     /// Redirect the TCP connections of this pod to its sidecar
     #[command(hide = true)]
     Capture(Capture),
+    /// Serve one pod as a child of the node agent
+    #[command(hide = true)]
+    NodeProxy { files: PathBuf },
+    /// Take all pods out of node mode, before Helm removes the installation in this namespace
+    #[command(hide = true)]
+    ReleasePods { namespace: Namespace },
     /// Wait until no process listens at a port of this pod
     #[command(hide = true)]
     AwaitExit {

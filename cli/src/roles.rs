@@ -1,5 +1,7 @@
 //! Runs the server roles: sets up logging and signals, then calls the `run` function of the role's crate.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod node_mode;
 pub(crate) mod webhook_key;
 
 use std::future::Future;

@@ -113,6 +113,9 @@ mesh:
   edge: false
   # An agent on each node redirects the connections of pods, so that they need no capability and no root. Needs `enabled`.
   nodeAgent: false
+  # The node agent also runs the proxies of namespaces with the label tombolo.io/mesh=node, so their pods need no restart. It gets
+  # more privileges for that. Needs `nodeAgent`.
+  nodeMode: false
   # For the node agent: where the container runtime mounts the network namespaces of pods. This fits containerd and CRI-O.
   networkNamespaces: /var/run/netns
 
@@ -127,6 +130,8 @@ resources:
   mesh: { cpu: 50m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
   edgeController: { cpu: 20m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
   nodeAgent: { cpu: 10m, memory: 16Mi, cpuLimit: "", memoryLimit: "" }
+  # The node agent in node mode, with all proxies of its node. A limit on memory would end them all at once.
+  nodeMode: { cpu: 250m, memory: 256Mi, cpuLimit: "", memoryLimit: "" }
   # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults.
   sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }
 

@@ -65,6 +65,8 @@ pub struct KubernetesSection {
     pub check_dns: bool,
     /// Whether policies of Istio apply. Default: false, because Istio may still use them.
     pub istio_kinds: bool,
+    /// Whether node agents may run the proxies of pods. Default: false.
+    pub node_mode: bool,
     /// Taints and conditions that announce the end of a node. Default: those of AWS, Karpenter, GKE and AKS.
     pub node_notices: Vec<String>,
 }
@@ -79,6 +81,7 @@ impl Default for KubernetesSection {
             local_first: true,
             check_dns: true,
             istio_kinds: false,
+            node_mode: false,
             node_notices: [
                 "aws-node-termination-handler/spot-itn",
                 "aws-node-termination-handler/asg-lifecycle-termination",

@@ -14,6 +14,7 @@ pub mod known_brokers;
 pub mod local_server;
 pub mod metrics;
 mod moves;
+mod node_server;
 pub mod platform;
 mod restore;
 pub mod role_server;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::confirmation::{Confirmation, LAG_AFTER, POLICIES_MAX};
+use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
 use tombolo_wire::v1;
 use tonic::Status;
 
@@ -15,8 +16,8 @@ const PODS_MAX: usize = 24_000;
 /// Most pods of one source address. All pods of a node may have the same one. A pod can invent names, but not displace others.
 const PODS_PER_SOURCE: usize = 512;
 
-/// Longest name of a pod.
-const NAME_MAX: usize = 253;
+/// Longest name of a pod, as its retired proxy writes it.
+const NAME_MAX: usize = 253 + RETIRED_SUFFIX.len();
 
 /// When each pod of one source address has confirmed, and what.
 type Pods = BTreeMap<(Namespace, String), (Instant, Vec<u64>)>;

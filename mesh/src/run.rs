@@ -27,6 +27,7 @@ use tombolo_wire::local::{
 use tombolo_wire::v1::agent_server::AgentServer;
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
 use tombolo_wire::v1::mesh_server::MeshServer;
+use tombolo_wire::v1::nodes_server::NodesServer;
 use tombolo_wire::v1::token_keys_server::TokenKeysServer;
 
 use crate::calls::CallReports;
@@ -61,6 +62,10 @@ const CALLS_MAX: usize = 16;
 /// source address.
 const ISSUING_MAX: usize = 512;
 const ISSUING_PER_SOURCE: usize = 64;
+
+/// Calls of node agents at the same time. Each agent has one that waits, and sometimes a report.
+const NODE_CALLS_MAX: usize = 1_500;
+const NODE_CALLS_PER_SOURCE: usize = 8;
 
 /// Shortest interval between two views. Changes that follow each other closely reach the sidecars together.
 const VIEW_EVERY: Duration = Duration::from_millis(500);
@@ -235,6 +240,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         agent,
         clock,
         issuing: ConnectionLimit::new(ISSUING_MAX, ISSUING_PER_SOURCE),
+        node_calls: ConnectionLimit::new(NODE_CALLS_MAX, NODE_CALLS_PER_SOURCE),
         sidecars: Sidecars::default(),
         sender: Arc::default(),
     };
@@ -293,6 +299,7 @@ async fn serve_sidecars(
             .add_service(MeshServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(AgentServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(DrainReportsServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
+            .add_service(NodesServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .add_service(TokenKeysServer::new(server.clone()).max_decoding_message_size(POD_REQUEST_MAX))
             .serve_with_incoming_shutdown(&mut connections, async {
                 drop(is_ending.wait_for(|is_ending| *is_ending).await);

@@ -20,6 +20,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::Agent;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tombolo_wire::v1::mesh_server::Mesh;
+use tombolo_wire::v1::nodes_server::Nodes;
 use tombolo_wire::v1::token_keys_server::TokenKeys;
 use tombolo_wire::version::negotiate;
 use tonic::{Request, Response, Status, Streaming};
@@ -46,6 +47,8 @@ pub(crate) struct SidecarServer {
     pub(crate) is_ending: watch::Receiver<bool>,
     /// Certificates that are being issued, by the address of the caller.
     pub(crate) issuing: ConnectionLimit<IpAddr>,
+    /// Running calls of node agents, by the address of the caller.
+    pub(crate) node_calls: ConnectionLimit<IpAddr>,
     /// The sidecars that follow the drills.
     pub(crate) sidecars: Sidecars,
     /// The sidecar that sends the requests of the newest drill with HTTP faults. No other one may report about it.
@@ -102,10 +105,7 @@ impl Agent for SidecarServer {
         &self,
         request: Request<v1::IssueLeafRequest>,
     ) -> Result<Response<v1::IssueLeafReply>, Status> {
-        let source = request.extensions().get::<Caller>().map(|caller| caller.source);
-        let source = source.ok_or_else(|| Status::internal("the caller has no address"))?;
-        let place = self.issuing.admit(source);
-        let _place = place.map_err(|full| Status::resource_exhausted(full.to_string()))?;
+        let _permit = admit(&self.issuing, &request)?;
         let request = request.into_inner();
         if request.token.is_empty() {
             return Err(Status::unauthenticated(
@@ -220,6 +220,26 @@ impl TokenKeys for SidecarServer {
     }
 }
 
+/// The agent checks the token in each request.
+#[tonic::async_trait]
+impl Nodes for SidecarServer {
+    async fn list_pods(
+        &self,
+        request: Request<v1::ListPodsRequest>,
+    ) -> Result<Response<v1::ListPodsReply>, Status> {
+        let _permit = admit(&self.node_calls, &request)?;
+        self.agent.nodes_client().list_pods(request.into_inner()).await
+    }
+
+    async fn report_pods(
+        &self,
+        request: Request<v1::ReportPodsRequest>,
+    ) -> Result<Response<v1::ReportPodsReply>, Status> {
+        let _permit = admit(&self.node_calls, &request)?;
+        self.agent.nodes_client().report_pods(request.into_inner()).await
+    }
+}
+
 impl SidecarServer {
     /// A response with `stream`, which ends when the sidecars must leave.
     fn until_the_end<T>(
@@ -231,6 +251,15 @@ impl SidecarServer {
         let end = async move { drop(is_ending.wait_for(|is_ending| *is_ending).await) };
         Response::new(stream.take_until(end).boxed())
     }
+}
+
+/// Counts a call that needs no certificate, until the result is dropped.
+fn admit<T>(limit: &ConnectionLimit<IpAddr>, request: &Request<T>) -> Result<impl Send + use<T>, Status> {
+    let source = request.extensions().get::<Caller>().map(|caller| caller.source);
+    let source = source.ok_or_else(|| Status::internal("the caller has no address"))?;
+    limit
+        .admit(source)
+        .map_err(|full| Status::resource_exhausted(full.to_string()))
 }
 
 /// The caller. Refuses those without a certificate. The handshake has checked whose it is.
@@ -296,6 +325,7 @@ mod tests {
             agent: AgentConnection::local(Path::new("/nowhere/mesh.sock"), Arc::clone(&seams.network)),
             clock: Arc::clone(&seams.clock),
             issuing: ConnectionLimit::new(1, 1),
+            node_calls: ConnectionLimit::new(1, 1),
             sidecars: Sidecars::default(),
             sender: Arc::default(),
         };

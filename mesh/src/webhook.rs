@@ -34,7 +34,7 @@ use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_injection::Sidecar;
-use tombolo_injection::review::{PATH, answer};
+use tombolo_injection::review::{NODE_MODE_PATH, PATH, answer, answer_for_node_mode};
 use tombolo_wire::local::SnapshotFeed;
 
 /// Connections. An API server has one for each request that it makes at the same time. When all places are taken, a new connection
@@ -229,7 +229,8 @@ impl Webhook {
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Result<String, Refusal> {
-        if request.method() != Method::POST || request.uri().path() != PATH {
+        let is_node_mode = request.uri().path() == NODE_MODE_PATH;
+        if request.method() != Method::POST || request.uri().path() != PATH && !is_node_mode {
             return Err((StatusCode::NOT_FOUND, format!("only POST {PATH}")));
         }
         let size = request.body().size_hint().upper();
@@ -267,8 +268,10 @@ impl Webhook {
             memory_limit,
             node_agent: *node_agent,
         };
-        let settings = (self.settings)();
-        let answer = answer(&review.to_bytes(), &sidecar, settings.as_deref());
+        let answer = match is_node_mode {
+            true => answer_for_node_mode(&review.to_bytes(), &sidecar),
+            false => answer(&review.to_bytes(), &sidecar, (self.settings)().as_deref()),
+        };
         Ok(answer.map_err(|error| invalid(&error))?.to_string())
     }
 

@@ -17,7 +17,7 @@ pub mod listeners;
 mod shell;
 
 pub use config::{Config, Section};
-pub use shell::pod::run as run_in_pod;
+pub use shell::pod::{run as run_in_pod, run_for_node_agent};
 pub use shell::run::{Error, run};
 pub use tombolo_sidecar_core::pod;
 pub use tombolo_sidecar_core::shell::tap::socket as tap_socket;

@@ -74,6 +74,10 @@ pub(crate) struct InstallFlags {
     /// Implies --mesh (same as mesh.nodeAgent: true in the values)
     #[arg(long)]
     pub(crate) node_agent: bool,
+    /// Let the node agent run the proxies of namespaces with the label tombolo.io/mesh=node. Their pods join the mesh without a
+    /// restart. Implies --node-agent (same as mesh.nodeMode: true in the values)
+    #[arg(long)]
+    pub(crate) node_mode: bool,
 }
 
 #[derive(Debug, ClapArgs)]
@@ -315,6 +319,9 @@ pub(crate) struct Capture {
     /// Ports of this pod
     #[arg(long, env = EXCLUDE_INBOUND_PORTS.variable, default_value = "", value_name = "PORTS")]
     pub(crate) exclude_inbound_ports: Ports,
+    /// Wait until the node agent runs the proxy of this pod
+    #[arg(long)]
+    pub(crate) node_mode: bool,
     /// Ask the node agent to write the rules
     #[arg(long)]
     pub(crate) node_agent: bool,

@@ -37,6 +37,7 @@ impl Command {
     pub(crate) fn threads(&self) -> (Duty, Option<u16>) {
         match self {
             Self::Sidecar { threads, .. } => (Duty::OnePod, threads.workers()),
+            Self::NodeProxy { .. } => (Duty::OnePod, Some(1)),
             Self::Gateway(role) | Self::Dns(role) => (Duty::Cluster, role.threads.workers()),
             Self::Edge { threads, .. } => (Duty::Cluster, threads.workers()),
             Self::Agent(role) | Self::Mesh(role) | Self::SampleBackends(role) => {

@@ -160,7 +160,7 @@ impl Report {
             );
             let admin = Admin::pod(&self.cluster, &pod.namespace, &pod.pod, SIDECAR_ADMIN_PORT);
             self.add(&format!("{folder}/state.json"), text_at(&admin, "/state").await);
-            if pod.state == State::Starting {
+            if pod.state == State::Starting && !pod.is_in_node_mode {
                 for (file, container) in [("rules-log.txt", RULES), ("log.txt", SIDECAR)] {
                     let log =
                         diagnostics::log(&self.cluster, &pod.namespace, &pod.pod, container, false).await;
@@ -191,6 +191,12 @@ impl Report {
         containers.sort_by_key(|container| !container.has_restarted);
         for Container { pod, name, .. } in containers.iter().take(SIDECARS_MAX) {
             let log = diagnostics::log(&self.cluster, &namespace, pod, name, false).await;
+            // The lines of proxies begin with their pod in brackets, and may contain headers.
+            let log = log.map(|log| {
+                log.split_inclusive('\n')
+                    .filter(|line| !line.starts_with('['))
+                    .collect()
+            });
             self.add(&format!("node-agents/{pod}/log.txt"), log.map_err(Into::into));
         }
     }

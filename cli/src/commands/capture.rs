@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use tombolo_capture::{Exclusions, load};
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT};
 use tombolo_node_agent::protocol::Answer;
-use tombolo_node_agent::request_rules;
+use tombolo_node_agent::{request_rules, wait_for_proxy};
 
 use crate::args::Capture;
 use crate::interrupt::interrupted;
@@ -24,7 +24,12 @@ pub(crate) async fn run(args: Capture) -> Result<()> {
         inbound_ports: args.exclude_inbound_ports,
     };
     let warnings = match args.node_agent {
-        true => by_node_agent(&exclusions).await,
+        _ if args.node_mode => {
+            return by_node_agent(wait_for_proxy(NODE_AGENT_TIMEOUT, waiting))
+                .await
+                .map(drop);
+        }
+        true => by_node_agent(request_rules(&exclusions, NODE_AGENT_TIMEOUT, waiting)).await,
         false => load(&exclusions)
             .map(|support| support.warnings())
             .map_err(Into::into),
@@ -37,14 +42,15 @@ pub(crate) async fn run(args: Capture) -> Result<()> {
     ))
 }
 
-async fn by_node_agent(exclusions: &Exclusions) -> Result<Vec<String>> {
-    let waiting = || {
-        eprint_line(&format!(
-            "the pod waits for the node agent of its node; {FIND_AGENTS}"
-        ))
-    };
+fn waiting() {
+    eprint_line(&format!(
+        "the pod waits for the node agent of its node; {FIND_AGENTS}"
+    ));
+}
+
+async fn by_node_agent(asking: impl Future<Output = std::io::Result<Answer>>) -> Result<Vec<String>> {
     let answer = tokio::select! {
-        answer = request_rules(exclusions, NODE_AGENT_TIMEOUT, waiting) => answer,
+        answer = asking => answer,
         () = interrupted() => bail!("the container was stopped before the node agent answered"),
     };
     match answer.with_context(|| format!("the node agent does not answer; {FIND_AGENTS}"))? {

@@ -119,6 +119,16 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Mesh(role) => roles::mesh(&role.config).await?,
         #[cfg(target_os = "linux")]
         Command::NodeAgent {
+            namespaces,
+            admin: Some(admin),
+            proxies_of_node: Some(node),
+            ..
+        } => roles::node_mode::agent(namespaces, admin, node).await?,
+        #[cfg(target_os = "linux")]
+        Command::NodeProxy { files } => roles::node_mode::proxy(&files).await?,
+        Command::ReleasePods { namespace } => kubernetes::leave::release_pods(&namespace).await?,
+        #[cfg(target_os = "linux")]
+        Command::NodeAgent {
             namespaces, admin, ..
         } => roles::node_agent(namespaces, admin).await?,
         Command::SampleBackends(role) => roles::sample_backends(&role.config).await?,
@@ -137,7 +147,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         #[cfg(target_os = "linux")]
         Command::Capture(args) => capture::run(args).await?,
         #[cfg(not(target_os = "linux"))]
-        Command::Capture(_) | Command::NodeAgent { .. } => roles::check_linux()?,
+        Command::Capture(_) | Command::NodeAgent { .. } | Command::NodeProxy { .. } => roles::check_linux()?,
         Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,

@@ -89,6 +89,9 @@ check_dns = false
 {{- if .Values.mesh.istioKinds }}
 istio_kinds = true
 {{- end }}
+{{- if .Values.mesh.nodeMode }}
+node_mode = true
+{{- end }}
 
 [gateway]
 listen = "{{ $any }}:7443"

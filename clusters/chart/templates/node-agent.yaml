@@ -24,6 +24,18 @@ spec:
   scopeSelector:
     matchExpressions:
       - { scopeName: PriorityClass, operator: In, values: [system-node-critical] }
+{{- if .Values.mesh.nodeMode }}
+---
+# It has no permissions. Its token only proves to the cluster's agent which node asks.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: tombolo-node-agent
+  namespace: "{{ .Release.Namespace }}-node"
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+automountServiceAccountToken: false
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -42,8 +54,13 @@ spec:
   minReadySeconds: 3
   updateStrategy:
     type: RollingUpdate
+    {{- if .Values.mesh.nodeMode }}
+    # The new agent takes the listeners of the old one, so both must run.
+    rollingUpdate: { maxSurge: "10%", maxUnavailable: 0 }
+    {{- else }}
     # Running pods do not need the agent, and new ones wait for it.
     rollingUpdate: { maxUnavailable: "25%" }
+    {{- end }}
   template:
     metadata:
       labels:
@@ -72,7 +89,13 @@ spec:
               - matchExpressions:
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
                   - { key: type, operator: NotIn, values: [virtual-kubelet] }
+      {{- if .Values.mesh.nodeMode }}
+      serviceAccountName: tombolo-node-agent
+      # An old agent ends with the last connection of its proxies, at the latest after a day.
+      terminationGracePeriodSeconds: 86460
+      {{- else }}
       terminationGracePeriodSeconds: 5
+      {{- end }}
       containers:
         - name: node-agent
           image: {{ .Values.image | quote }}
@@ -84,14 +107,34 @@ spec:
             httpGet: { path: /livez, port: 7482 }
             timeoutSeconds: 5
             failureThreshold: 6
+          {{- if .Values.mesh.nodeMode }}
+            terminationGracePeriodSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: 7482 }
+            timeoutSeconds: 5
+            periodSeconds: 2
+          env:
+            - name: TOMBOLO_PROXIES_OF_NODE
+              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+          resources:
+            {{- include "tombolo.resources" .Values.resources.nodeMode | nindent 12 }}
+          {{- else }}
           resources:
             {{- include "tombolo.resources" .Values.resources.nodeAgent | nindent 12 }}
+          {{- end }}
           securityContext:
             runAsUser: 0
             runAsGroup: 0
             readOnlyRootFilesystem: true
             # SYS_ADMIN enters the network of a pod, and NET_ADMIN writes its rules.
+            {{- if .Values.mesh.nodeMode }}
+            # SYS_PTRACE and DAC_OVERRIDE find the pods in /proc. The others start and end proxies as another user.
+            capabilities: { drop: [ALL], add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, SETUID, SETGID, KILL] }
+            # The default profile forbids the mounts that isolate a proxy.
+            appArmorProfile: { type: Unconfined }
+            {{- else }}
             capabilities: { drop: [ALL], add: [SYS_ADMIN, NET_ADMIN] }
+            {{- end }}
             seccompProfile: { type: RuntimeDefault }
             # The default type of SELinux may not read the directory of the node.
             seLinuxOptions: { type: spc_t }
@@ -101,7 +144,29 @@ spec:
               mountPath: {{ .Values.mesh.networkNamespaces | quote }}
               mountPropagation: HostToContainer
               readOnly: true
+            {{- if .Values.mesh.nodeMode }}
+            - { name: processes, mountPath: /host/proc, readOnly: true }
+            - { name: state, mountPath: /var/lib/tombolo-node }
+            - { name: token, mountPath: /var/run/secrets/tombolo.io, readOnly: true }
+            - { name: settings, mountPath: /etc/tombolo, readOnly: true }
+            {{- end }}
       volumes:
         - name: namespaces
           hostPath: { path: {{ .Values.mesh.networkNamespaces | quote }}, type: DirectoryOrCreate }
+        {{- if .Values.mesh.nodeMode }}
+        - name: processes
+          hostPath: { path: /proc, type: Directory }
+        - name: state
+          hostPath: { path: /run/tombolo-node, type: DirectoryOrCreate }
+        - name: token
+          projected:
+            defaultMode: 256
+            sources:
+              - serviceAccountToken: { path: token, audience: mesh.tombolo.io, expirationSeconds: 3600 }
+        # The agent of the cluster writes it.
+        - name: settings
+          configMap: { name: tombolo-node-mode }
+        {{- end }}
+{{- else if .Values.mesh.nodeMode }}
+{{- required "mesh.nodeMode: the node agent runs the proxies, so set mesh.nodeAgent to true or mesh.nodeMode to false" "" }}
 {{- end }}

@@ -216,7 +216,7 @@ pub(crate) fn stranded_sidecars(pods: &[String], context: &str) -> Option<String
 pub(crate) fn sidecar_removal() -> String {
     format!(
         "first let the access rules allow all callers, set `mtls: Permissive`, and wait for the condition Enforced. \
-         Then remove the label {MESH_LABEL}, and restart these pods"
+         Then remove the label {MESH_LABEL}, and restart these pods unless they are in node mode"
     )
 }
 

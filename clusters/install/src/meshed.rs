@@ -7,6 +7,7 @@ pub mod coverage;
 pub mod explain;
 pub mod modes;
 pub mod network;
+pub mod node_mode;
 pub mod pod;
 pub mod probes;
 pub mod refused;
@@ -57,6 +58,8 @@ pub struct Mesh {
 pub enum State {
     /// It has a ready sidecar.
     Ready,
+    /// It has a ready proxy in node mode, but connections pass it by, or would after a reboot.
+    Partial,
     /// Its sidecar is not ready.
     Starting,
     /// Its sidecar has lost the process `mesh`.
@@ -77,6 +80,7 @@ impl State {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",
+            Self::Partial => "partial",
             Self::Starting => "starting",
             Self::Lagging => "lagging",
             Self::Missing => "missing",
@@ -105,6 +109,8 @@ pub struct MeshedPod {
     pub pod: String,
     /// Version of the sidecar, if there is one.
     pub sidecar: Option<String>,
+    /// Whether a node agent runs its sidecar, or should.
+    pub is_in_node_mode: bool,
     /// Whether it has a sidecar.
     pub state: State,
     /// What callers must use. None without a sidecar, and if the policies cannot be read.
@@ -117,12 +123,18 @@ impl MeshedPod {
     /// Whether its sidecar should confirm to the process `mesh` that it follows it.
     #[must_use]
     pub fn should_confirm(&self) -> bool {
-        self.state == State::Ready && self.sidecar.as_deref().is_some_and(confirmation::is_supported_by)
+        matches!(self.state, State::Ready | State::Partial)
+            && self.sidecar.as_deref().is_some_and(confirmation::is_supported_by)
     }
 
     /// Records that its sidecar has not done so.
     pub fn mark_lagging(&mut self) {
         self.state = State::Lagging;
+        if self.is_in_node_mode {
+            self.note =
+                "the proxy does not run, or has lost `mesh`; see the log of the node agent".to_owned();
+            return;
+        }
         self.note = "the sidecar has lost `mesh` and does not learn of new policies and endpoints; see `tombolo explain pod`. If the cluster has joined again, restart the pod".to_owned();
     }
 }
@@ -137,6 +149,7 @@ impl Mesh {
             namespace: refused.namespace.clone(),
             pod: refused.owner(),
             sidecar: None,
+            is_in_node_mode: false,
             state: State::Refused,
             mtls: None,
             note: refused.reason.clone(),
@@ -150,7 +163,10 @@ impl Mesh {
     #[must_use]
     pub fn describe(&self, pod: &PodFacts) -> MeshedPod {
         let request = self.request(pod);
+        let is_requested = request.is_for_node_mode() && pod.sidecar.is_none();
+        let is_in_node_mode = pod.unsupported.is_none() && (is_requested || pod.node_mode.status.is_some());
         let (state, note) = match &pod.sidecar {
+            _ if is_in_node_mode => pod.node_mode.describe(request),
             Some(sidecar) => self.with_sidecar(sidecar, request),
             None => without_sidecar(pod, request),
         };
@@ -159,6 +175,7 @@ impl Mesh {
             namespace: pod.namespace.clone(),
             pod: pod.name.clone(),
             sidecar: pod.sidecar.as_ref().map(|sidecar| sidecar.version.clone()),
+            is_in_node_mode,
             state,
             mtls: modes.map(|modes| modes::summary(&modes.of(pod))),
             note,
@@ -174,6 +191,9 @@ impl Mesh {
             Request::ByNamespace(_) | Request::ByPod | Request::Unknown
         );
         let note = match &self.installation {
+            _ if request.is_for_node_mode() => {
+                "a label requests node mode; restart the pod to remove its sidecar container".to_owned()
+            }
             _ if !may_be_requested => {
                 "no label requests a sidecar any more; restart the pod to remove it".to_owned()
             }
@@ -220,6 +240,7 @@ fn without_sidecar(pod: &PodFacts, request: Request) -> (State, String) {
         ),
         (_, Some(reason)) => (State::Excepted, reason.to_owned()),
         (Request::ByNamespace(label), None) => missing(label),
+        (Request::NodeModeByPod, None) => missing(NamespaceLabel::Node),
         (Request::ByPod, None) => missing(NamespaceLabel::Own),
     }
 }

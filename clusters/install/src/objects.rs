@@ -13,6 +13,7 @@ mod templates;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tombolo_clusterset::mesh::{MESH_SERVICE, SETTINGS_CONFIG_MAP};
+use tombolo_clusterset::node_mode::{NODE_AGENT_ACCOUNT, OBJECT_NAME};
 use tombolo_injection::Sidecar;
 use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, LEASE, RELEASED_PORTS, STATE_CONFIG_MAP};
 
@@ -22,6 +23,7 @@ pub use crds::{crds, is_ours as is_our_crd};
 pub use generated::generated_templates;
 pub(crate) use security::{container_security, pod_security};
 pub use sidecars::FIRST_MINOR_WITH_POLICY;
+pub use tombolo_clusterset::node_mode::node_agent_namespace;
 pub use tombolo_injection::parts::{RULES, SIDECAR};
 
 pub(crate) use sidecars::webhook::secret as webhook_secret;
@@ -67,6 +69,10 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
     }
     all.extend(crds());
     all.extend(access::agent(own_namespace));
+    if options.node_mode {
+        all.extend(templates::NODE_MODE.render(options)?);
+        all.extend(access::node_mode(own_namespace));
+    }
     all.extend(templates::CONFIG.render(options)?);
     let webhook = options.webhook.as_ref().filter(|_| options.mesh);
     match webhook {
@@ -89,6 +95,7 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
         let injection = Injection {
             namespace: own_namespace,
             istio_kinds: options.istio_kinds,
+            node_mode: options.node_mode,
             sidecar: Sidecar {
                 version: crate::VERSION,
                 image: &options.image,
@@ -191,10 +198,21 @@ pub(crate) fn priority_class_name() -> Object {
     Object::named("scheduling.k8s.io/v1", "PriorityClass", None, NAME)
 }
 
-/// The namespace of the node agents, for an installation in `namespace`.
-#[must_use]
-pub fn node_agent_namespace(namespace: &str) -> String {
-    format!("{namespace}-node")
+/// The further objects of node mode by name, in the order for deleting: a permission goes before the policy that limits it.
+pub(crate) fn node_mode_names(namespace: &str) -> Vec<Object> {
+    let of_agents = node_agent_namespace(namespace);
+    let mut all = vec![Object::named(
+        "v1",
+        "ServiceAccount",
+        Some(&of_agents),
+        NODE_AGENT_ACCOUNT,
+    )];
+    all.extend(access::node_mode(namespace));
+    // Created by the agent.
+    all.push(Object::named("v1", "ConfigMap", Some(&of_agents), OBJECT_NAME));
+    all.push(Object::named("v1", "Secret", Some(namespace), OBJECT_NAME));
+    all.extend(validating_policy_names(OBJECT_NAME));
+    all
 }
 
 /// The objects of the node agents by name, in the order of [`objects`].

@@ -138,6 +138,8 @@ pub struct InstallOptions {
     pub edge: bool,
     /// With a node agent: the directory of the nodes with the network namespaces of pods. Only with the service mesh.
     pub node_agent: Option<String>,
+    /// Whether the node agent also runs the proxies of pods.
+    pub node_mode: bool,
     /// Key of the webhook that adds sidecars to pods in Kubernetes before 1.36. None: an admission policy adds them.
     pub webhook: Option<WebhookKey>,
     /// Resource requests and limits of the containers.
@@ -314,6 +316,7 @@ impl InstallOptions {
             istio_kinds: mesh.istio_kinds,
             edge: mesh.edge,
             node_agent,
+            node_mode: mesh.node_mode,
             webhook: None,
             resources: pods::resources(resources)?,
             join,
@@ -340,6 +343,11 @@ impl InstallOptions {
 fn node_agent(mesh: &MeshValues) -> Result<Option<String>, OptionError> {
     let directory = mesh.network_namespaces.clone();
     match (mesh.node_agent, mesh.enabled) {
+        (false, _) if mesh.node_mode => Err(invalid_choice(
+            "mesh.nodeMode",
+            true.to_string(),
+            "the node agent runs the proxies, so set mesh.nodeAgent to true or mesh.nodeMode to false",
+        )),
         (false, _) => Ok(None),
         (true, false) => Err(invalid_choice(
             "mesh.nodeAgent",

@@ -107,6 +107,7 @@ impl ForeignInstallation {
                 "istioKinds": kubernetes["istio_kinds"] == true,
                 "edge": objects.has_edge,
                 "nodeAgent": objects.has_node_agent,
+                "nodeMode": kubernetes["node_mode"] == true,
             },
         });
 

@@ -2,10 +2,12 @@
 //! --explain-rbac`, and to check the permissions of the user who runs an installation.
 
 mod edge;
+mod node_mode;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
 pub use self::edge::{EDGE, EDGE_INSTALLER};
+pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER};
 
 /// Where a permission applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -705,6 +707,8 @@ mod tests {
             .chain(WEBHOOK_KEY)
             .chain([&PRIORITY_CLASS])
             .chain(NODE_AGENT_INSTALLER)
+            .chain(NODE_MODE)
+            .chain(NODE_MODE_INSTALLER)
             .chain(EDGE)
             .chain(EDGE_INSTALLER)
         {

@@ -26,6 +26,7 @@ mod login;
 pub mod meshed;
 mod monitoring;
 pub mod node_agent;
+pub mod node_mode;
 pub mod owners;
 mod ownership;
 pub mod platform;

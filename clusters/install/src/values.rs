@@ -148,6 +148,7 @@ pub(crate) struct MeshValues {
     pub(crate) istio_kinds: bool,
     pub(crate) edge: bool,
     pub(crate) node_agent: bool,
+    pub(crate) node_mode: bool,
     pub(crate) network_namespaces: String,
 }
 
@@ -167,6 +168,8 @@ pub struct Resources {
     pub edge_controller: ContainerResources,
     /// The node agent.
     pub node_agent: ContainerResources,
+    /// The node agent in node mode, with its proxies.
+    pub node_mode: ContainerResources,
     /// Default for each sidecar.
     pub sidecar: ContainerResources,
 }

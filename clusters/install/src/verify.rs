@@ -28,6 +28,8 @@ pub struct Member {
     pub has_mesh: bool,
     /// Whether its sidecars need no privileges.
     pub has_node_agent: bool,
+    /// Whether its node agents run proxies.
+    pub has_node_mode: bool,
     /// Tombolo's DNS Service, if calling pods ask it themselves.
     pub nameserver: Option<IpAddr>,
     /// Whether it sends a part of its own calls to other clusters. A failover cannot be measured then.
@@ -51,6 +53,7 @@ impl Member {
             id: id.to_owned(),
             has_mesh: pod.containers.iter().any(|container| container.name == "mesh"),
             has_node_agent: false,
+            has_node_mode: false,
             nameserver: None,
             is_drained: false,
             pod_settings,

@@ -166,6 +166,7 @@ fn chart_and_print_create_the_same_objects() {
         "mesh.yaml",
         "istio-kinds.yaml",
         "node-agent.yaml",
+        "node-mode.yaml",
         "edge.yaml",
         "autoscaled.yaml",
     ] {
@@ -185,6 +186,7 @@ fn chart_has_the_webhook_for_older_versions_of_kubernetes() {
     check_with(std::slice::from_ref(&mesh), WITHOUT_POLICY);
     check_with(&[mesh.with_file_name("istio-kinds.yaml")], WITHOUT_POLICY);
     check_with(&[mesh.with_file_name("node-agent.yaml")], WITHOUT_POLICY);
+    check_with(&[mesh.with_file_name("node-mode.yaml")], WITHOUT_POLICY);
     let kinds = |kubernetes: &str| {
         let objects = helm_objects(std::slice::from_ref(&mesh), kubernetes);
         ["MutatingWebhookConfiguration", "MutatingAdmissionPolicy"]

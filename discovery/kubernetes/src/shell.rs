@@ -9,6 +9,7 @@ mod jobs;
 mod limiter;
 mod metrics;
 pub mod name_check;
+mod node_mode;
 mod own_problems;
 mod peers;
 pub mod platform;

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::node_mode::{NodePods, PodReport};
 use tombolo_clusterset::places::BoundPlaces;
 use tombolo_clusterset::pods::PodTable;
 use tombolo_daemon::ready::Readiness;
@@ -43,6 +44,23 @@ pub enum Source {
 pub trait PodTokens: Send + Sync + std::fmt::Debug {
     /// The pod that `token` was issued to. The error is a sentence for the operator.
     fn identify(&self, token: String) -> BoxFuture<'_, Result<PodIdentity, String>>;
+
+    /// None without node mode.
+    fn node_agents(self: Arc<Self>) -> Option<Arc<dyn NodeAgents>> {
+        None
+    }
+}
+
+/// Answers the node agents that run the proxies of pods. Errors are sentences for the operator.
+pub trait NodeAgents: Send + Sync + std::fmt::Debug {
+    /// Checks that `token` belongs to a node agent on `node`.
+    fn authenticate<'a>(&'a self, node: &'a str, token: String) -> BoxFuture<'a, Result<(), String>>;
+
+    /// The pods of `node` with their tickets, and a future that resolves when they may have changed.
+    fn pods(&self, node: &str) -> Result<(NodePods, BoxFuture<'static, ()>), String>;
+
+    /// Records the status of a pod of `node`.
+    fn record<'a>(&'a self, node: &'a str, report: PodReport) -> BoxFuture<'a, Result<(), String>>;
 }
 
 /// What a valid token proves.

@@ -13,11 +13,13 @@ use tombolo_wire::local::{POD_REQUEST_MAX, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::drain_reports_server::DrainReportsServer;
+use tombolo_wire::v1::nodes_server::NodesServer;
 use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
 use tombolo_wire::v1::token_keys_server::TokenKeysServer;
 use tonic::{Request, Response, Status};
 
 use super::local_server::{LocalServer, MAX_REPORT};
+use super::node_server::NodeServer;
 use super::platform::{PodIdentity, PodTokens};
 
 /// Serves the socket of one role.
@@ -44,7 +46,16 @@ impl RoleServer {
         let drains = (self.role != Role::Dns).then(|| DrainReportsServer::new(self.local.drains.clone()));
         let pods = (self.role == Role::Gateway).then(|| PodAddressesServer::new(self.local.pods.clone()));
         let keys = TokenKeysServer::new(self.local.keys.clone()).max_decoding_message_size(POD_REQUEST_MAX);
+        let nodes = self
+            .tokens
+            .clone()
+            .and_then(PodTokens::node_agents)
+            .map(|agents| {
+                let shutdown = shutdown.clone();
+                NodesServer::new(NodeServer { agents, shutdown }).max_decoding_message_size(POD_REQUEST_MAX)
+            });
         tonic::transport::Server::builder()
+            .add_optional_service(nodes)
             .add_optional_service(self.tokens.is_some().then_some(keys))
             .add_optional_service(pods)
             .add_optional_service(drains)

@@ -49,6 +49,7 @@ pub mod merge;
 pub mod mesh;
 pub mod moves;
 pub mod name;
+pub mod node_mode;
 pub mod open_call;
 pub mod overflow;
 pub mod places;

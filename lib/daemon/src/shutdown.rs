@@ -50,6 +50,8 @@ struct Shared {
     deadline: watch::Sender<Option<Instant>>,
     /// The same without a lock. It is set before anyone is woken.
     has_begun: AtomicBool,
+    /// Whether the drain is a retirement. It is set before the drain begins.
+    is_retiring: AtomicBool,
     held: Mutex<BTreeMap<Cow<'static, str>, usize>>,
     /// Notified when the last guard is dropped.
     empty: Notify,
@@ -62,6 +64,7 @@ impl Shutdown {
             grace,
             deadline: watch::Sender::new(None),
             has_begun: AtomicBool::new(false),
+            is_retiring: AtomicBool::new(false),
             held: Mutex::default(),
             empty: Notify::new(),
         };
@@ -84,6 +87,36 @@ impl Shutdown {
             self.shared.has_begun.store(true, Ordering::Release);
             first
         });
+    }
+
+    /// Begins a drain that may last for hours, because another process takes the new connections. Idle connections stay open, and
+    /// certificates are renewed.
+    pub fn retire(&self, deadline: Instant) {
+        if !self.is_draining() {
+            self.shared.is_retiring.store(true, Ordering::Release);
+            self.begin_by(deadline);
+        }
+    }
+
+    /// Whether [`Shutdown::retire`] has begun the drain.
+    pub fn is_retiring(&self) -> bool {
+        self.shared.is_retiring.load(Ordering::Acquire)
+    }
+
+    /// Resolves when a retirement has begun, and never for another drain.
+    pub async fn retirement(&self) {
+        self.drain().await;
+        if !self.is_retiring() {
+            pending().await
+        }
+    }
+
+    /// Resolves when a drain has begun, and never for a retirement.
+    pub async fn stop(&self) {
+        self.drain().await;
+        if self.is_retiring() {
+            pending().await
+        }
     }
 
     /// Whether the drain has begun.

@@ -84,7 +84,7 @@ pub async fn send_traffic(
             done = Some(drill.drill.id);
             let report = tokio::select! {
                 report = run_drill(&sender, &drill, &drills, report_max) => report,
-                () = process.shutdown.drain() => return Ok(()),
+                () = process.shutdown.stop() => return Ok(()),
             };
 
             let id = drill.drill.id.0;
@@ -99,13 +99,13 @@ pub async fn send_traffic(
                 Ok(_) = running.wait_for(is_next) => {
                     warn!(drill = id, "drill report dropped: the next drill begins");
                 }
-                () = process.shutdown.drain() => return Ok(()),
+                () = process.shutdown.stop() => return Ok(()),
             }
             continue;
         }
 
         tokio::select! {
-            () = process.shutdown.drain() => return Ok(()),
+            () = process.shutdown.stop() => return Ok(()),
             changed = running.changed() => changed?,
         }
     }

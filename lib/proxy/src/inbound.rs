@@ -113,6 +113,18 @@ impl Inbound {
         record.end(end);
     }
 
+    /// Whether the policies allow a connection of `client` that does not pass this process.
+    #[must_use]
+    pub fn allows_bypass(&self, client: SocketAddr) -> bool {
+        let policy = self.policy();
+        let nobody = Caller::default();
+
+        policy.as_ref().is_some_and(|policy| policy.tokens.is_empty())
+            && self
+                .admitter(&nobody, client, policy.as_deref())
+                .allows_any_connection()
+    }
+
     /// Authenticates the caller, detects its protocol, and serves it. Short steps are boxed, so that their
     /// memory is free while the flow lasts.
     async fn serve_connection<'s>(

@@ -4,8 +4,11 @@
 //!
 //! - Kubernetes 1.36 and later adds the parts by an admission policy. `clusters/install` generates its expressions from them.
 //! - In older versions, the API server calls a webhook in the process `mesh`. [`review`] answers it.
+//!
+//! [`node_mode`] reads what a node agent needs to run the sidecar outside the pod.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod node_mode;
 pub mod parts;
 mod pod;
 pub mod review;

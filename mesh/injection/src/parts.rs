@@ -114,17 +114,39 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
         ],
     });
     let token_volume = json!({ "name": TOKEN_VOLUME, "projected": { "sources": identity_sources() } });
-    // In memory, so that it does not keep the cluster autoscaler from removing the node.
-    let state_volume =
-        json!({ "name": STATE_VOLUME, "emptyDir": { "medium": "Memory", "sizeLimit": STATE_SIZE } });
     vec![
         add(&label_path(), sidecar.version.into()),
         // The rules are inserted before the sidecar, and both run before the init containers of the pod.
         add("/spec/initContainers/0", proxy),
         add("/spec/initContainers/0", rules),
         add("/spec/volumes/-", token_volume),
-        add("/spec/volumes/-", state_volume),
+        add("/spec/volumes/-", state_volume()),
     ]
+}
+
+/// The operations for a new pod in node mode. Its `tombolo-rules` ends when the node agent has started its proxy.
+#[must_use]
+pub fn node_mode_parts(sidecar: &Sidecar<'_>, resources: Value) -> Vec<Addition> {
+    let rules = json!({
+        "name": RULES,
+        "image": sidecar.image,
+        "imagePullPolicy": sidecar.image_pull_policy,
+        "args": ["capture", "--node-mode"],
+        "resources": resources,
+        "securityContext": security(SIDECAR_UID, &[]),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "volumeMounts": [no_api_token()],
+    });
+
+    vec![
+        add("/spec/initContainers/0", rules),
+        add("/spec/volumes/-", state_volume()),
+    ]
+}
+
+/// In memory, so that it does not keep the cluster autoscaler from removing the node.
+fn state_volume() -> Value {
+    json!({ "name": STATE_VOLUME, "emptyDir": { "medium": "Memory", "sizeLimit": STATE_SIZE } })
 }
 
 /// The environment variables by which a sidecar or an edge knows its pod.

@@ -33,7 +33,7 @@ pub(crate) fn probes(pod: &Value) -> String {
     lines.join("\n")
 }
 
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let all = CONTAINER_LISTS
         .into_iter()
         .flat_map(|list| elements(pod["spec"].get(list)));
@@ -112,7 +112,7 @@ fn numbers(container: &Value, port: &Value) -> Vec<String> {
     named.map(|port| port["containerPort"].to_string()).collect()
 }
 
-fn elements(list: Option<&Value>) -> impl Iterator<Item = &Value> {
+pub(crate) fn elements(list: Option<&Value>) -> impl Iterator<Item = &Value> {
     list.and_then(Value::as_array).into_iter().flatten()
 }
 

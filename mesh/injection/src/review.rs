@@ -6,11 +6,14 @@ use serde_json::{Map, Value, json};
 use tombolo_clusterset::mesh::TCP_PROBE_PATH;
 
 use crate::Sidecar;
-use crate::parts::{Addition, PodValues, parents, parts, tcp_probe};
+use crate::parts::{Addition, PodValues, node_mode_parts, parents, parts, tcp_probe};
 use crate::pod::{has_current_sidecar, probes, resources, sidecar_elements, tcp_probes};
 
 /// Path at which the API server calls the webhook.
 pub const PATH: &str = "/pods";
+
+/// The same for pods in node mode.
+pub const NODE_MODE_PATH: &str = "/node-mode";
 
 /// The fields of an `AdmissionReview` that matter here.
 #[derive(Deserialize)]
@@ -40,10 +43,24 @@ enum Operation {
 /// # Errors
 /// If `review` is no `AdmissionReview` of a new object.
 pub fn answer(review: &[u8], sidecar: &Sidecar<'_>, settings: Option<&str>) -> serde_json::Result<Value> {
+    respond(review, |pod| Some(patch(pod, sidecar, settings?)))
+}
+
+/// The answer that adds the init container of node mode. The API server asks only about pods without it.
+///
+/// # Errors
+/// If `review` is no `AdmissionReview` of a new object.
+pub fn answer_for_node_mode(review: &[u8], sidecar: &Sidecar<'_>) -> serde_json::Result<Value> {
+    respond(review, |pod| {
+        Some(additions(pod, node_mode_parts(sidecar, resources(pod, sidecar))).collect())
+    })
+}
+
+fn respond(review: &[u8], patch: impl FnOnce(&Value) -> Option<Vec<Operation>>) -> serde_json::Result<Value> {
     let Review { request } = serde_json::from_slice(review)?;
     let mut response = json!({ "uid": request.uid, "allowed": true });
-    if let Some(settings) = settings {
-        let patch = serde_json::to_vec(&patch(&request.object.into(), sidecar, settings))?;
+    if let Some(patch) = patch(&request.object.into()) {
+        let patch = serde_json::to_vec(&patch)?;
         response["patchType"] = "JSONPatch".into();
         response["patch"] = BASE64.encode(&patch).into();
     }
@@ -76,12 +93,20 @@ fn patch(pod: &Value, sidecar: &Sidecar<'_>, settings: &str) -> Vec<Operation> {
             resources: resources(pod, sidecar),
         },
     );
-    let is_missing = |parent: &Addition| pod.pointer(&parent.path).is_none_or(Value::is_null);
-    let additions = parents().into_iter().filter(is_missing).chain(parts);
     probes_through_sidecar
         .chain(removals)
-        .chain(additions.map(Operation::Add))
+        .chain(additions(pod, parts))
         .collect()
+}
+
+/// Adds `parts`, after the parents that the pod lacks.
+fn additions(pod: &Value, parts: Vec<Addition>) -> impl Iterator<Item = Operation> {
+    let is_missing = |parent: &Addition| pod.pointer(&parent.path).is_none_or(Value::is_null);
+    parents()
+        .into_iter()
+        .filter(is_missing)
+        .chain(parts)
+        .map(Operation::Add)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_capture::Exclusions;
 
-use crate::protocol::{Answer, SOCKET, encode};
+use crate::protocol::{Answer, PROXY_REQUEST, SOCKET, encode};
 use crate::server::read_message;
 
 /// Time limit for one attempt.
@@ -26,11 +26,22 @@ pub async fn request_rules(
     within: Duration,
     waiting: impl FnOnce(),
 ) -> io::Result<Answer> {
-    let request = encode(exclusions)?;
+    ask_until_answered(&encode(exclusions)?, within, waiting).await
+}
+
+/// Like [`request_rules`], for a pod in node mode. The agent answers when the pod has its proxy, or needs none.
+///
+/// # Errors
+/// The last failure, if there is no answer `within` this time.
+pub async fn wait_for_proxy(within: Duration, waiting: impl FnOnce()) -> io::Result<Answer> {
+    ask_until_answered(PROXY_REQUEST, within, waiting).await
+}
+
+async fn ask_until_answered(request: &[u8], within: Duration, waiting: impl FnOnce()) -> io::Result<Answer> {
     let deadline = Instant::now() + within;
     let mut waiting = Some(waiting);
     loop {
-        let attempt = timeout(ATTEMPT_TIMEOUT, ask(&request)).await;
+        let attempt = timeout(ATTEMPT_TIMEOUT, ask(request)).await;
         let answer = attempt.unwrap_or_else(|elapsed| Err(elapsed.into()));
         if answer.is_ok() || Instant::now() >= deadline {
             return answer;

@@ -10,6 +10,9 @@ pub const SOCKET: &str = "tombolo-node-agent";
 /// Largest message, bytes. The longest lists of exclusions need less than 5 KiB.
 pub const MESSAGE_MAX: usize = 8 * 1024;
 
+/// The request of a pod in node mode. It gets no answer until the pod may start.
+pub const PROXY_REQUEST: &[u8] = br#"{"wait_for":"proxy"}"#;
+
 /// Longest reason in an answer, characters. A reason may quote the request.
 const REASON_MAX: usize = 400;
 

@@ -1,20 +1,23 @@
 //! Answers the pod of one network namespace.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{self, SocketAddr};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_capture::load_once;
 use tombolo_clusterset::mesh::SIDECAR_UID;
 
 use crate::namespace::within;
-use crate::protocol::{Answer, MESSAGE_MAX, SOCKET, decode, may_ask};
+use crate::protocol::{Answer, MESSAGE_MAX, PROXY_REQUEST, SOCKET, decode, may_ask};
 
 /// Time limit for reading a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,22 +25,30 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after each connection. It limits the work that one pod can cause.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long one connection waits for a proxy. The pod then asks again.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The inodes of the namespaces whose pods in node mode may start. None without node mode.
+pub(crate) type Cleared = Option<watch::Receiver<BTreeSet<u64>>>;
+
 /// The socket in one namespace. The namespace and its interfaces exist as long as this does.
 #[derive(Debug)]
 pub(crate) struct Server {
     name: String,
     namespace: File,
     listener: UnixListener,
+    cleared: Cleared,
 }
 
 impl Server {
-    pub(crate) async fn bind(name: String, namespace: File) -> io::Result<Self> {
+    pub(crate) async fn bind(name: String, namespace: File, cleared: Cleared) -> io::Result<Self> {
         let bind = || net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(SOCKET)?);
         let listener = within(&namespace, bind).await??;
         listener.set_nonblocking(true)?;
         Ok(Self {
             name,
             namespace,
+            cleared,
             listener: UnixListener::from_std(listener)?,
         })
     }
@@ -64,12 +75,27 @@ impl Server {
         let (mut stream, _) = self.listener.accept().await?;
         let request = timeout(REQUEST_TIMEOUT, read_message(&mut stream)).await??;
         let answer = match may_ask(stream.peer_cred()?.uid()) {
+            true if request == PROXY_REQUEST => self.wait_for_proxy().await?,
             true => self.answer(&request).await,
             false => Answer::refused(&format!("only the user {SIDECAR_UID} may ask for rules")),
         };
         // The answer fits into the buffer of the socket.
         stream.write_all(&serde_json::to_vec(&answer)?).await?;
         Ok(answer)
+    }
+
+    async fn wait_for_proxy(&self) -> io::Result<Answer> {
+        let Some(mut cleared) = self.cleared.clone() else {
+            return Ok(Answer::refused(
+                "the pod was created for node mode, which is not installed; replace the pod",
+            ));
+        };
+        let inode = self.namespace.metadata()?.ino();
+
+        match timeout(PROXY_TIMEOUT, cleared.wait_for(|all| all.contains(&inode))).await {
+            Ok(Ok(_)) => Ok(Answer::Redirected { warnings: Vec::new() }),
+            _ => Err(io::Error::other("the pod has no proxy yet")),
+        }
     }
 
     async fn answer(&self, request: &[u8]) -> Answer {

@@ -12,13 +12,16 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tombolo_capture::{Exclusions, load};
+use tombolo_capture::{Exclusions, KernelSupport, load};
 
 use crate::namespace::within_new;
-use crate::server::Server;
+use crate::server::{Cleared, Server};
 
 /// The directory is also read after this time without a new mount. So a namespace that has failed gets another attempt.
 const RESCAN: Duration = Duration::from_secs(5);
+
+const OWN_NAMESPACE: &str = "/proc/self/ns/net";
+pub(crate) const MOUNTS: &str = "/proc/self/mountinfo";
 
 /// Why the agent cannot work on this node.
 #[derive(Debug, thiserror::Error)]
@@ -46,36 +49,68 @@ pub enum Error {
 /// # Errors
 /// [`Error`] says what the node lacks.
 pub async fn run(directory: &Path) -> Result<Infallible, Error> {
-    let trial = within_new(|| load(&Exclusions::default())).await;
-    for warning in trial.map_err(Error::NotPermitted)??.warnings() {
-        tracing::warn!("{warning}");
-    }
-    let unreadable = |path: &Path| {
-        let path = path.to_owned();
-        move |error| Error::Read(path, error)
-    };
-    let own = Path::new("/proc/self/ns/net");
-    let mounts = Path::new("/proc/self/mountinfo");
-    let own = fs::metadata(own).map_err(unreadable(own))?;
-    // The runtime creates a file before it mounts the namespace on it. So the mount is the event that matters.
-    #[expect(
-        deprecated,
-        reason = "a `File` owns its descriptor, and the replacement is unsafe"
-    )]
-    let changes = File::open(mounts).and_then(|file| AsyncFd::with_interest(file, Interest::PRIORITY));
-    let changes = changes.map_err(unreadable(mounts))?;
-    let scan = || mounted(directory, own.dev()).map_err(unreadable(directory));
-    if !scan()?.contains_key(&own.ino()) {
-        return Err(Error::WrongDirectory(directory.to_owned()));
-    }
-    tracing::info!(directory = %directory.display(), "the node agent serves the pods of this node");
+    let namespaces = Namespaces::open(directory).await?;
     let mut servers = Servers::default();
+
     loop {
-        servers.follow(&scan()?).await;
-        if let Ok(change) = timeout(RESCAN, changes.ready(Interest::PRIORITY)).await {
-            change.map_err(unreadable(mounts))?.clear_ready();
-        }
+        servers.follow(&namespaces.list()?, &None).await;
+        namespaces.wait_for_change(RESCAN).await?;
     }
+}
+
+/// The network namespaces of a node that can have rules.
+#[derive(Debug)]
+pub(crate) struct Namespaces {
+    pub(crate) support: KernelSupport,
+    directory: PathBuf,
+    device: u64,
+    changes: AsyncFd<File>,
+}
+
+impl Namespaces {
+    pub(crate) async fn open(directory: &Path) -> Result<Self, Error> {
+        let trial = within_new(|| load(&Exclusions::default())).await;
+        let support = trial.map_err(Error::NotPermitted)??;
+        for warning in support.warnings() {
+            tracing::warn!("{warning}");
+        }
+
+        let own = fs::metadata(OWN_NAMESPACE).map_err(unreadable(OWN_NAMESPACE))?;
+        // The runtime creates a file before it mounts the namespace on it. So the mount is the event that matters.
+        #[expect(
+            deprecated,
+            reason = "a `File` owns its descriptor, and the replacement is unsafe"
+        )]
+        let changes = File::open(MOUNTS).and_then(|file| AsyncFd::with_interest(file, Interest::PRIORITY));
+        let namespaces = Self {
+            support,
+            directory: directory.to_owned(),
+            device: own.dev(),
+            changes: changes.map_err(unreadable(MOUNTS))?,
+        };
+
+        if !namespaces.list()?.contains_key(&own.ino()) {
+            return Err(Error::WrongDirectory(directory.to_owned()));
+        }
+        tracing::info!(directory = %directory.display(), "the node agent serves the pods of this node");
+        Ok(namespaces)
+    }
+
+    /// Their files by their inode.
+    pub(crate) fn list(&self) -> Result<BTreeMap<u64, PathBuf>, Error> {
+        mounted(&self.directory, self.device).map_err(unreadable(&self.directory))
+    }
+
+    pub(crate) async fn wait_for_change(&self, at_most: Duration) -> Result<(), Error> {
+        if let Ok(change) = timeout(at_most, self.changes.ready(Interest::PRIORITY)).await {
+            change.map_err(unreadable(MOUNTS))?.clear_ready();
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn unreadable(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Read(path.into(), error)
 }
 
 /// The namespaces in `directory` by their inode. `device` is that of all namespaces.
@@ -93,7 +128,7 @@ fn mounted(directory: &Path, device: u64) -> io::Result<BTreeMap<u64, PathBuf>> 
 
 /// The server of each namespace, by its inode.
 #[derive(Debug, Default)]
-struct Servers {
+pub(crate) struct Servers {
     running: BTreeMap<u64, Task>,
     /// Namespaces whose failure is in the log.
     failed: BTreeSet<u64>,
@@ -101,17 +136,19 @@ struct Servers {
 
 impl Servers {
     /// Stops the servers of removed namespaces, because their sockets would keep these alive. Starts those of new ones.
-    async fn follow(&mut self, namespaces: &BTreeMap<u64, PathBuf>) {
+    pub(crate) async fn follow(&mut self, namespaces: &BTreeMap<u64, PathBuf>, cleared: &Cleared) {
         self.running.retain(|inode, _| namespaces.contains_key(inode));
         self.failed.retain(|inode| namespaces.contains_key(inode));
         for (inode, path) in namespaces {
             if self.running.contains_key(inode) {
                 continue;
             }
-            match start(*inode, path).await {
+            match start(*inode, path, cleared.clone()).await {
                 Ok(task) => drop(self.running.insert(*inode, task)),
                 // The pod has just ended.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // The previous agent of this node is about to close its socket.
+                Err(error) if error.kind() == ErrorKind::AddrInUse && cleared.is_some() => {}
                 Err(error) => {
                     if self.failed.insert(*inode) {
                         tracing::warn!(%error, namespace = %path.display(), "cannot listen in a network namespace");
@@ -122,12 +159,17 @@ impl Servers {
     }
 }
 
-async fn start(inode: u64, path: &Path) -> io::Result<Task> {
+/// Opens the namespace, unless the runtime has removed it.
+pub(crate) fn open_namespace(inode: u64, path: &Path) -> io::Result<File> {
     let namespace = File::open(path)?;
     if namespace.metadata()?.ino() != inode {
         return Err(ErrorKind::NotFound.into());
     }
-    let server = Server::bind(path.display().to_string(), namespace).await?;
+    Ok(namespace)
+}
+
+async fn start(inode: u64, path: &Path, cleared: Cleared) -> io::Result<Task> {
+    let server = Server::bind(path.display().to_string(), open_namespace(inode, path)?, cleared).await?;
     Ok(Task(tokio::spawn(server.serve())))
 }
 

@@ -21,6 +21,20 @@ pub struct Exclusions {
     pub inbound_ports: Ports,
 }
 
+impl Exclusions {
+    /// No new connection is redirected. The rules still translate the open ones.
+    #[must_use]
+    pub fn everything() -> Self {
+        let all = Ports(vec![1..=u16::MAX]);
+
+        Self {
+            outbound_ports: all.clone(),
+            outbound_ranges: Ranges::default(),
+            inbound_ports: all,
+        }
+    }
+}
+
 /// Ports and port ranges, separated by commas: `25,3000-3100`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ports(pub Vec<RangeInclusive<u16>>);

@@ -85,7 +85,23 @@ pub enum Error {
 /// # Errors
 /// The kernel refuses. Then the rules from before still apply.
 pub fn load(exclusions: &Exclusions) -> Result<KernelSupport, Error> {
-    load_table(exclusions, Existing::Replace)
+    load_table(exclusions, Existing::Replace, Pod::New)
+}
+
+/// Like [`load`], but open connections continue as they are.
+///
+/// # Errors
+/// The kernel refuses. Then the rules from before still apply.
+pub fn load_for_running_pod(exclusions: &Exclusions) -> Result<KernelSupport, Error> {
+    load_table(exclusions, Existing::Replace, Pod::Running)
+}
+
+/// Removes all rules. That breaks the connections which they have redirected.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn unload() -> Result<(), Error> {
+    commit(&Transaction::removal())?.map_err(explain)
 }
 
 /// Like [`load`], but keeps the rules of an earlier call and then returns None.
@@ -93,7 +109,7 @@ pub fn load(exclusions: &Exclusions) -> Result<KernelSupport, Error> {
 /// # Errors
 /// The kernel refuses.
 pub fn load_once(exclusions: &Exclusions) -> Result<Option<KernelSupport>, Error> {
-    match load_table(exclusions, Existing::Keep) {
+    match load_table(exclusions, Existing::Keep, Pod::New) {
         Err(Error::Rejected {
             answer: Errno::EEXIST,
             ..
@@ -102,10 +118,17 @@ pub fn load_once(exclusions: &Exclusions) -> Result<Option<KernelSupport>, Error
     }
 }
 
-fn load_table(exclusions: &Exclusions, existing: Existing) -> Result<KernelSupport, Error> {
+/// Whether a pod can have connections from before its rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pod {
+    New,
+    Running,
+}
+
+fn load_table(exclusions: &Exclusions, existing: Existing, pod: Pod) -> Result<KernelSupport, Error> {
     let mut loaded = KernelSupport::default();
     // Each repetition leaves out one of the optional features.
-    while let Err((step, answer)) = send(exclusions, loaded, existing)? {
+    while let Err((step, answer)) = send(exclusions, loaded, existing, pod)? {
         let missing = match step {
             _ if !is_unknown(answer) => return Err(explain((step, answer))),
             Step::Rule(Rule::Redirect(Match::Listened, _)) => &mut loaded.without_socket_lookup,
@@ -123,16 +146,18 @@ fn send(
     exclusions: &Exclusions,
     loaded: KernelSupport,
     existing: Existing,
+    pod: Pod,
 ) -> io::Result<Result<(), (Step, Errno)>> {
     let redirected = loaded
         .without_socket_lookup
         .map_or(Match::Listened, |_| Match::Tcp);
     let swapped = (Family::ALL.into_iter()).filter(|_| loaded.without_address_swap.is_none());
     let refusable = loaded.without_refusal.map_or(&Family::ALL[..], |_| &[]);
-    let chains = [
+    let mut chains = vec![
         Chain {
             name: "outgoing",
             hook: libc::NF_INET_LOCAL_OUT,
+            is_filter: false,
             rules: (swapped.clone().map(Rule::SwapDestination))
                 .chain(rules::outgoing(exclusions, refusable))
                 .collect(),
@@ -140,15 +165,39 @@ fn send(
         Chain {
             name: "incoming",
             hook: libc::NF_INET_PRE_ROUTING,
+            is_filter: false,
             rules: rules::incoming(exclusions, redirected),
         },
         Chain {
             name: "callers",
             hook: libc::NF_INET_POST_ROUTING,
+            is_filter: false,
             rules: swapped.map(Rule::SwapSource).collect(),
         },
     ];
-    let transaction = Transaction::table(&chains, refusable, existing);
+    if pod == Pod::Running {
+        let outgoing = spare_open_connections(&mut chains[0], "outgoing-guard");
+        let mut incoming = spare_open_connections(&mut chains[1], "incoming-guard");
+        incoming.rules.insert(0, Rule::Pass(Match::FromLoopback));
+        chains.extend([outgoing, incoming]);
+    }
+
+    commit(&Transaction::table(&chains, refusable, existing))
+}
+
+/// Lets `chain` redirect only at a SYN, and returns the chain that guards it.
+fn spare_open_connections(chain: &mut Chain, name: &'static str) -> Chain {
+    chain.rules.insert(0, Rule::Pass(Match::Continued));
+
+    Chain {
+        name,
+        hook: chain.hook,
+        is_filter: true,
+        rules: rules::guard(&chain.rules),
+    }
+}
+
+fn commit(transaction: &Transaction) -> io::Result<Result<(), (Step, Errno)>> {
     let socket = match open() {
         Err(answer) => return Ok(Err((Step::Transaction, answer))),
         Ok(socket) => socket,

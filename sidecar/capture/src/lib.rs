@@ -20,4 +20,4 @@ mod rules;
 
 pub use exclusions::Exclusions;
 #[cfg(target_os = "linux")]
-pub use kernel::{Error, KernelSupport, load, load_once};
+pub use kernel::{Error, KernelSupport, load, load_for_running_pod, load_once, unload};

@@ -48,6 +48,8 @@ pub(crate) struct Chain {
     pub(crate) name: &'static str,
     /// `NF_INET_…`
     pub(crate) hook: i32,
+    /// Whether it sees every packet, after the translation of addresses. Other chains translate the first packet of a connection.
+    pub(crate) is_filter: bool,
     pub(crate) rules: Vec<Rule>,
 }
 
@@ -111,6 +113,17 @@ impl Transaction {
         transaction
     }
 
+    /// Deletes the table, if there is one.
+    pub(crate) fn removal() -> Self {
+        let mut transaction = Self::default();
+        transaction.border(libc::NFNL_MSG_BATCH_BEGIN);
+        for action in [libc::NFT_MSG_NEWTABLE, libc::NFT_MSG_DELTABLE] {
+            transaction.change(Step::Table, action, &[(1, Text(TABLE))]);
+        }
+        transaction.border(libc::NFNL_MSG_BATCH_END);
+        transaction
+    }
+
     /// Begins or ends the transaction.
     fn border(&mut self, kind: i32) {
         let subsystem = u16::try_from(libc::NFNL_SUBSYS_NFTABLES).expect("the number is small");
@@ -145,6 +158,7 @@ fn header(action: i32) -> Header {
 
 fn chain_attributes(chain: &Chain) -> [Attribute; 4] {
     let priority = match chain.hook {
+        _ if chain.is_filter => libc::NF_IP_PRI_FILTER,
         libc::NF_INET_POST_ROUTING => libc::NF_IP_PRI_NAT_SRC,
         _ => libc::NF_IP_PRI_NAT_DST,
     };
@@ -156,7 +170,7 @@ fn chain_attributes(chain: &Chain) -> [Attribute; 4] {
         (1, Text(TABLE)),
         (3, Text(chain.name)),
         (4, Nested(hook)),
-        (7, Text("nat")),
+        (7, Text(if chain.is_filter { "filter" } else { "nat" })),
     ]
 }
 
@@ -164,6 +178,7 @@ fn expressions(rule: &Rule) -> Vec<Attribute> {
     match rule {
         Rule::Pass(connections) => [conditions(connections), vec![verdict(libc::NFT_RETURN)]].concat(),
         Rule::Redirect(connections, port) => [conditions(connections), redirect(*port)].concat(),
+        Rule::Drop(packets) => [conditions(packets), vec![verdict(libc::NF_DROP)]].concat(),
         Rule::SwapDestination(family) => [marked(*family, SWAP_PRIORITY), swap_destination(*family)].concat(),
         Rule::SwapSource(family) => [marked(*family, SWAP_PRIORITY), swap_source(*family)].concat(),
         Rule::Refuse(step, family) => refuse(*step, *family),
@@ -323,12 +338,36 @@ fn conditions(connections: &Match) -> Vec<Attribute> {
         Match::Tcp => tcp(),
         Match::Ports(ports) => [tcp(), destination_port(ports)].concat(),
         Match::Listened => [tcp(), listened()].concat(),
+        Match::Continued => [tcp(), not_opening()].concat(),
+        Match::FromLoopback => vec![
+            meta(libc::NFT_META_IIFTYPE),
+            compare(libc::NFT_CMP_EQ, libc::ARPHRD_LOOPBACK.to_ne_bytes().to_vec()),
+        ],
         Match::To(range) => destination(range),
         Match::Of(user) => vec![
             meta(libc::NFT_META_SKUID),
             compare(libc::NFT_CMP_EQ, user.to_ne_bytes().to_vec()),
         ],
     }
+}
+
+/// `tcp flags & (syn | ack) != syn`
+fn not_opening() -> Vec<Attribute> {
+    const SYN: u8 = 0x02;
+    const ACK: u8 = 0x10;
+    let masked = [
+        (1, REGISTER),
+        (2, REGISTER),
+        (3, Number(1)),
+        (4, data(vec![SYN | ACK])),
+        (5, data(vec![0])),
+    ];
+
+    vec![
+        payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1),
+        expression("bitwise", masked),
+        compare(libc::NFT_CMP_NEQ, vec![SYN]),
+    ]
 }
 
 fn destination_port(ports: &RangeInclusive<u16>) -> Vec<Attribute> {

@@ -15,6 +15,8 @@ pub(crate) enum Rule {
     Pass(Match),
     /// These connections go to this port of the pod.
     Redirect(Match, u16),
+    /// These packets are dropped.
+    Drop(Match),
     /// The sidecar's connections with the priority for a swap go to their own source address, at the port with flipped bits.
     SwapDestination(Family),
     /// The same connections come from the address that was dialled.
@@ -58,6 +60,10 @@ pub(crate) enum Match {
     To(IpNet),
     /// Connections that a process of this user opens.
     Of(u32),
+    /// TCP packets that do not open a connection.
+    Continued,
+    /// Packets that the pod sends to itself.
+    FromLoopback,
 }
 
 /// The rules for connections that the pod opens. Those of the families in `refusable` can be refused.
@@ -93,6 +99,20 @@ pub(crate) fn incoming(exclusions: &Exclusions, redirected: Match) -> Vec<Rule> 
         .map(|ports| Rule::Pass(Match::Ports(ports)))
         .chain([Rule::Redirect(redirected, INBOUND_PORT)])
         .collect()
+}
+
+/// The rules that drop each SYN which `redirection` should have redirected. A redirected one passes by its new destination.
+///
+/// The kernel translates addresses only for the first packet of a connection that it tracks. Where open connections may continue, a
+/// stray ACK would otherwise let a later SYN with the same ports pass the sidecar by.
+pub(crate) fn guard(redirection: &[Rule]) -> Vec<Rule> {
+    let guarding = redirection.iter().filter_map(|rule| match rule {
+        Rule::Pass(_) => Some(rule.clone()),
+        Rule::Redirect(connections, _) => Some(Rule::Drop(connections.clone())),
+        _ => None,
+    });
+
+    guarding.collect()
 }
 
 #[cfg(test)]

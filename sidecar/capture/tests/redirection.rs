@@ -8,12 +8,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, id};
 use std::thread;
+use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::unistd::{Uid, setfsuid};
 use socket2::{Domain, SockRef, Socket, Type};
-use tombolo_capture::{Exclusions, KernelSupport, load, load_once};
+use tombolo_capture::{Exclusions, KernelSupport, load, load_for_running_pod, load_once, unload};
 use tombolo_clusterset::mesh::{
     ACCEPT_PRIORITY, INBOUND_PORT, OUTBOUND_PORT, REFUSE_PRIORITY, SIDECAR_UID, SWAP_PORT_MASK, SWAP_PRIORITY,
 };
@@ -300,4 +301,79 @@ fn the_sidecar_lets_the_rules_refuse_one_destination() {
         assert_eq!(dial(SIDECAR_UID, ACCEPT_PRIORITY), refusal);
         assert_eq!(dial(APPLICATION_UID, 0), accepted);
     }
+}
+
+fn exchange_a_byte(ends: &[TcpStream; 2]) {
+    for (mut from, mut to) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
+        to.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        from.write_all(&[1]).unwrap();
+        to.read_exact(&mut [0]).unwrap();
+    }
+}
+
+#[test]
+fn a_running_pod_keeps_its_connections_when_it_joins_and_leaves() {
+    let (pod, node) = pod_and_node();
+    let open =
+        [(&pod, &node, "10.9.0.1:5432"), (&node, &pod, "[fd09::2]:5432")].map(|(from, to, address)| {
+            let listener = to.within(|| TcpListener::bind(address).unwrap());
+            [
+                from.within(|| TcpStream::connect(address).unwrap()),
+                listener.accept().unwrap().0,
+            ]
+        });
+    let check = |outgoing: &str, incoming: &str| {
+        open.iter().for_each(exchange_a_byte);
+        assert!(
+            pod.call(APPLICATION_UID, "10.9.0.1:80")
+                .unwrap()
+                .starts_with(outgoing)
+        );
+        assert!(
+            pod.call(APPLICATION_UID, "[fd09::1]:80")
+                .unwrap()
+                .starts_with(outgoing)
+        );
+        assert!(node.call(0, "10.9.0.2:8080").unwrap().starts_with(incoming));
+        assert_eq!(
+            pod.call(APPLICATION_UID, "127.0.0.1:8080").unwrap(),
+            "application"
+        );
+    };
+
+    pod.within(|| load_for_running_pod(&Exclusions::default()))
+        .unwrap();
+    check("outbound", "inbound");
+    pod.within(|| load_for_running_pod(&Exclusions::everything()))
+        .unwrap();
+    check("node", "application");
+    pod.within(|| load_for_running_pod(&Exclusions::default()).and_then(|_| unload()))
+        .unwrap();
+    check("node", "application");
+}
+
+#[test]
+fn a_new_connection_cannot_use_the_ports_of_an_earlier_one_to_pass_the_sidecar_by() {
+    let (pod, node) = pod_and_node();
+    let to: SocketAddr = "10.9.0.2:5432".parse().unwrap();
+    let listener = pod.within(|| TcpListener::bind(to).unwrap());
+    let connect = || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from(([10, 9, 0, 1], 40_000)).into())?;
+        socket.connect_timeout(&to.into(), Duration::from_millis(500))?;
+        std::io::Result::Ok(TcpStream::from(socket))
+    };
+    let earlier = [node.within(connect).unwrap(), listener.accept().unwrap().0];
+    pod.within(|| load_for_running_pod(&Exclusions::default()))
+        .unwrap();
+    exchange_a_byte(&earlier);
+
+    // Both ends vanish without a packet, so the kernel still tracks the connection.
+    for end in earlier {
+        setsockopt(&end, sockopt::TcpRepair, &1).unwrap();
+    }
+    assert_eq!(
+        node.within(connect).unwrap_err().kind(),
+        std::io::ErrorKind::TimedOut
+    );
 }

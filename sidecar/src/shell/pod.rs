@@ -2,13 +2,16 @@
 
 mod confirmations;
 mod inbound;
+mod inherited;
+mod node_agent;
 pub(super) mod outbound;
 mod refusals;
 
 use std::future::ready;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use tokio::net::UnixStream;
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT};
 use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
@@ -20,6 +23,8 @@ use tombolo_sidecar_core::shell::member::{Kind, Member};
 use tombolo_wire::local::POD_REQUEST_MAX;
 
 use self::inbound::Applications;
+use self::inherited::InheritedListeners;
+use self::node_agent::NodeAgent;
 use self::outbound::Destinations;
 use self::refusals::Refusals;
 use super::run::Error;
@@ -29,10 +34,30 @@ use super::run::Error;
 /// # Errors
 /// [`Error`] if it cannot start, or if an essential task fails.
 pub fn run(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Role<Error> {
-    Box::pin(serve(config, seams, shutdown))
+    Box::pin(serve(config, None, seams, shutdown))
 }
 
-async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<(), Error> {
+/// Like [`run`], as a child of the node agent at the other end of `control`. That has bound the `listeners`.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_for_node_agent(
+    config: PodConfig,
+    listeners: Vec<TcpListener>,
+    control: UnixStream,
+    mut seams: Seams,
+    shutdown: Shutdown,
+) -> Role<Error> {
+    seams.network = Arc::new(InheritedListeners::new(listeners));
+    Box::pin(serve(config, Some(NodeAgent::new(control)), seams, shutdown))
+}
+
+async fn serve(
+    config: PodConfig,
+    mut node_agent: Option<NodeAgent>,
+    seams: Seams,
+    shutdown: Shutdown,
+) -> Result<(), Error> {
     let own = OwnConnections::default();
     let any = config.any_address();
     let started = Member::start(&config, Kind::Sidecar(own.clone()), &seams, &shutdown).await?;
@@ -42,6 +67,13 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     let snapshots = member.snapshots.clone();
     let drills = member.drills.clone();
     let watching = member.mesh.clone();
+    if let Some(node_agent) = &mut node_agent {
+        node_agent
+            .wait_for_rules(&snapshots)
+            .await
+            .map_err(Error::NodeAgent)?;
+    }
+
     let core = &mut member.core;
     let incoming = listen(
         "the port for incoming connections",
@@ -50,8 +82,10 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
     )
     .await?;
     let applications = Applications::new(&config, Arc::clone(&core.proxy), snapshots.clone(), &seams).await;
+    let applications = Arc::new(applications);
+    let called = Arc::clone(&applications);
     core.accept("inbound", incoming, ready(()), move |stream, client| {
-        Ok(applications.called(&stream, client)?.serve(stream, client))
+        Ok(called.called(&stream, client)?.serve(stream, client))
     });
     let outgoing = listen(
         "the port for outgoing connections",
@@ -59,7 +93,7 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         &seams,
     )
     .await?;
-    core.supervisor.essential(
+    core.supervisor.companion(
         "drill traffic",
         send_traffic(
             Sender::Sidecar(Arc::clone(&core.proxy)),
@@ -88,8 +122,13 @@ async fn serve(config: PodConfig, seams: Seams, shutdown: Shutdown) -> Result<()
         watching.clone(),
         config.namespace.clone(),
         config.pod.clone(),
+        shutdown.clone(),
     );
     core.supervisor.companion("confirmations", infallible(confirming));
+    if let Some(node_agent) = node_agent {
+        let following = node_agent.follow(applications, Arc::clone(&core.proxy), seams.clone(), shutdown);
+        core.supervisor.companion("node agent", following);
+    }
     core.supervisor.companion("snapshot", async move {
         if snapshots.first().await.is_some() {
             has_snapshot.mark_ready();

@@ -26,6 +26,9 @@ pub enum Error {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The node agent that has started this process does not answer.
+    #[error("lost the node agent: {0}")]
+    NodeAgent(std::io::Error),
     /// A part that sidecars and edges have in common has failed.
     #[error(transparent)]
     Core(#[from] tombolo_sidecar_core::Error),

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use futures_util::future::join_all;
 use serde::Serialize;
 use tombolo_clusterset::edges::{Edge, Traffic};
+use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
+use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::usage::{self, Containers, Usage};
 use tombolo_install::shell::workloads::{self, ServingPod};
 use tombolo_observability::report::{self, Report};
@@ -16,12 +18,15 @@ use tombolo_observability::workload::Workload;
 
 use crate::args::{Counted, Target};
 use crate::layout::ClusterAddresses;
-use crate::operator::admin;
+use crate::operator::admin::Admin;
 use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{print, table, warn};
 
 /// How long the CPU time of a process on this machine is measured.
 const MEASURED_FOR: Duration = Duration::from_secs(1);
+
+/// Proxies in node mode that are asked at the same time, each through the API server.
+const MEASURED_AT_ONCE: usize = 32;
 
 /// JSON kind `costs`.
 #[derive(Debug, Default, Serialize)]
@@ -85,10 +90,11 @@ pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
 async fn sidecars(cluster: &ClusterAccess, namespace: Option<&Namespace>) -> Result<Vec<Sidecars>> {
     match cluster {
         ClusterAccess::Kubernetes(cluster, _) => {
-            let (pods, containers) = tokio::try_join!(
+            let (pods, mut containers) = tokio::try_join!(
                 workloads::pods(cluster, namespace),
                 usage::containers(cluster, namespace)
             )?;
+            add_node_proxies(cluster, &pods, &mut containers).await;
             Ok(by_workload(cluster.context(), &pods, &containers))
         }
         ClusterAccess::Local { name, data_dir } => {
@@ -108,12 +114,38 @@ async fn sidecars(cluster: &ClusterAccess, namespace: Option<&Namespace>) -> Res
     }
 }
 
-/// Measures a sidecar on this machine.
-async fn local(cluster: &str, address: SocketAddr) -> Result<Sidecars> {
+/// Adds the proxies of pods in node mode as their sidecars. Kubernetes counts them for the node agent.
+async fn add_node_proxies(cluster: &Cluster, pods: &[ServingPod], containers: &mut Containers) {
+    let all = pods.iter().map(|pod| &pod.facts);
+    let pods: Vec<_> = all
+        .filter(|pod| pod.sidecar.is_some() && !pod.has_sidecar_container())
+        .collect();
+
+    for pods in pods.chunks(MEASURED_AT_ONCE) {
+        let admins: Vec<_> = pods
+            .iter()
+            .map(|pod| Admin::pod(cluster, &pod.namespace, &pod.name, SIDECAR_ADMIN_PORT))
+            .collect();
+        for (pod, usage) in pods.iter().zip(join_all(admins.iter().map(measure)).await) {
+            let of_pod = containers
+                .entry((pod.namespace.to_string(), pod.name.clone()))
+                .or_default();
+            match usage {
+                Ok(usage) => of_pod.push((tombolo_injection::parts::SIDECAR.to_owned(), usage)),
+                Err(error) => warn(&format!(
+                    "the proxy of {}/{} is left out: {error:#}",
+                    pod.namespace, pod.name
+                )),
+            }
+        }
+    }
+}
+
+/// Asks a sidecar itself. Its memory includes the program, which all sidecars of a machine share.
+async fn measure(admin: &Admin) -> Result<Usage> {
     let figures = async || {
-        let (_, text) = admin::get(address, "/metrics")
-            .await
-            .map_err(|error| anyhow!(error))?;
+        let text = admin.bytes("/metrics").await?;
+        let text = String::from_utf8_lossy(&text);
         let value = |name: &str| {
             text.lines()
                 .find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
@@ -122,11 +154,22 @@ async fn local(cluster: &str, address: SocketAddr) -> Result<Sidecars> {
             .zip(value("process_resident_memory_bytes"))
             .context("a sidecar does not tell its usage")
     };
-    let state: serde_json::Value = admin::Admin::Address(address).json("/state").await?;
+
     let (before, _) = figures().await?;
     let began = Instant::now();
     tokio::time::sleep(MEASURED_FOR).await;
-    let (after, sidecar_memory_bytes) = figures().await?;
+    let (after, memory_bytes) = figures().await?;
+    Ok(Usage {
+        cores: (after - before).max(0.0) / began.elapsed().as_secs_f64(),
+        memory_bytes,
+    })
+}
+
+/// Measures a sidecar on this machine.
+async fn local(cluster: &str, address: SocketAddr) -> Result<Sidecars> {
+    let admin = Admin::Address(address);
+    let state: serde_json::Value = admin.json("/state").await?;
+    let usage = measure(&admin).await?;
     Ok(Sidecars {
         cluster: cluster.to_owned(),
         workload: state["workload"]
@@ -135,8 +178,8 @@ async fn local(cluster: &str, address: SocketAddr) -> Result<Sidecars> {
             .replacen("ns/", "", 1)
             .replacen("/sa/", "/", 1),
         pods: 1,
-        sidecar_cores: (after - before) / began.elapsed().as_secs_f64(),
-        sidecar_memory_bytes,
+        sidecar_cores: usage.cores,
+        sidecar_memory_bytes: usage.memory_bytes,
         ..Sidecars::default()
     })
 }

@@ -7,8 +7,8 @@ use tombolo_install::certificate::WebhookKey;
 use tombolo_install::objects::{FIRST_MINOR_WITH_POLICY, installer_objects, manifests};
 use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
-    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
-    PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
+    NODE_MODE_INSTALLER, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -120,7 +120,7 @@ fn explain(target: &Target) -> Result<()> {
             why: permission.why,
         }
     };
-    let agent = AGENT.iter().map(row("agent"));
+    let agent = AGENT.iter().chain(NODE_MODE).map(row("agent"));
     let rows: Vec<Row> = agent
         .chain(EDGE.iter().map(row("edge controller")))
         .chain(WEBHOOK_KEY.iter().map(row("webhook key")))
@@ -131,6 +131,7 @@ fn explain(target: &Target) -> Result<()> {
                 .chain(MESH_INSTALLER)
                 .chain(CAPTURE_PROBE)
                 .chain(NODE_AGENT_INSTALLER)
+                .chain(NODE_MODE_INSTALLER)
                 .chain(EDGE_INSTALLER)
                 .map(row("installer")),
         )

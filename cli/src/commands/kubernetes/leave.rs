@@ -123,6 +123,13 @@ pub(crate) fn copy_identity_files(from: &Path, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Runs in a pod, as a hook of Helm.
+pub(crate) async fn release_pods(namespace: &tombolo_clusterset::Namespace) -> Result<()> {
+    let client = tombolo_kubernetes::client().await?;
+    let mut progress = ProgressLines { dry_run: false };
+    Ok(tombolo_install::shell::node_mode::release_pods(client, namespace.as_str(), &mut progress).await?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,10 +30,12 @@ pub(crate) struct MeshedItem {
     pub(super) pod: String,
     /// Version of the sidecar; null if there is none.
     pub(super) sidecar: Option<String>,
+    /// Whether a node agent runs the sidecar, or should.
+    pub(super) node_mode: bool,
     pub(super) ready: bool,
     /// `strict`, `permissive`, `disabled`, or `mixed` if the ports differ; null if there is no sidecar or the mode is unknown.
     pub(super) mtls: Option<&'static str>,
-    /// `ready`, `starting`, `lagging`, `missing`, `excepted`, `refused` or `outside`.
+    /// `ready`, `partial`, `starting`, `lagging`, `missing`, `excepted`, `refused` or `outside`.
     pub(super) state: &'static str,
     /// Why there is no ready sidecar, or what to do; may be empty.
     pub(super) note: String,
@@ -45,6 +47,7 @@ impl From<MeshedPod> for MeshedItem {
             namespace: pod.namespace.to_string(),
             pod: pod.pod,
             sidecar: pod.sidecar,
+            node_mode: pod.is_in_node_mode,
             ready: pod.state == State::Ready,
             mtls: pod.mtls.map(|mtls| mtls.as_str()),
             state: pod.state.as_str(),
@@ -120,7 +123,10 @@ fn as_table(items: &[MeshedItem]) -> String {
         [
             item.namespace.clone(),
             item.pod.clone(),
-            text_or_dash(item.sidecar.as_deref().unwrap_or_default()),
+            match &item.sidecar {
+                Some(version) if item.node_mode => format!("{version} (node)"),
+                version => text_or_dash(version.as_deref().unwrap_or_default()),
+            },
             ready_cell(item.state),
             text_or_dash(item.mtls.unwrap_or_default()),
             text_or_dash(&item.note),
@@ -132,6 +138,7 @@ fn as_table(items: &[MeshedItem]) -> String {
 fn ready_cell(state: &str) -> String {
     match state {
         "ready" => paint(Tone::Good, "yes"),
+        "partial" => paint(Tone::Warn, "partly"),
         "starting" => paint(Tone::Warn, "no"),
         "lagging" | "missing" | "refused" => paint(Tone::Bad, "no"),
         _ => "-".to_owned(),
@@ -153,6 +160,7 @@ mod tests {
                 namespace: Namespace::parse("shop").expect("a name"),
                 pod: name.to_owned(),
                 sidecar: has_sidecar.then(|| "0.2.0".to_owned()),
+                is_in_node_mode: false,
                 state,
                 mtls: has_sidecar.then_some(Mtls::Strict),
                 note: note.to_owned(),

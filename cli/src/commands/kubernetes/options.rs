@@ -60,6 +60,7 @@ fn flag_values(flags: &InstallFlags) -> Value {
         istio_kinds,
         edge,
         node_agent,
+        node_mode,
     } = flags;
     let mut values = serde_json::Map::new();
     if let Some(image) = image {
@@ -76,6 +77,8 @@ fn flag_values(flags: &InstallFlags) -> Value {
         (istio_kinds, "istioKinds"),
         (edge, "edge"),
         (node_agent, "nodeAgent"),
+        (node_mode, "nodeAgent"),
+        (node_mode, "nodeMode"),
     ] {
         if *is_set {
             values.entry("mesh").or_insert_with(|| json!({ "enabled": true }))[key] = true.into();

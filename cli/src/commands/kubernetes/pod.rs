@@ -142,6 +142,7 @@ fn text(item: &PodItem) -> String {
         ..
     } = &item.pod;
     let has = match sidecar {
+        Some(version) if item.pod.node_mode => format!("has a proxy of version {version} in the node agent"),
         Some(version) if *ready => format!("has a sidecar of version {version}"),
         Some(version) => format!("has a sidecar of version {version} that is not ready"),
         None => "has no sidecar".to_owned(),
@@ -231,6 +232,7 @@ mod tests {
     fn text_has_only_the_sections_that_apply() {
         let mut item = PodItem {
             pod: MeshedItem {
+                node_mode: false,
                 namespace: "shop".into(),
                 pod: "web-1".into(),
                 sidecar: Some("0.2.0".into()),

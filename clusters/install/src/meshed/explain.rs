@@ -8,7 +8,7 @@ use tombolo_kubernetes::api::well_known::EDGE_LABEL;
 use super::modes::PortMode;
 use super::network::{EDGE_PORT, MeshServer, SIDECAR_PORTS, SelectingPolicy, block_server, selects};
 use super::pod::{Exclusions, PodFacts};
-use super::request::Request;
+use super::request::{NamespaceLabel, Request};
 use super::{Mesh, MeshedPod, probes};
 
 /// Why a pod has a sidecar or none, and what it means for connections.
@@ -42,6 +42,7 @@ pub fn explain(
     let requested_by = match mesh.request(pod) {
         Request::ByNamespace(label) => Some(format!("the label {label} of its namespace")),
         Request::ByPod => Some(format!("its label {MESH_LABEL}={ENABLED}")),
+        Request::NodeModeByPod => Some(format!("its label {}", NamespaceLabel::Node)),
         Request::Excepted
         | Request::ExceptedForIstio
         | Request::OnlyOfIstio

@@ -10,6 +10,7 @@ use tombolo_clusterset::mesh::{
 };
 use tombolo_injection::parts::RULES;
 
+use super::node_mode::NodeFacts;
 use super::probes::{self, HttpProbe};
 use crate::istio;
 use crate::objects::SIDECAR;
@@ -34,8 +35,10 @@ pub struct PodFacts {
     pub is_ready: bool,
     /// Connections without the sidecar.
     pub excluded: Exclusions,
-    /// Its sidecar.
+    /// Its sidecar, or its proxy in node mode.
     pub sidecar: Option<Sidecar>,
+    /// What it has of node mode.
+    pub node_mode: NodeFacts,
     /// Why such a pod never has a sidecar.
     pub unsupported: Option<&'static str>,
     /// Whether Istio's label or annotation excepts it from the sidecars of its namespace.
@@ -65,6 +68,12 @@ pub struct Sidecar {
 }
 
 impl PodFacts {
+    /// Whether its sidecar runs in the pod itself.
+    #[must_use]
+    pub fn has_sidecar_container(&self) -> bool {
+        self.sidecar.is_some() && self.node_mode.status.is_none()
+    }
+
     /// None if the API server would not accept the pod's namespace.
     #[must_use]
     pub fn read(pod: &Pod) -> Option<Self> {
@@ -92,6 +101,11 @@ impl PodFacts {
         let ports = ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
         let inject = labels.get(istio::INJECT);
         let inject = inject.or_else(|| meta.annotations.as_ref()?.get(istio::INJECT));
+        let node_mode = if has_sidecar {
+            NodeFacts::default()
+        } else {
+            NodeFacts::read(pod)
+        };
         Some(Self {
             namespace: Namespace::parse(meta.namespace.as_deref()?).ok()?,
             name: meta.name.clone()?,
@@ -106,10 +120,13 @@ impl PodFacts {
                 outbound_ports: annotation(EXCLUDE_OUTBOUND_PORTS).unwrap_or_default(),
                 outbound_ranges: annotation(EXCLUDE_OUTBOUND_RANGES).unwrap_or_default(),
             },
-            sidecar: has_sidecar.then(|| Sidecar {
-                version: labels.get(SIDECAR_LABEL).cloned().unwrap_or_default(),
-                waits_for: waits_for(pod),
-            }),
+            sidecar: has_sidecar
+                .then(|| Sidecar {
+                    version: labels.get(SIDECAR_LABEL).cloned().unwrap_or_default(),
+                    waits_for: waits_for(pod),
+                })
+                .or_else(|| node_mode.proxy()),
+            node_mode,
             unsupported: unsupported(spec),
             is_excepted_for_istio: inject.is_some_and(|value| value == istio::NO_INJECTION),
             unread_exclusions: meta

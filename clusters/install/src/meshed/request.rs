@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
+use tombolo_clusterset::node_mode::NODE;
 
 use super::Mesh;
 use super::pod::PodFacts;
@@ -16,6 +17,8 @@ pub enum NamespaceLabel {
     Own,
     /// The label of Istio. It counts only with Istio's kinds.
     Istio,
+    /// The label of Tombolo, for node mode.
+    Node,
 }
 
 impl NamespaceLabel {
@@ -26,6 +29,7 @@ impl NamespaceLabel {
         match (value(MESH_LABEL), value(INJECTION_LABEL)) {
             (Some(ENABLED), _) => Some(Self::Own),
             (Some(DISABLED), _) => None,
+            (Some(NODE), _) => Some(Self::Node),
             (_, Some(ENABLED)) => Some(Self::Istio),
             _ => None,
         }
@@ -36,6 +40,7 @@ impl fmt::Display for NamespaceLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Own => write!(f, "{MESH_LABEL}={ENABLED}"),
+            Self::Node => write!(f, "{MESH_LABEL}={NODE}"),
             Self::Istio => write!(f, "{INJECTION_LABEL}={ENABLED}"),
         }
     }
@@ -46,6 +51,8 @@ impl fmt::Display for NamespaceLabel {
 pub(super) enum Request {
     ByNamespace(NamespaceLabel),
     ByPod,
+    /// The pod's own label requests node mode.
+    NodeModeByPod,
     /// The namespace requests it, but Tombolo's label excepts the pod.
     Excepted,
     /// The namespace requests it, but Istio's label or annotation excepts the pod.
@@ -55,6 +62,15 @@ pub(super) enum Request {
     Nobody,
     /// It depends on whether the installation has Istio's kinds, which the caller may not read.
     Unknown,
+}
+
+impl Request {
+    pub(super) fn is_for_node_mode(self) -> bool {
+        matches!(
+            self,
+            Self::NodeModeByPod | Self::ByNamespace(NamespaceLabel::Node)
+        )
+    }
 }
 
 impl Mesh {
@@ -78,9 +94,14 @@ fn request(namespace: Option<NamespaceLabel>, pod: &PodFacts, istio_kinds: bool)
     match (namespace, pod.labels.get(MESH_LABEL).map(String::as_str)) {
         (Some(NamespaceLabel::Own), Some(ENABLED)) => Request::ByNamespace(NamespaceLabel::Own),
         (_, Some(ENABLED)) => Request::ByPod,
+        (Some(NamespaceLabel::Own), Some(NODE)) if pod.has_sidecar_container() => {
+            Request::ByNamespace(NamespaceLabel::Own)
+        }
+        (_, Some(NODE)) => Request::NodeModeByPod,
         (None, _) => Request::Nobody,
         (Some(NamespaceLabel::Istio), _) if !istio_kinds => Request::OnlyOfIstio,
         (Some(_), Some(DISABLED)) => Request::Excepted,
+        (Some(NamespaceLabel::Node), _) => Request::ByNamespace(NamespaceLabel::Node),
         (Some(_), _) if istio_kinds && pod.is_excepted_for_istio => Request::ExceptedForIstio,
         (Some(label), _) => Request::ByNamespace(label),
     }

@@ -199,6 +199,7 @@ fn pods_wait_for_the_same_reason_once() {
         namespace: namespace("shop"),
         pod: "web".into(),
         sidecar: None,
+        is_in_node_mode: false,
         state,
         mtls: None,
         note: note.into(),

@@ -2,13 +2,14 @@
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding, RoleRef, Subject};
+use tombolo_clusterset::node_mode::OBJECT_NAME;
 use tombolo_kubernetes::api::well_known::EDGE_CONTROLLER;
 
 use super::{NAME, Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
-    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER,
-    PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
+    NODE_MODE_INSTALLER, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 
 /// ServiceAccount of the pods.
@@ -34,6 +35,11 @@ pub(super) fn webhook_key(namespace: &str) -> Vec<Object> {
     account_with_permissions(namespace, WEBHOOK_KEY_ACCOUNT, WEBHOOK_KEY)
 }
 
+/// The further roles and bindings of the agent in node mode.
+pub(super) fn node_mode(namespace: &str) -> Vec<Object> {
+    roles(namespace, OBJECT_NAME, AGENT_ACCOUNT, NODE_MODE)
+}
+
 /// A ServiceAccount that may run `join`, `upgrade` and `leave`. An administrator applies it once.
 #[must_use]
 pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
@@ -51,6 +57,12 @@ pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
         .chain((options.priority_class.as_deref() == Some(NAME)).then_some(&PRIORITY_CLASS))
         .chain(mesh)
         .chain(node_agent)
+        .chain(
+            NODE_MODE
+                .iter()
+                .chain(NODE_MODE_INSTALLER)
+                .filter(|_| options.node_mode),
+        )
         .chain(EDGE.iter().chain(EDGE_INSTALLER).filter(|_| options.edge))
         .copied()
         .collect();
@@ -70,6 +82,13 @@ fn account_with_permissions(namespace: &str, account: &str, permissions: &[Permi
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     })];
+    all.extend(roles(namespace, account, account, permissions));
+    all
+}
+
+/// Roles and bindings with this `name`, which give `permissions` to `account`.
+fn roles(namespace: &str, name: &str, account: &str, permissions: &[Permission]) -> Vec<Object> {
+    let mut all = Vec::new();
     let subjects = Some(vec![Subject {
         kind: "ServiceAccount".to_owned(),
         name: account.to_owned(),
@@ -79,7 +98,7 @@ fn account_with_permissions(namespace: &str, account: &str, permissions: &[Permi
     let role_ref = |kind: &str| RoleRef {
         api_group: RBAC.to_owned(),
         kind: kind.to_owned(),
-        name: account.to_owned(),
+        name: name.to_owned(),
     };
     let rules = |scope: Scope| {
         let in_scope = permissions
@@ -89,12 +108,12 @@ fn account_with_permissions(namespace: &str, account: &str, permissions: &[Permi
     };
     if let Some(rules) = rules(Scope::Cluster) {
         all.push(Object::new(&ClusterRole {
-            metadata: meta(None, account, None),
+            metadata: meta(None, name, None),
             rules: Some(rules),
             ..ClusterRole::default()
         }));
         all.push(Object::new(&ClusterRoleBinding {
-            metadata: meta(None, account, None),
+            metadata: meta(None, name, None),
             role_ref: role_ref("ClusterRole"),
             subjects: subjects.clone(),
         }));
@@ -102,11 +121,11 @@ fn account_with_permissions(namespace: &str, account: &str, permissions: &[Permi
     for (scope, role_namespace) in [(Scope::Own, namespace), (Scope::KubeSystem, "kube-system")] {
         if let Some(rules) = rules(scope) {
             all.push(Object::new(&Role {
-                metadata: meta(Some(role_namespace), account, None),
+                metadata: meta(Some(role_namespace), name, None),
                 rules: Some(rules),
             }));
             all.push(Object::new(&RoleBinding {
-                metadata: meta(Some(role_namespace), account, None),
+                metadata: meta(Some(role_namespace), name, None),
                 role_ref: role_ref("Role"),
                 subjects: subjects.clone(),
             }));

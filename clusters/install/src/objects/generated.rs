@@ -5,7 +5,7 @@ use serde_saphyr::ser::Error;
 use serde_saphyr::to_string;
 use tombolo_injection::Sidecar;
 
-use super::sidecars::{FIRST_MINOR_WITH_POLICY, Injection, mutating, validating, webhook};
+use super::sidecars::{FIRST_MINOR_WITH_POLICY, Injection, mutating, node_mode, validating, webhook};
 use super::{access, container_security, member_namespace, meta, pod_security, selector};
 use crate::certificate::{WebhookCertificate, WebhookKey};
 use crate::istio;
@@ -19,6 +19,9 @@ const RBAC_HEADER: &str = "{{- /* `tombolo install --explain-rbac` says why each
 const NAMESPACE: &str = "{{ .Release.Namespace }}";
 const ISTIO_KINDS: &str = "if .Values.mesh.istioKinds";
 const NODE_AGENT: &str = "if .Values.mesh.nodeAgent";
+const NODE_MODE: &str = "if .Values.mesh.nodeMode";
+const NODE_MODE_WEBHOOKS: &str = "NODE_MODE_WEBHOOKS\n";
+const NODE_MODE_POLICY: &str = "NODE_MODE_POLICY\n";
 const KEY_IN_CLUSTER: &str = r#"if include "tombolo.keyInCluster" ."#;
 
 /// The name and the text of each generated file in `clusters/chart/templates`.
@@ -29,6 +32,7 @@ pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
     let rbac = documents(&access::agent(NAMESPACE))?;
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
     let of_key = block(KEY_IN_CLUSTER, &documents(&access::webhook_key(NAMESPACE))?);
+    let of_node_mode = block(NODE_MODE, &documents(&access::node_mode(NAMESPACE))?);
     let with_istio_kinds = |node_agent| -> Result<String, Error> {
         Ok(variants(
             ISTIO_KINDS,
@@ -44,10 +48,17 @@ pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
             "namespace.yaml",
             block("if .Values.createNamespace", &namespace()?),
         ),
-        ("rbac.yaml", format!("{RBAC_HEADER}{rbac}{of_edge}{of_key}")),
+        (
+            "rbac.yaml",
+            format!("{RBAC_HEADER}{rbac}{of_edge}{of_key}{of_node_mode}"),
+        ),
         (
             "sidecars.yaml",
-            variants(NODE_AGENT, &with_istio_kinds(false)?, &with_istio_kinds(true)?),
+            with_node_mode(&variants(
+                NODE_AGENT,
+                &with_istio_kinds(false)?,
+                &with_istio_kinds(true)?,
+            ))?,
         ),
     ];
     // The version occurs only where it is meant.
@@ -113,11 +124,11 @@ fn istio_kinds() -> Result<String, Error> {
     Ok(block(ISTIO_KINDS, &blocks.concat()))
 }
 
-/// The policies and the webhook.
-fn sidecars(istio_kinds: bool, node_agent: bool) -> Result<String, Error> {
-    let injection = Injection {
+fn injection(istio_kinds: bool, node_agent: bool) -> Injection<'static> {
+    Injection {
         namespace: NAMESPACE,
         istio_kinds,
+        node_mode: false,
         sidecar: Sidecar {
             version: crate::VERSION,
             image: "{{ .Values.image }}",
@@ -128,7 +139,26 @@ fn sidecars(istio_kinds: bool, node_agent: bool) -> Result<String, Error> {
             memory_limit: "{{ .Values.resources.sidecar.memoryLimit }}",
             node_agent,
         },
-    };
+    }
+}
+
+/// Replaces the lines that [`sidecars`] has left for node mode. Its parts are the same in all variants.
+fn with_node_mode(sidecars: &str) -> Result<String, Error> {
+    const CLIENT: &str = "  clientConfig:\n";
+    let injection = injection(false, true);
+    let bundle = block("if $key", "    caBundle: {{ $certificate }}\n");
+    let webhooks = to_string(&node_mode::webhooks(&injection, &WebhookKey::MadeInCluster).to_vec())?;
+    let webhooks = webhooks.replace(CLIENT, &format!("{CLIENT}{bundle}"));
+    let policy = documents(&node_mode::policy(&injection))?;
+
+    Ok(sidecars
+        .replace(NODE_MODE_WEBHOOKS, &block(NODE_MODE, &webhooks))
+        .replace(NODE_MODE_POLICY, &block(NODE_MODE, &policy)))
+}
+
+/// The policies and the webhook.
+fn sidecars(istio_kinds: bool, node_agent: bool) -> Result<String, Error> {
+    let injection = injection(istio_kinds, node_agent);
     // These texts occur nowhere else in Base64.
     let certificate = WebhookCertificate {
         certificate: "certificate".to_owned(),
@@ -144,11 +174,12 @@ fn sidecars(istio_kinds: bool, node_agent: bool) -> Result<String, Error> {
     let webhook = [
         block("if $key", &secret),
         configuration.replace(&bundle, &block("if $key", &bundle)),
+        NODE_MODE_WEBHOOKS.to_owned(),
     ]
     .concat()
     .replace(&encoded(&certificate.certificate), "{{ $certificate }}")
     .replace(&encoded(&certificate.key), "{{ $key }}");
-    let policy = documents(&mutating(&injection, None))?;
+    let policy = documents(&mutating(&injection, None))? + NODE_MODE_POLICY;
     let needs_webhook = format!(
         "if and .Values.mesh.enabled (semverCompare \"<1.{FIRST_MINOR_WITH_POLICY}-0\" .Capabilities.KubeVersion.Version) -"
     );

@@ -11,6 +11,7 @@
 //! name. But it evaluates policies before all webhooks, and once more after them. Then the policy takes its sidecar out again.
 
 mod cel;
+pub(super) mod node_mode;
 mod refusals;
 mod tcp_probes;
 pub(super) mod webhook;
@@ -48,6 +49,8 @@ pub(crate) struct Injection<'a> {
     pub(crate) namespace: &'a str,
     /// Whether Istio's labels request sidecars and except pods.
     pub(crate) istio_kinds: bool,
+    /// Whether new pods in node mode get an init container.
+    pub(crate) node_mode: bool,
     pub(crate) sidecar: Sidecar<'a>,
 }
 
@@ -134,7 +137,14 @@ pub(super) fn mutating(injection: &Injection<'_>, webhook: Option<&WebhookKey>) 
         return vec![webhook::configuration(injection, key)];
     }
     let bindings = injection.groups().map(|group| mutating_binding(injection, group));
-    [mutating_policy(injection)].into_iter().chain(bindings).collect()
+    let of_node_mode = node_mode::policy(injection)
+        .into_iter()
+        .filter(|_| injection.node_mode);
+    [mutating_policy(injection)]
+        .into_iter()
+        .chain(bindings)
+        .chain(of_node_mode)
+        .collect()
 }
 
 /// What refuses pods without a sidecar.
@@ -160,6 +170,7 @@ pub(crate) fn policy_names(namespace: &str) -> Vec<Object> {
         all.push(named(kind, POLICY));
         all.extend(GROUPS.map(|group| named(&format!("{kind}Binding"), &group.binding())));
     }
+    all.extend(node_mode::names());
     all.push(named("MutatingWebhookConfiguration", POLICY));
     all.push(Object::named("v1", "Secret", Some(namespace), WEBHOOK_SECRET));
     all
@@ -399,6 +410,11 @@ fn patch(sidecar: &Sidecar<'_>) -> String {
             resources: computed(&resources(sidecar)),
         },
     );
+    additions(&parts)
+}
+
+/// The operations that add `parts`, after the parents that the pod lacks, as an expression.
+fn additions(parts: &[Addition]) -> String {
     let add = |Addition { path, value }: &Addition| {
         format!(
             "JSONPatch{{op: 'add', path: {}, value: {}}}",

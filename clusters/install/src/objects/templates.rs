@@ -32,6 +32,7 @@ pub(super) const SERVICES: File = template_file!("services.yaml");
 pub(super) const NETWORK_POLICY: File = template_file!("networkpolicy.yaml");
 pub(super) const DEPLOYMENT: File = template_file!("deployment.yaml");
 pub(super) const NODE_AGENT: File = template_file!("node-agent.yaml");
+pub(super) const NODE_MODE: File = template_file!("node-mode.yaml");
 pub(super) const EDGE: File = template_file!("edge.yaml");
 pub(super) const MONITORING: File = template_file!("monitoring.yaml");
 pub(super) const PROTOCOLS: File = template_file!("protocols.yaml");
@@ -174,6 +175,7 @@ fn values(options: &InstallOptions) -> Value {
             "istioKinds": options.istio_kinds,
             "edge": options.edge,
             "nodeAgent": options.node_agent.is_some(),
+            "nodeMode": options.node_mode,
             "networkNamespaces": options.node_agent,
         },
         "resources": options.resources,

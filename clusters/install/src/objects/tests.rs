@@ -664,6 +664,7 @@ fn every_installed_object_can_be_deleted() {
         .iter()
         .chain(&policy_names(DEFAULT_NAMESPACE))
         .chain(&node_agent_names(DEFAULT_NAMESPACE))
+        .chain(&node_mode_names(DEFAULT_NAMESPACE))
         .chain(&edge_names(DEFAULT_NAMESPACE))
         .map(ToString::to_string)
         .collect();
@@ -672,7 +673,7 @@ fn every_installed_object_can_be_deleted() {
     let all = [
         token,
         internal,
-        "mesh: {enabled: true, istioKinds: true, nodeAgent: true, edge: true}",
+        "mesh: {enabled: true, istioKinds: true, nodeAgent: true, nodeMode: true, edge: true}",
     ]
     .map(rendered);
     for object in all.iter().flatten().chain(&rendered_with_webhook()) {

@@ -19,7 +19,9 @@ use super::pods::{run_probe, wait_for_rollout};
 use super::progress::{Change, Progress};
 use super::survey::{self, Survey};
 use super::webhook_key::new_certificate;
-use super::{apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent, priority};
+use super::{
+    apply, capture, copies, dns, edge, installed_namespace, load_balancer, node_agent, node_mode, priority,
+};
 use crate::certificate::{WebhookCertificate, WebhookKey};
 use crate::dns_hook::{LOCAL_DNS, cloud_dns_steps, may_be_cloud_dns};
 use crate::istio::Presence;
@@ -170,6 +172,12 @@ pub async fn join(
     let options = &with_webhook(cluster, survey, options).await?;
     let wanted = objects(options)?;
     let mut unneeded = unneeded_objects(&wanted, options, survey);
+    if !options.node_mode && survey.foreign.is_none() && node_mode::is_installed(cluster).await? {
+        if !request.dry_run {
+            node_mode::release_pods(cluster.client(), options.namespace.as_str(), progress).await?;
+        }
+        unneeded.extend(crate::objects::node_mode_names(options.namespace.as_str()));
+    }
     if options.node_agent.is_none() && survey.foreign.is_none() {
         let agents = node_agent::installed_objects(cluster, options.namespace.as_str()).await?;
         if !agents.is_empty() {
@@ -216,6 +224,9 @@ pub async fn join(
     // exists.
     if remove_leaving_annotation(cluster, own_namespace).await? {
         progress.done("cancelled an interrupted `leave`");
+    }
+    if options.node_mode {
+        node_mode::set_release(cluster.client(), own_namespace, false).await?;
     }
     wait_for_rollout(cluster, own_namespace, request.within, progress).await?;
     if options.mesh && options.join.as_ref().is_some_and(|join| join.replace) {

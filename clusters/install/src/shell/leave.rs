@@ -28,11 +28,14 @@ use super::pods::{run_pod, unique_suffix};
 use super::progress::{Change, Progress};
 use super::upgrade::stored_options;
 use super::{
-    apply, copies, definitions, derived, dns, edge, floors, installed_namespace, list, node_agent, priority,
+    apply, copies, definitions, derived, dns, edge, floors, installed_namespace, list, node_agent, node_mode,
+    priority,
 };
 use crate::brokers;
 use crate::leave_plan::{self, Installed, Standing};
-use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds, protocols_policy_names};
+use crate::objects::{
+    FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds, node_mode_names, protocols_policy_names,
+};
 
 /// Annotation on Tombolo's Namespace that makes the agent withdraw all exports.
 pub const LEAVING_ANNOTATION: &str = "tombolo.io/leaving";
@@ -166,7 +169,12 @@ pub async fn leave(
     }
     let mut plan = edge::installed_objects(cluster, own_namespace).await?;
     plan.extend(super::monitoring::installed_objects(cluster, own_namespace).await?);
-    plan.extend(node_agent::installed_objects(cluster, own_namespace).await?);
+    let has_node_mode = node_mode::is_installed(cluster).await?;
+    if has_node_mode {
+        plan.extend(node_mode_names(own_namespace));
+    }
+    let node_agents = node_agent::installed_objects(cluster, own_namespace).await?;
+    plan.extend(node_agents.iter().cloned());
     plan.extend(protocols_policy(cluster).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
     if !priority::can_be_deleted(cluster).await? {
@@ -194,6 +202,21 @@ pub async fn leave(
     }
 
     remove(cluster, &policies, DELETE_TIMEOUT, progress, &mut report).await?;
+    if has_node_mode {
+        match node_mode::release_pods(cluster.client(), own_namespace, progress).await {
+            Err(Error::Late { why, .. }) if request.force => progress.action_required(&why),
+            released => released?,
+        }
+
+        // The node agents stay until the last connection of their proxies has ended.
+        for object in &node_agents {
+            if apply::delete_if_present(cluster, object, false).await? {
+                progress.object(object, Change::Deleted);
+                report.deleted.push(object.to_string());
+            }
+            plan.retain(|other| other.to_string() != object.to_string());
+        }
+    }
     // Pods may have got a sidecar since the check.
     if installed.mesh
         && let Some(warning) = stranded_sidecars(cluster).await?

@@ -342,6 +342,7 @@ impl Reader<'_> {
     async fn pods(&self, mesh: &Mesh) -> Result<Vec<PodFacts>, Error> {
         let is_relevant = |pod: &PodFacts| {
             pod.sidecar.is_some()
+                || pod.node_mode.status.is_some()
                 || pod.labels.contains_key(MESH_LABEL)
                 || mesh.namespaces.contains_key(&pod.namespace)
         };

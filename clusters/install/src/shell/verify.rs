@@ -172,6 +172,14 @@ async fn member(cluster: &Cluster, namespace: &str, number: usize) -> Result<Mem
         .and_then(|id| Member::new(number, id, deployment))
         .ok_or_else(absent)?;
 
+    let node_mode = || {
+        config
+            .get("agent")?
+            .get("kubernetes")?
+            .get("node_mode")?
+            .as_bool()
+    };
+    member.has_node_mode = node_mode() == Some(true);
     member.has_node_agent =
         match read::<DaemonSet>(cluster, &node_agent_namespace(namespace), NODE_AGENT).await {
             // A privileged namespace suits both kinds of sidecars.

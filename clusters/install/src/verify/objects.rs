@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod, PodDNSConfig, Probe, TCPSocketA
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
+use tombolo_clusterset::node_mode::NODE;
 
 use super::trials::{Check, Trial};
 use super::{Member, PORT, READY_PORT};
@@ -139,6 +140,10 @@ fn server(namespace: &str, own: &Member, role: &str) -> Pod {
 
     labels(&mut pod).insert(ROLE_LABEL.to_owned(), role.to_owned());
     set_sidecar(&mut pod, role == MESHED_SERVER);
+    // The clients keep their sidecars, so a call tries both modes.
+    if role == MESHED_SERVER && own.has_node_mode {
+        labels(&mut pod).insert(MESH_LABEL.to_owned(), NODE.to_owned());
+    }
 
     let spec = pod.spec.get_or_insert_default();
     spec.active_deadline_seconds = Some(SERVER_SECONDS);
@@ -206,6 +211,7 @@ mod tests {
             id: id.to_owned(),
             has_mesh,
             has_node_agent: false,
+            has_node_mode: false,
             nameserver: None,
             is_drained: false,
             pod_settings: Default::default(),

@@ -8,6 +8,7 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::confirmation::{Confirmation, LAG_AFTER, is_supported_by};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
+use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
 
 use super::store::{ObjectId, Store};
 
@@ -68,6 +69,15 @@ impl Confirmations {
                 heard: now,
                 status: Status::Follows(BTreeSet::new()),
             });
+            let retired = newest.remove(&ObjectId::new(
+                id.namespace.as_str(),
+                format!("{}{RETIRED_SUFFIX}", id.name),
+            ));
+            if let (Status::Follows(policies), Some(Status::Follows(of_retired))) =
+                (&mut sidecar.status, retired.map(|retired| retired.status))
+            {
+                policies.retain(|policy| of_retired.contains(policy));
+            }
             if !confirms {
                 sidecar.status = Status::TooOld;
             } else if now >= sidecar.heard + LAG_AFTER {

@@ -29,6 +29,7 @@ use super::identity::{self, ExpiryCheck, IdentityError, SecretSync};
 use super::limiter::Limiter;
 use super::metrics::Metrics;
 use super::name_check::{self, Resolver};
+use super::node_mode::NodeMode;
 use super::own_problems::OwnProblems;
 use super::peers::Prober;
 use super::scaling::Scaler;
@@ -98,6 +99,7 @@ pub struct Kubernetes {
     resolver: Option<Resolver>,
     expiry_check: ExpiryCheck,
     tokens: Arc<TokenReviews>,
+    node_mode: Option<Arc<NodeMode>>,
 }
 
 impl std::fmt::Debug for Kubernetes {
@@ -207,9 +209,20 @@ impl Kubernetes {
         };
         // The agent reports its own readiness from here on.
         blocker.mark_ready();
+        let tokens = Arc::new(TokenReviews::new(client.clone(), TOKEN_AUDIENCE, seams.clone()));
+        let node_mode = section.node_mode.then(|| {
+            Arc::new(NodeMode::new(
+                &client,
+                system,
+                &pod.name,
+                Arc::clone(&tokens),
+                seams,
+            ))
+        });
         Ok(Self {
             section,
-            tokens: Arc::new(TokenReviews::new(client.clone(), TOKEN_AUDIENCE, seams.clone())),
+            tokens,
+            node_mode,
             client,
             pod,
             uid,
@@ -231,7 +244,10 @@ impl Kubernetes {
 
 impl Platform for Kubernetes {
     fn pod_tokens(&self) -> Option<Arc<dyn PodTokens>> {
-        Some(self.tokens.clone())
+        match &self.node_mode {
+            Some(node_mode) => Some(node_mode.clone()),
+            None => Some(self.tokens.clone()),
+        }
     }
 
     fn state_store(&self) -> Option<Arc<dyn StateStore>> {
@@ -263,6 +279,7 @@ impl Platform for Kubernetes {
                 resolver,
                 expiry_check,
                 tokens: _,
+                node_mode,
             } = *self;
             let Attachment {
                 site,
@@ -291,6 +308,9 @@ impl Platform for Kubernetes {
                 metrics.clone(),
             ));
             tasks.spawn(pod_addresses::follow(client.clone(), pods, seams.clone()));
+            if let Some(node_mode) = node_mode {
+                tasks.spawn(node_mode.run());
+            }
             tasks.spawn(NameCache::default().follow(hostnames_watch, resolved_sender));
             let (peers, peers_watch) = watch::channel(Vec::new());
             let prober = Prober {

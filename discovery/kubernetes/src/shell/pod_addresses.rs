@@ -25,10 +25,10 @@ const RETRY_BASE: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 
 /// Pods in one page of a list. The API server sends whole pods, each of about 10 KB.
-const PAGE_SIZE: u32 = 250;
+pub(super) const PAGE_SIZE: u32 = 250;
 
 /// The pods that can have an address.
-const SELECTOR: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+pub(super) const SELECTOR: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 
 /// The fields of a pod that are kept. The environment of its containers is not among them.
 #[derive(Debug, Clone, Deserialize)]

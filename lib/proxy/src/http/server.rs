@@ -94,6 +94,10 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     let shutdown = &session.upstream.process.shutdown;
     let mut drain = pin!(when_woken(async {
         shutdown.drain().await;
+        if shutdown.is_retiring() {
+            // The client may be sending a request. Its response ends the connection safely.
+            std::future::pending::<()>().await;
+        }
         if !handler.drain_grace().is_zero() {
             Box::pin(sleep(handler.drain_grace())).await;
         }

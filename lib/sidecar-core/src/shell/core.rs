@@ -146,7 +146,13 @@ impl Core {
             move || state(&setup, &feeds, parts.get(), listeners.get())
         });
         let listener = listen("sidecar.admin", setup.admin, &seams).await?;
+        let handover = startup.handover();
         let mut supervisor = startup.supervise(listener, shutdown.clone(), &seams, state);
+        let retiring = shutdown.clone();
+        supervisor.companion("handover", async move {
+            retiring.retirement().await;
+            Ok(handover.set(())?)
+        });
 
         // The process is live before it has an identity. Meanwhile a signal or a failed admin server stops it.
         let identity = tokio::select! {

@@ -155,8 +155,15 @@ impl Member {
         core.supervisor.companion("outdated keys", infallible(keys));
         let counts = Arc::clone(&core.proxy.upstream).report_drains(watching.clone());
         core.supervisor.companion("drain reports", infallible(counts));
-        core.supervisor
-            .companion("cache", infallible(cache.keep(snapshots.receiver())));
+        let storing = cache.keep(snapshots.receiver());
+        let retiring = shutdown.clone();
+        core.supervisor.companion("cache", async move {
+            tokio::select! {
+                () = storing => Ok(()),
+                // The file belongs to the next process.
+                () = retiring.retirement() => Ok(()),
+            }
+        });
         let reporting = reports::keep(Arc::clone(&core.observer), watching.clone(), seams.clone());
         core.supervisor.companion("reports", infallible(reporting));
         let member = Self {

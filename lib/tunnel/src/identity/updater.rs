@@ -350,7 +350,7 @@ impl Updater {
                 half_life
             };
 
-            let pause = if self.shutdown.is_draining() {
+            let pause = if self.shutdown.is_draining() && !self.shutdown.is_retiring() {
                 CLOCK_CHECK_INTERVAL
             } else {
                 due.max(retry_at.saturating_duration_since(now))

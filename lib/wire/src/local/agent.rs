@@ -18,6 +18,7 @@ use super::{MeshAddresses, connect_uds};
 use crate::v1::agent_client::AgentClient;
 use crate::v1::drain_reports_client::DrainReportsClient;
 use crate::v1::mesh_client::MeshClient;
+use crate::v1::nodes_client::NodesClient;
 use crate::v1::pod_addresses_client::PodAddressesClient;
 use crate::v1::token_keys_client::TokenKeysClient;
 
@@ -104,6 +105,12 @@ impl AgentConnection {
     #[must_use]
     pub fn keys_client(&self) -> TokenKeysClient<Channel> {
         TokenKeysClient::new(self.channel.clone())
+    }
+
+    /// A client for the calls of node agents.
+    #[must_use]
+    pub fn nodes_client(&self) -> NodesClient<Channel> {
+        NodesClient::new(self.channel.clone())
     }
 
     /// A client for the addresses of pods.

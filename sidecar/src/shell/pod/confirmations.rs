@@ -6,8 +6,10 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::confirmation::{CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint};
+use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{Namespace, Snapshot};
+use tombolo_daemon::Shutdown;
 use tombolo_traffic_api::Object;
 use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 use tombolo_wire::v1::ConfirmRequest;
@@ -17,7 +19,13 @@ use tonic::{Code, Status};
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Confirms until the process ends.
-pub(super) async fn keep(feed: SnapshotFeed, mesh: AgentConnection, namespace: Namespace, pod: String) {
+pub(super) async fn keep(
+    feed: SnapshotFeed,
+    mesh: AgentConnection,
+    namespace: Namespace,
+    pod: String,
+    shutdown: Shutdown,
+) {
     let mut snapshots = feed.receiver();
     loop {
         while timeout(LAG_AFTER, feed.wait_until_connected()).await.is_err() {
@@ -29,7 +37,10 @@ pub(super) async fn keep(feed: SnapshotFeed, mesh: AgentConnection, namespace: N
         }
         let policies = access_policies(feed.current().as_deref(), &namespace);
         let request = ConfirmRequest {
-            pod: pod.clone(),
+            pod: match shutdown.is_retiring() {
+                true => format!("{pod}{RETIRED_SUFFIX}"),
+                false => pod.clone(),
+            },
             policies: policies.iter().filter_map(fingerprint_of).collect(),
         };
         let sent = timeout(CONFIRM_TIMEOUT, mesh.mesh_client().confirm(request)).await;
@@ -45,6 +56,7 @@ pub(super) async fn keep(feed: SnapshotFeed, mesh: AgentConnection, namespace: N
             |newest: &Option<Arc<Snapshot>>| access_policies(newest.as_deref(), &namespace) != policies;
         tokio::select! {
             () = sleep(pause) => {}
+            () = shutdown.retirement(), if !shutdown.is_retiring() => {}
             () = feed.wait_until_disconnected() => {}
             true = async { snapshots.wait_for(have_changed).await.is_ok() } => {}
         }

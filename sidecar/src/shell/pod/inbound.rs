@@ -58,7 +58,11 @@ impl Applications {
             return Err("the connection was not redirected, but opened to the sidecar's own port".to_owned());
         }
         self.snapshots.current().ok_or("there is no snapshot yet")?;
-        let called = ends.original;
+        Ok(self.at(ends.original))
+    }
+
+    /// The application at this address.
+    pub(super) fn at(&self, called: SocketAddr) -> Arc<Inbound> {
         let mut known = self.known.lock();
         if known.len() >= APPLICATIONS_MAX && !known.contains_key(&called) {
             known.clear();
@@ -74,7 +78,7 @@ impl Applications {
             };
             Inbound::new(Arc::clone(&self.proxy), application)
         };
-        Ok(Arc::clone(known.entry(called).or_insert_with(new)))
+        Arc::clone(known.entry(called).or_insert_with(new))
     }
 }
 

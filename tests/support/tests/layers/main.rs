@@ -37,7 +37,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ),
     (
         "discovery/kubernetes",
-        "clusterset daemon trust traffic traffic-api traffic-tools discovery",
+        "clusterset daemon trust traffic traffic-api traffic-tools discovery injection",
     ),
     ("dns", "clusterset daemon wire"),
     (
@@ -54,7 +54,7 @@ const MAY_USE: &[(&str, &str)] = &[
         "clusterset daemon trust wire tunnel traffic-api observability injection",
     ),
     ("mesh/injection", "clusterset"),
-    ("mesh/node-agent", "clusterset capture"),
+    ("mesh/node-agent", "clusterset daemon trust wire capture"),
     (
         "edge",
         "clusterset daemon wire tunnel traffic traffic-api edge-rules observability proxy sidecar-core",

@@ -10,7 +10,8 @@ use tombolo_clusterset::mesh::{MESH_SERVICE, WEBHOOK_PORT};
 use tombolo_injection::review::PATH;
 
 use super::{
-    Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, object,
+    Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, node_mode,
+    object,
 };
 use crate::certificate::{CERTIFICATE_KEY, PRIVATE_KEY, WebhookCertificate, WebhookKey};
 use crate::objects::{Object, meta};
@@ -38,18 +39,21 @@ pub(crate) fn secret(namespace: &str, certificate: &WebhookCertificate) -> Objec
 
 pub(super) fn configuration(injection: &Injection<'_>, key: &WebhookKey) -> Object {
     let webhooks = injection.groups().map(|group| webhook(group, injection, key));
+    let of_node_mode = node_mode::webhooks(injection, key)
+        .into_iter()
+        .filter(|_| injection.node_mode);
     let mut configuration = object(
         "MutatingWebhookConfiguration",
         POLICY,
         "webhooks",
-        webhooks.collect(),
+        webhooks.chain(of_node_mode).collect(),
     );
     // AKS would otherwise change the selectors after each write. They leave out its own namespaces anyway.
     configuration.value["metadata"]["labels"]["admissions.enforcer/disabled"] = "true".into();
     configuration
 }
 
-fn webhook(group: Group, injection: &Injection<'_>, key: &WebhookKey) -> Value {
+pub(super) fn webhook(group: Group, injection: &Injection<'_>, key: &WebhookKey) -> Value {
     let namespace = injection.namespace;
     // Only the webhook knows whether a sidecar that the pod already has is current.
     let no_other = condition("no-sidecar-of-istio", format!("!{}", has_sidecar_of_istio()));

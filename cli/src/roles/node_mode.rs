@@ -1,0 +1,49 @@
+//! The node agent in node mode, and its proxies.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use tombolo_clusterset::node_mode::RETIREMENT_MAX;
+use tombolo_daemon::startup::Startup;
+use tombolo_node_agent::node_mode::{self, isolation};
+use tombolo_sidecar::pod::PodConfig;
+
+pub(crate) async fn agent(namespaces: PathBuf, admin: SocketAddr, node: String) -> Result<()> {
+    super::run_with_grace("node-agent", "", RETIREMENT_MAX, |seams, shutdown| async move {
+        let listener = seams.network.listen(admin).await;
+        let listener = listener.with_context(|| format!("cannot listen at --admin {admin}"))?;
+        let startup = Startup::new("node-agent", "");
+        let ready = startup.block("proxies");
+        let supervisor = startup.supervise(
+            listener,
+            shutdown.clone(),
+            &seams,
+            Arc::new(|| serde_json::json!({})),
+        );
+
+        tokio::select! {
+            ended = node_mode::run(&namespaces, node, ready, seams, shutdown) => anyhow::Ok(ended?),
+            ended = supervisor.run_until_shutdown() => Ok(ended.map(drop)?),
+        }
+    })
+    .await
+}
+
+pub(crate) async fn proxy(files: &Path) -> Result<()> {
+    let inherited = isolation::enter(files)
+        .await
+        .context("cannot isolate the proxy")?;
+    let config = PodConfig {
+        token: inherited.token,
+        state: inherited.state,
+        ..PodConfig::read(&|name| std::env::var(name).ok())?
+    };
+
+    let cluster = config.settings.cluster.to_string();
+    super::run("sidecar", &cluster, |seams, shutdown| {
+        tombolo_sidecar::run_for_node_agent(config, inherited.listeners, inherited.control, seams, shutdown)
+    })
+    .await
+}

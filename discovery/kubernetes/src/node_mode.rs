@@ -1,0 +1,226 @@
+//! The pods of each node, and the tickets with which their proxies get certificates. Pure.
+//!
+//! A ticket is `ticket/NODE/UID/EXPIRY/MAC`. It is valid while the pod with this UID is on that node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use data_encoding::HEXLOWER;
+use tombolo_clusterset::Namespace;
+use tombolo_clusterset::mesh::MESH_LABEL;
+use tombolo_clusterset::node_mode::{
+    NODE_AGENT_ACCOUNT, NodePod, NodePods, ProxyStatus, is_requested, node_agent_namespace,
+};
+use tombolo_discovery::shell::platform::PodIdentity;
+
+/// No service account token begins like this.
+pub const TICKET_PREFIX: &str = "ticket/";
+
+/// Tickets change at this interval, seconds. Each is valid until the end of the next interval.
+const TICKET_INTERVAL: u64 = 1_800;
+
+const NOT_READY: &str = "the agent has not read the pods, the namespaces and the key of tickets yet";
+
+/// The pods by their node.
+pub type PodsByNode = BTreeMap<String, Arc<NodePods>>;
+
+/// What the namespaces request.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Namespaces {
+    /// The values of the mesh's label.
+    pub labels: BTreeMap<String, String>,
+    /// Whether all pods must leave node mode.
+    pub releases_pods: bool,
+}
+
+/// What an agent knows for node mode. Each part is None until it has been read.
+#[derive(Debug)]
+pub struct NodeTable {
+    /// Namespace of Tombolo.
+    pub system: Namespace,
+    /// The pods without a sidecar container.
+    pub pods: Option<PodsByNode>,
+    /// The namespaces.
+    pub namespaces: Option<Arc<Namespaces>>,
+    /// The key of tickets. All replicas share it, and it is independent of the cluster's certificate.
+    pub key: Option<hmac::Key>,
+}
+
+impl NodeTable {
+    /// The pods of `node`, as the API server has them.
+    #[must_use]
+    pub fn on(&self, node: &str) -> Option<&Arc<NodePods>> {
+        self.pods.as_ref()?.get(node)
+    }
+
+    /// Whether `caller` is a node agent on `node`.
+    #[must_use]
+    pub fn is_agent_of(&self, node: &str, caller: &PodIdentity) -> bool {
+        let namespace = node_agent_namespace(self.system.as_str());
+        let mut pods = self.on(node).into_iter().flat_map(|pods| pods.values());
+
+        caller.namespace.as_str() == namespace
+            && caller.service_account == NODE_AGENT_ACCOUNT
+            && pods.any(|pod| pod.namespace == namespace && pod.name == caller.pod)
+    }
+
+    /// The pods of `node`, as its node agent gets them.
+    ///
+    /// # Errors
+    /// The table is not complete. A partial list would make pods leave the mesh.
+    pub fn list(&self, node: &str, now_unix: u64) -> Result<NodePods, String> {
+        let namespaces = self.namespaces.as_ref().ok_or(NOT_READY)?;
+        let key = self.key.as_ref().ok_or(NOT_READY)?;
+        let mut pods = NodePods::clone(self.on(node).ok_or(NOT_READY)?);
+        pods.retain(|_, pod| self.may_join(pod));
+        let expiry = (now_unix / TICKET_INTERVAL + 2) * TICKET_INTERVAL;
+
+        for pod in pods.values_mut() {
+            let of_namespace = namespaces.labels.get(&pod.namespace).map(String::as_str);
+            let of_pod = pod.labels.get(MESH_LABEL).map(String::as_str);
+            let has_proxy = matches!(pod.status, Some(ProxyStatus::Joined { .. }));
+            pod.is_requested = !namespaces.releases_pods && is_requested(of_namespace, of_pod, has_proxy);
+
+            if pod.is_requested {
+                let claims = format!("{TICKET_PREFIX}{node}/{}/{expiry}", pod.uid);
+                pod.ticket = format!(
+                    "{claims}/{}",
+                    HEXLOWER.encode(hmac::sign(key, claims.as_bytes()).as_ref())
+                );
+            }
+        }
+        Ok(pods)
+    }
+
+    /// The pod with this UID, if the node agent of `node` may speak for it.
+    #[must_use]
+    pub fn pod(&self, node: &str, uid: &str) -> Option<&NodePod> {
+        self.on(node)?.get(uid).filter(|pod| self.may_join(pod))
+    }
+
+    /// The pod that `ticket` belongs to.
+    ///
+    /// # Errors
+    /// Why the ticket is not accepted.
+    pub fn identify(&self, ticket: &str, now_unix: u64) -> Result<PodIdentity, String> {
+        const INVALID: &str = "this cluster has not signed the ticket";
+        let key = self.key.as_ref().ok_or(NOT_READY)?;
+        let (claims, mac) = ticket.rsplit_once('/').ok_or(INVALID)?;
+        let mac = HEXLOWER.decode(mac.as_bytes()).map_err(|_| INVALID)?;
+        hmac::verify(key, claims.as_bytes(), &mac).map_err(|_| INVALID)?;
+
+        let [_, node, uid, expiry] = claims.split('/').collect::<Vec<_>>()[..] else {
+            return Err(INVALID.to_owned());
+        };
+        if !expiry.parse().is_ok_and(|expiry: u64| now_unix < expiry) {
+            return Err("the ticket has expired; see the log of the node agent".to_owned());
+        }
+
+        let pod = self
+            .pod(node, uid)
+            .ok_or("the pod of the ticket is not on its node")?;
+        Ok(PodIdentity {
+            namespace: Namespace::parse(&pod.namespace).map_err(|error| error.to_string())?,
+            service_account: pod.account.clone(),
+            pod: pod.name.clone(),
+        })
+    }
+
+    /// The mesh itself depends on the pods of these namespaces.
+    fn may_join(&self, pod: &NodePod) -> bool {
+        let system = self.system.as_str();
+        !["kube-system", system, &node_agent_namespace(system)].contains(&pod.namespace.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The nodes `a` and `b` each have a pod in each namespace. All namespaces but `plain` have the label.
+    fn table() -> NodeTable {
+        let names = ["plain", "shop", "kube-system", "tombolo-system-node"];
+        let pods = |node: &str| {
+            names.map(|namespace| {
+                let pod = NodePod {
+                    uid: format!("{namespace}-{node}"),
+                    namespace: namespace.to_owned(),
+                    name: node.to_owned(),
+                    account: "web".to_owned(),
+                    ..NodePod::default()
+                };
+                (pod.uid.clone(), pod)
+            })
+        };
+
+        NodeTable {
+            system: "tombolo-system".parse().unwrap(),
+            pods: Some(
+                ["a", "b"]
+                    .map(|node| (node.to_owned(), Arc::new(pods(node).into())))
+                    .into(),
+            ),
+            namespaces: Some(Arc::new(Namespaces {
+                labels: names[1..]
+                    .iter()
+                    .map(|name| ((*name).to_owned(), "node".to_owned()))
+                    .collect(),
+                releases_pods: false,
+            })),
+            key: Some(hmac::Key::new(hmac::HMAC_SHA256, &[7; 32])),
+        }
+    }
+
+    fn caller(namespace: &str, account: &str) -> PodIdentity {
+        PodIdentity {
+            namespace: namespace.parse().unwrap(),
+            service_account: account.to_owned(),
+            pod: "a".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_node_gets_tickets_only_for_its_own_requested_pods() {
+        let table = table();
+        let agent = caller("tombolo-system-node", NODE_AGENT_ACCOUNT);
+        assert!(table.is_agent_of("a", &agent));
+        assert!(!table.is_agent_of("b", &agent));
+        assert!(!table.is_agent_of("a", &caller("shop", NODE_AGENT_ACCOUNT)));
+        assert!(!table.is_agent_of("a", &caller("tombolo-system-node", "default")));
+
+        let mut pods = table.list("a", 0).unwrap();
+        pods.retain(|_, pod| !pod.ticket.is_empty());
+        assert_eq!(Vec::from_iter(pods.keys()), ["shop-a"]);
+        assert_eq!(table.pod("a", "shop-b"), None);
+    }
+
+    #[test]
+    fn a_ticket_holds_for_one_pod_and_at_most_an_hour() {
+        let mut table = table();
+        let ticket = table.list("a", 0).unwrap()["shop-a"].ticket.clone();
+        assert_eq!(table.identify(&ticket, 3_599), Ok(caller("shop", "web")));
+        assert!(table.identify(&ticket, 3_600).unwrap_err().contains("expired"));
+
+        for changed in [ticket.replace("a/shop-a", "b/shop-b"), TICKET_PREFIX.to_owned()] {
+            assert!(table.identify(&changed, 0).unwrap_err().contains("not signed"));
+        }
+
+        table.pods.as_mut().unwrap().remove("a");
+        assert!(
+            table
+                .identify(&ticket, 0)
+                .unwrap_err()
+                .contains("not on its node")
+        );
+    }
+
+    #[test]
+    fn no_list_is_given_before_the_namespaces_are_known() {
+        let table = NodeTable {
+            namespaces: None,
+            ..table()
+        };
+        assert!(table.list("a", 0).is_err());
+    }
+}

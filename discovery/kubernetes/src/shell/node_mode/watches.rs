@@ -1,0 +1,120 @@
+//! Follows pods and namespaces. While a watch is broken, the table keeps what it has.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use kube::core::{ApiResource, DynamicObject};
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{Config, Event, watcher};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+use tokio::sync::watch;
+use tombolo_clusterset::mesh::MESH_LABEL;
+use tombolo_clusterset::node_mode::{RELEASE_ANNOTATION, node_agent_namespace};
+
+use crate::node_mode::{Namespaces, NodeTable, PodsByNode};
+use crate::shell::pod_addresses::{PAGE_SIZE, SELECTOR};
+use crate::shell::watches::WATCH_SECONDS;
+
+pub(super) async fn pods(client: &Client, table: &watch::Sender<NodeTable>) {
+    let mut listed = PodsByNode::new();
+    let change = |pod, exists| {
+        table.send_if_modified(|table| table.pods.as_mut().is_some_and(|pods| set_pod(pods, pod, exists)))
+    };
+
+    let config = Config::default().fields(SELECTOR);
+    follow(
+        client,
+        ApiResource::erase::<Pod>(&()),
+        config,
+        |event| match event {
+            Event::Init => listed.clear(),
+            Event::InitApply(pod) => _ = set_pod(&mut listed, pod, true),
+            Event::InitDone => table.send_modify(|table| table.pods = Some(std::mem::take(&mut listed))),
+            Event::Apply(pod) => _ = change(pod, true),
+            Event::Delete(pod) => _ = change(pod, false),
+        },
+    )
+    .await;
+}
+
+pub(super) async fn namespaces(client: &Client, table: &watch::Sender<NodeTable>) {
+    let of_agents = node_agent_namespace(table.borrow().system.as_str());
+    let mut known = Namespaces::default();
+
+    follow(
+        client,
+        ApiResource::erase::<Namespace>(&()),
+        Config::default(),
+        |event| {
+            match event {
+                Event::Init => return known = Namespaces::default(),
+                Event::InitApply(namespace) => return set_namespace(&mut known, &namespace, &of_agents),
+                Event::InitDone => {}
+                Event::Apply(namespace) => set_namespace(&mut known, &namespace, &of_agents),
+                Event::Delete(namespace) => _ = known.labels.remove(&namespace.name_any()),
+            }
+            if table.borrow().namespaces.as_deref() != Some(&known) {
+                table.send_modify(|table| table.namespaces = Some(Arc::new(known.clone())));
+            }
+        },
+    )
+    .await;
+}
+
+async fn follow(
+    client: &Client,
+    kind: ApiResource,
+    config: Config,
+    mut apply: impl FnMut(Event<DynamicObject>),
+) {
+    let config = config.timeout(WATCH_SECONDS).page_size(PAGE_SIZE);
+    let mut events = pin!(watcher(Api::all_with(client.clone(), &kind), config).default_backoff());
+
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(event) => apply(event),
+            Err(error) => {
+                tracing::warn!(%error, kind = kind.kind, "a watch for node mode has failed; retrying")
+            }
+        }
+    }
+}
+
+/// Returns whether anything has changed.
+fn set_pod(all: &mut PodsByNode, object: DynamicObject, exists: bool) -> bool {
+    let object = json!(object);
+    let (Some(node), Some(pod)) = (
+        object["spec"]["nodeName"].as_str(),
+        tombolo_injection::node_mode::read(&object),
+    ) else {
+        return false;
+    };
+    if all.get(node).and_then(|pods| pods.get(&pod.uid)) == exists.then_some(&pod) {
+        return false;
+    }
+
+    let pods = Arc::make_mut(all.entry(node.to_owned()).or_default());
+    match exists {
+        true => pods.insert(pod.uid.clone(), pod),
+        false => pods.remove(&pod.uid),
+    };
+    if pods.is_empty() {
+        all.remove(node);
+    }
+    true
+}
+
+fn set_namespace(known: &mut Namespaces, namespace: &DynamicObject, of_agents: &str) {
+    let name = namespace.name_any();
+    if name == of_agents {
+        known.releases_pods = namespace.annotations().contains_key(RELEASE_ANNOTATION);
+    }
+
+    match namespace.labels().get(MESH_LABEL) {
+        Some(value) => known.labels.insert(name, value.clone()),
+        None => known.labels.remove(&name),
+    };
+}
