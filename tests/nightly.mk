@@ -36,6 +36,7 @@ NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
     scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
     standby-drain standby-loss standby-price walkthrough \
+    node-mode node-mode-policies node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
     earlier-brokers databases macos dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -199,7 +200,7 @@ conformance: programs release ## The MCS API's own suite alone, in clusters of a
 
 .PHONY: mesh-conformance
 mesh-conformance: programs release ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --include-ignored --test-threads=1 --nocapture
+	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --include-ignored --skip node_mode --test-threads=1 --nocapture
 
 .PHONY: edge-conformance
 edge-conformance: programs release ## Gateway API's own suite for Gateways: all five profiles; needs root
@@ -233,6 +234,31 @@ databases: programs release $(PREVIOUS) $(DATABASES)/bin/mongod ## PostgreSQL, M
 
 $(DATABASES)/bin/mongod:
 	micromamba create --yes --quiet --prefix $(DATABASES) --channel conda-forge $(DATABASE_PACKAGES)
+
+.PHONY: node-mode
+node-mode: programs release ## Running pods join node mode, get three new proxies and leave, without a lost call; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::no_
+
+.PHONY: node-mode-policies
+node-mode-policies: programs release ## The same under NetworkPolicies; needs root
+	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::under_
+
+.PHONY: node-mode-failures
+node-mode-failures: programs release ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::failures::
+
+.PHONY: node-mode-clusters
+node-mode-clusters: programs release ## Node mode between two clusters: a drain, `verify` and `leave`; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::clusters::
+
+.PHONY: node-mode-servers
+node-mode-servers: programs release ## The tests of sidecars, with the servers in node mode; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::servers_
+
+.PHONY: node-mode-conformance
+node-mode-conformance: programs release ## Gateway API's suite for service meshes in node mode; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --ignored --test-threads=1 --nocapture node_mode
 
 .PHONY: node-agent
 node-agent: programs release ## Pods of a restricted namespace get their rules from the node agent: before it runs, and after a reboot; needs root

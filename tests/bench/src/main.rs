@@ -18,6 +18,7 @@ mod lab;
 mod link;
 mod mesh;
 mod network;
+mod node_mode;
 mod process;
 mod report;
 mod row;
@@ -124,6 +125,12 @@ const WORKS: &[Work] = &[
         about: "10,000 sidecars in the pods of a cluster, of which 1,000 restart",
         tools: &[],
         run: mesh::run,
+    },
+    Work {
+        name: "node-mode",
+        about: "50 running pods of a real node join the mesh; their proxies compared with a sidecar",
+        tools: &[],
+        run: node_mode::run,
     },
     Work {
         name: "start",

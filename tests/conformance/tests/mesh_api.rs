@@ -4,12 +4,13 @@
 
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed, tombolo_image};
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
+use tombolo_clusterset::node_mode::NODE;
 use tombolo_conformance::GatewayApiSuite;
 use tombolo_test_support::{binary, repository};
 
 #[test]
 fn sidecars_pass_the_suite_of_gateway_api() {
-    pass_the_suite(ClusterSpec::numbered(1).quick_dns(), "ipv4");
+    pass_the_suite(ClusterSpec::numbered(1).quick_dns(), ENABLED, "ipv4");
 }
 
 #[test]
@@ -19,11 +20,17 @@ fn sidecars_pass_the_suite_of_gateway_api_over_ipv6() {
         proxy_mode: ProxyMode::Nftables,
         ..ClusterSpec::numbered(1).dual_stack().ipv6_first()
     };
-    pass_the_suite(spec, "ipv6");
+    pass_the_suite(spec, ENABLED, "ipv6");
 }
 
-/// `results` is the name of a folder for the report and the output.
-fn pass_the_suite(spec: ClusterSpec, results: &str) {
+#[test]
+#[ignore = "`make node-mode-conformance` runs it"]
+fn pods_in_node_mode_pass_the_suite_of_gateway_api() {
+    pass_the_suite(ClusterSpec::numbered(1).quick_dns(), NODE, "node-mode");
+}
+
+/// `mesh` is the value of the namespaces' label. `results` is the name of a folder for the report and the output.
+fn pass_the_suite(spec: ClusterSpec, mesh: &str, results: &str) {
     // Built first, because the cluster needs the processors.
     let suite = GatewayApiSuite::get().expect("the suite is built");
     let image = tombolo_image(&binary()).expect("the image is built");
@@ -34,14 +41,18 @@ fn pass_the_suite(spec: ClusterSpec, results: &str) {
     let installation = Installation::without_members(&testbed, &binary()).expect("the broker starts");
     let kubeconfig = testbed.kubeconfig();
     installation
-        .join(cluster, kubeconfig.as_os_str(), &["--mesh"])
+        .join(
+            cluster,
+            kubeconfig.as_os_str(),
+            &[if mesh == NODE { "--node-mode" } else { "--mesh" }],
+        )
         .expect("the cluster joins");
 
     let version = installation
         .run(&["--version"])
         .expect("the binary has a version");
     let folder = repository().join("target/gateway-api-conformance").join(results);
-    let label = format!("{MESH_LABEL}={ENABLED}");
+    let label = format!("{MESH_LABEL}={mesh}");
     let verdict = suite
         .run_for_meshes(kubeconfig, &label, &version, &folder, &[])
         .expect("the suite runs");

@@ -10,6 +10,8 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -56,7 +58,7 @@ func must[T any](value T, err error) T {
 
 // serve answers HTTP with the status that was last asked for, and the health checks of gRPC.
 func serve() {
-	server := grpc.NewServer()
+	server := grpc.NewServer(grpc.UnknownServiceHandler(echo))
 	healthpb.RegisterHealthServer(server, health.NewServer())
 	go func() { log.Fatal(server.Serve(must(net.Listen("tcp", ":9090")))) }()
 
@@ -86,6 +88,16 @@ func client(kind, host string) call {
 			_, err := pool.ExecContext(ctx, "select 1")
 			return err
 		}
+	case "stream":
+		return stream(host)
+	case "session":
+		return session(host)
+	case "post", "new-post":
+		// Go does not repeat a POST that may have arrived.
+		web := &http.Client{Transport: &http.Transport{DisableKeepAlives: kind == "new-post"}}
+		return func(ctx context.Context) error {
+			return send(web, must(http.NewRequestWithContext(ctx, http.MethodPost, "http://"+host, strings.NewReader("x"))))
+		}
 	case "keep-alive", "new":
 		web := &http.Client{Transport: &http.Transport{DisableKeepAlives: kind == "new"}}
 		return func(ctx context.Context) error { return get(ctx, web, "http://"+host) }
@@ -94,8 +106,53 @@ func client(kind, host string) call {
 	return nil
 }
 
+// stream asks and answers in one gRPC stream, which is never opened again.
+func stream(host string) call {
+	plain := grpc.WithTransportCredentials(insecure.NewCredentials())
+	connection := must(grpc.NewClient("passthrough:///"+host+":9090", plain))
+	both := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	open := must(connection.NewStream(context.Background(), both, "/pools.Echo/Echo", grpc.WaitForReady(true)))
+
+	var turn sync.Mutex
+	return func(context.Context) error {
+		turn.Lock()
+		defer turn.Unlock()
+		if err := open.SendMsg(&healthpb.HealthCheckRequest{}); err != nil {
+			return err
+		}
+		return open.RecvMsg(&healthpb.HealthCheckRequest{})
+	}
+}
+
+func echo(_ any, open grpc.ServerStream) error {
+	for {
+		var message healthpb.HealthCheckRequest
+		if err := open.RecvMsg(&message); err != nil {
+			return err
+		}
+		if err := open.SendMsg(&message); err != nil {
+			return err
+		}
+	}
+}
+
+// session queries in one session of PostgreSQL, which is never opened again.
+func session(host string) call {
+	pool := must(sql.Open("pgx", "postgres://postgres@"+host+"/postgres?sslmode=disable"))
+	open := must(pool.Conn(context.Background()))
+	return func(context.Context) error {
+		// A timeout would end the session.
+		_, err := open.ExecContext(context.Background(), "select 1")
+		return err
+	}
+}
+
 func get(ctx context.Context, web *http.Client, url string) error {
-	response, err := web.Do(must(http.NewRequestWithContext(ctx, http.MethodGet, url, nil)))
+	return send(web, must(http.NewRequestWithContext(ctx, http.MethodGet, url, nil)))
+}
+
+func send(web *http.Client, request *http.Request) error {
+	response, err := web.Do(request)
 	if err != nil {
 		return err
 	}

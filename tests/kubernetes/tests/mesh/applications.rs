@@ -13,17 +13,22 @@ const POST: &str = "--data x";
 #[test]
 #[ignore = "`make applications` runs it"]
 fn servers_work_as_they_do_without_sidecars() {
+    check_servers("--mesh", "enabled");
+}
+
+/// The clusters join with `option`, and `mesh` is the value of the label of the servers' namespace.
+pub(crate) fn check_servers(option: &str, mesh: &str) {
     let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
     let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);
     let image = image.expect("the image is built");
-    let (testbed, _installation) = start_joined(&specs, "--mesh");
+    let (testbed, _installation) = start_joined(&specs, option);
     let one = testbed.cluster("c1");
     let two = testbed.cluster("c2");
     for cluster in [one, two] {
         cluster.load_image(&image).expect("the image is loaded");
         run(cluster, &["create", "namespace", "shop"]);
     }
-    label(one, "tombolo.io/mesh=enabled");
+    label(one, &format!("tombolo.io/mesh={mesh}"));
     let strict = json!({
         "apiVersion": "mesh.tombolo.io/v1alpha1", "kind": "AccessPolicy",
         "metadata": { "name": "default", "namespace": "shop" }, "spec": { "mtls": "Strict" },

@@ -15,6 +15,7 @@ mod egress;
 mod end_to_end;
 mod flagger;
 mod node_agent;
+mod node_mode;
 mod outage;
 mod pools;
 mod production;
@@ -40,8 +41,13 @@ const REQUESTS_MIN: usize = 10_000;
 
 #[test]
 fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
+    join_require_mtls_and_leave("--mesh", "enabled");
+}
+
+/// The clusters join with `option`, and `mesh` is the value of the namespace's label. The callers have sidecars.
+fn join_require_mtls_and_leave(option: &str, mesh: &str) {
     let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns());
-    let (testbed, installation) = start_joined(&specs, "--mesh");
+    let (testbed, installation) = start_joined(&specs, option);
     let one = testbed.cluster("c1");
     let two = testbed.cluster("c2");
     apply(one, include_str!("shop.yaml"));
@@ -57,7 +63,7 @@ fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
     let outsider = Callers::without_sidecar(one, "http://web.shop.svc.cluster.local");
 
     println!("permissive: pods get sidecars, and callers without one still reach them");
-    label(one, "tombolo.io/mesh=enabled");
+    label(one, &format!("tombolo.io/mesh={mesh}"));
     restart(one);
     assert!(has_sidecars(one), "every pod of the namespace has a sidecar");
     for callers in [&local, &remote, &outsider] {

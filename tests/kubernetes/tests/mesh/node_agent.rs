@@ -122,7 +122,7 @@ fn restricted_pods_get_their_rules_from_the_node_agent() {
 }
 
 /// A pod that prints the status of its first call.
-fn client(name: &str, labels: Value, node: &Node, server: &Value) -> String {
+pub(crate) fn client(name: &str, labels: Value, node: &Node, server: &Value) -> String {
     let script = format!(
         "curl --silent --max-time 60 --output /dev/null --write-out '%{{http_code}}\\n' {server}; exec sleep infinity"
     );
@@ -147,7 +147,7 @@ fn client_status(cluster: &Cluster, pod: &str) -> Value {
 }
 
 /// The status of the first call after this many restarts.
-fn first_status(cluster: &Cluster, pod: &str, restarts: u64) -> String {
+pub(crate) fn first_status(cluster: &Cluster, pod: &str, restarts: u64) -> String {
     let (status, _) = within(2 * TIMEOUT, &format!("{pod} has called"), || {
         let status = client_status(cluster, pod);
         if status["restartCount"] != restarts || !status["state"]["running"].is_object() {
@@ -162,13 +162,13 @@ fn first_status(cluster: &Cluster, pod: &str, restarts: u64) -> String {
     status
 }
 
-fn select_nodes(cluster: &Cluster, system: &str) {
+pub(crate) fn select_nodes(cluster: &Cluster, system: &str) {
     let patch =
         json!({ "spec": { "template": { "spec": { "nodeSelector": { "kubernetes.io/os": system } } } } });
     run(cluster, &["patch", AGENT, AGENTS, "--patch", &patch.to_string()]);
 }
 
-fn await_agents(cluster: &Cluster, wanted: usize) {
+pub(crate) fn await_agents(cluster: &Cluster, wanted: usize) {
     within(TIMEOUT, &format!("{wanted} node agents exist"), || {
         let found = get(cluster, &["pods", AGENTS])["items"].as_array().map(Vec::len);
         (found == Some(wanted)).then_some(()).ok_or(found)
@@ -176,7 +176,7 @@ fn await_agents(cluster: &Cluster, wanted: usize) {
 }
 
 /// How many network namespaces the runtime has mounted, and how many sockets the agent has in them.
-fn network_namespaces(node: &Node) -> [usize; 2] {
+pub(crate) fn network_namespaces(node: &Node) -> [usize; 2] {
     let agent = "pgrep --full '^[^ ]*tombolo node-agent'";
     let files = format!(
         "stat --dereference --format=%d /proc/$({agent})/fd/* | grep --count --line-regexp $(stat --dereference --format=%d /proc/self/ns/net)"
@@ -188,7 +188,7 @@ fn network_namespaces(node: &Node) -> [usize; 2] {
 }
 
 /// Runs a command against the cluster, and returns all its output.
-fn tombolo(installation: &Installation, testbed: &Testbed, words: &[&str]) -> String {
+pub(crate) fn tombolo(installation: &Installation, testbed: &Testbed, words: &[&str]) -> String {
     let mut command = installation.tombolo();
     command
         .args(words)
