@@ -204,7 +204,13 @@ fn main() -> Result<()> {
         Command::Profile { load } => {
             gateway::profile(&Bed::prepare(&repository().join("target/profile"))?, load)
         }
-        Command::Install { works } => tools::install(&needed(&chosen(&works)?)),
+        Command::Install { works } => {
+            let works = chosen(&works)?;
+            if works.iter().any(|work| work.name == "node-mode") {
+                node_mode::prepare()?;
+            }
+            tools::install(&needed(&works))
+        }
         Command::NetworkLab(args) => lab::as_child(&args, network::measure),
         Command::LinkLab(args) => lab::as_child(&args, link::measure),
         Command::Echo { listen } => dns::echo(listen),

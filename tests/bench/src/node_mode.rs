@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed, tombolo_image, tools_image};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+use tombolo_bed::{
+    Cluster, ClusterSpec, Installation, Program, Testbed, base_archives, tombolo_image, tools_image,
+};
 use tombolo_test_support::{binary, try_within};
 
 use crate::bed::{Bed, Effort};
@@ -16,7 +20,28 @@ const REQUESTS: usize = 5_000;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Builds Kubernetes and its images. A benchmark has no network for that.
+pub(crate) fn prepare() -> Result<()> {
+    for program in Program::USUAL {
+        program.path()?;
+    }
+    base_archives().map(drop)
+}
+
+/// The cluster gets two cores, because its control plane runs beside the node.
 pub(crate) fn run(_: &Bed, effort: &Effort) -> Result<Vec<Row>> {
+    let this = Pid::from_raw(0);
+    let pinned = sched_getaffinity(this)?;
+    let mut both = CpuSet::new();
+    (0..2).try_for_each(|core| both.set(core))?;
+
+    sched_setaffinity(this, &both)?;
+    let rows = measure(effort);
+    sched_setaffinity(this, &pinned)?;
+    rows
+}
+
+fn measure(effort: &Effort) -> Result<Vec<Row>> {
     let testbed = Testbed::start(&[ClusterSpec::numbered(1).quick_dns()])?;
     let cluster = testbed.cluster("c1");
     cluster.load_image(&tombolo_image(&binary())?)?;

@@ -127,9 +127,22 @@ fn await_text(wanted: &str, mut text: impl FnMut() -> String) {
     });
 }
 
+/// `kubectl rollout status` would wait for the old agents to end.
 fn replace_agents(cluster: &Cluster) {
+    let current = || {
+        let all = pods(cluster, "tombolo-system-node").into_iter();
+        let staying = all.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        Vec::from_iter(staying.map(|pod| pod["metadata"]["name"].clone()))
+    };
+    let old = current();
+
     kubectl(cluster, &format!("rollout restart {AGENTS}"));
-    kubectl(cluster, &format!("rollout status {AGENTS} --timeout=180s"));
+    within(TIMEOUT, "ready agents have replaced the old ones", || {
+        let new = current();
+        (new.len() == old.len() && !new.iter().any(|name| old.contains(name)))
+            .then_some(())
+            .ok_or(new)
+    });
 }
 
 fn set_policy(cluster: &Cluster, spec: &Value) {

@@ -54,9 +54,9 @@ fn pods_call_another_cluster_and_follow_a_drain() {
 
     println!("a drain moves its calls to the other cluster, and back");
     start_server(two, IN_TWO);
-    tombolo("drain c1 --over=10s");
+    tombolo("drain c1 --steps=50,0 --step-duration=10s");
     near.await_answers(&[IN_TWO]);
-    tombolo("undrain c1 --over=10s");
+    tombolo("undrain c1 --now");
     near.await_answers(&[IN_ONE]);
     let mut failed = near.failures_after_start();
     failed.retain(|status| status != IN_TWO);
