@@ -30,6 +30,9 @@ const CALLERS_LEARN: Duration = Duration::from_secs(10);
 /// Time for the last redirected connections to finish their handshake.
 const LAST_HANDSHAKES: Duration = Duration::from_millis(1_500);
 
+/// Most retired proxies of one pod. Its owner gets another one with each change of the label.
+const RETIRED_MAX: usize = 4;
+
 /// Longest reason in a status, bytes. An event takes 1,024.
 const REASON_MAX: usize = 400;
 
@@ -309,6 +312,13 @@ impl Enrolment {
         if let Some(mut proxy) = serving {
             proxy.send(&ProxyCommand::Retire).await?;
             self.retired.push(proxy);
+        }
+        if self.retired.len() > RETIRED_MAX {
+            self.retired.remove(0);
+            tracing::warn!(
+                pod = self.name(),
+                "ended the oldest retired proxy of a pod that joins and leaves often"
+            );
         }
         Ok(())
     }
