@@ -634,3 +634,84 @@ subjects:
   name: tombolo-webhook-key
   namespace: "{{ .Release.Namespace }}"
 {{- end }}
+{{- if .Values.mesh.nodeMode }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode
+rules:
+- apiGroups:
+  - ""
+  resources:
+  - pods/status
+  verbs:
+  - patch
+- apiGroups:
+  - ""
+  resourceNames:
+  - tombolo-node-mode
+  resources:
+  - configmaps
+  verbs:
+  - create
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: tombolo-node-mode
+subjects:
+- kind: ServiceAccount
+  name: tombolo-agent
+  namespace: "{{ .Release.Namespace }}"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode
+  namespace: "{{ .Release.Namespace }}"
+rules:
+- apiGroups:
+  - ""
+  resourceNames:
+  - tombolo-node-mode
+  resources:
+  - secrets
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode
+  namespace: "{{ .Release.Namespace }}"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: tombolo-node-mode
+subjects:
+- kind: ServiceAccount
+  name: tombolo-agent
+  namespace: "{{ .Release.Namespace }}"
+{{- end }}

@@ -273,6 +273,114 @@ webhooks:
   sideEffects: None
   timeoutSeconds: 5
 {{- end }}
+{{- if .Values.mesh.nodeMode }}
+- admissionReviewVersions:
+  - v1
+  clientConfig:
+{{- if $key }}
+    caBundle: {{ $certificate }}
+{{- end }}
+    service:
+      name: tombolo-mesh
+      namespace: "{{ .Release.Namespace }}"
+      path: /node-mode
+      port: 10250
+  failurePolicy: Fail
+  matchConditions:
+  - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
+    name: supported
+  - expression: >-
+      object.spec.?hostUsers.orValue(true) &&
+      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
+    name: not-sandboxed
+  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
+    name: no-init-container
+  name: node-mode-namespaces.sidecar.tombolo.io
+  namespaceSelector:
+    matchExpressions:
+    - key: tombolo.io/mesh
+      operator: In
+      values:
+      - node
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values:
+      - kube-system
+      - "{{ .Release.Namespace }}"
+      - "{{ .Release.Namespace }}-node"
+  objectSelector:
+    matchExpressions:
+    - key: tombolo.io/mesh
+      operator: NotIn
+      values:
+      - enabled
+      - disabled
+  reinvocationPolicy: IfNeeded
+  rules:
+  - apiGroups:
+    - ""
+    apiVersions:
+    - v1
+    operations:
+    - CREATE
+    resources:
+    - pods
+  sideEffects: None
+  timeoutSeconds: 5
+- admissionReviewVersions:
+  - v1
+  clientConfig:
+{{- if $key }}
+    caBundle: {{ $certificate }}
+{{- end }}
+    service:
+      name: tombolo-mesh
+      namespace: "{{ .Release.Namespace }}"
+      path: /node-mode
+      port: 10250
+  failurePolicy: Fail
+  matchConditions:
+  - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
+    name: supported
+  - expression: >-
+      object.spec.?hostUsers.orValue(true) &&
+      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
+    name: not-sandboxed
+  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
+    name: no-init-container
+  name: node-mode-pods.sidecar.tombolo.io
+  namespaceSelector:
+    matchExpressions:
+    - key: tombolo.io/mesh
+      operator: NotIn
+      values:
+      - node
+      - enabled
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values:
+      - kube-system
+      - "{{ .Release.Namespace }}"
+      - "{{ .Release.Namespace }}-node"
+  objectSelector:
+    matchExpressions:
+    - key: tombolo.io/mesh
+      operator: In
+      values:
+      - node
+  reinvocationPolicy: IfNeeded
+  rules:
+  - apiGroups:
+    - ""
+    apiVersions:
+    - v1
+    operations:
+    - CREATE
+    resources:
+    - pods
+  sideEffects: None
+  timeoutSeconds: 5
+{{- end }}
 {{- else if .Values.mesh.enabled }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -589,6 +697,130 @@ spec:
     namespace: "{{ .Release.Namespace }}"
     parameterNotFoundAction: Allow
   policyName: tombolo-sidecar
+{{- end }}
+{{- if .Values.mesh.nodeMode }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: mesh
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
+    name: supported
+  - expression: >-
+      object.spec.?hostUsers.orValue(true) &&
+      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
+    name: not-sandboxed
+  - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
+    name: no-init-container
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - ""
+      apiVersions:
+      - v1
+      operations:
+      - CREATE
+      resources:
+      - pods
+  mutations:
+  - jsonPatch:
+      expression: |-
+        (has(object.metadata.labels) ? [] : [JSONPatch{op: 'add', path: "/metadata/labels", value: {}}]) +
+        (has(object.spec.initContainers) ? [] : [JSONPatch{op: 'add', path: "/spec/initContainers", value: []}]) +
+        (has(object.spec.volumes) ? [] : [JSONPatch{op: 'add', path: "/spec/volumes", value: []}]) +
+        [
+        JSONPatch{op: 'add', path: "/spec/initContainers/0", value: {"args": dyn(["capture", "--node-mode"]),
+        "image": dyn("{{ .Values.image }}"),
+        "imagePullPolicy": dyn("{{ .Values.imagePullPolicy }}"),
+        "name": dyn("tombolo-rules"),
+        "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.cpuLimit }}")), ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.memoryLimit }}"))}}),
+        "securityContext": dyn({"allowPrivilegeEscalation": dyn(false),
+        "capabilities": dyn({"drop": dyn(["ALL"])}),
+        "readOnlyRootFilesystem": dyn(true),
+        "runAsGroup": dyn(7474),
+        "runAsNonRoot": dyn(true),
+        "runAsUser": dyn(7474),
+        "seccompProfile": dyn({"type": "RuntimeDefault"})}),
+        "terminationMessagePolicy": dyn("FallbackToLogsOnError"),
+        "volumeMounts": dyn([dyn({"mountPath": dyn("/var/run/secrets/kubernetes.io/serviceaccount"),
+        "name": dyn("tombolo-state"),
+        "readOnly": dyn(true)})])}},
+        JSONPatch{op: 'add', path: "/spec/volumes/-", value: {"emptyDir": dyn({"medium": "Memory", "sizeLimit": "32Mi"}), "name": dyn("tombolo-state")}}
+        ]
+    patchType: JSONPatch
+  reinvocationPolicy: IfNeeded
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: mesh
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode-namespaces
+spec:
+  matchResources:
+    namespaceSelector:
+      matchExpressions:
+      - key: tombolo.io/mesh
+        operator: In
+        values:
+        - node
+      - key: kubernetes.io/metadata.name
+        operator: NotIn
+        values:
+        - kube-system
+        - "{{ .Release.Namespace }}"
+        - "{{ .Release.Namespace }}-node"
+    objectSelector:
+      matchExpressions:
+      - key: tombolo.io/mesh
+        operator: NotIn
+        values:
+        - enabled
+        - disabled
+  policyName: tombolo-node-mode
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: mesh
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-node-mode-pods
+spec:
+  matchResources:
+    namespaceSelector:
+      matchExpressions:
+      - key: tombolo.io/mesh
+        operator: NotIn
+        values:
+        - node
+        - enabled
+      - key: kubernetes.io/metadata.name
+        operator: NotIn
+        values:
+        - kube-system
+        - "{{ .Release.Namespace }}"
+        - "{{ .Release.Namespace }}-node"
+    objectSelector:
+      matchExpressions:
+      - key: tombolo.io/mesh
+        operator: In
+        values:
+        - node
+  policyName: tombolo-node-mode
 {{- end }}
 {{- end }}
 {{- if .Values.mesh.enabled }}
