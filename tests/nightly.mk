@@ -37,6 +37,7 @@ NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_
     scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
     standby-drain standby-loss standby-price walkthrough \
     node-mode node-mode-policies node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
+    node-mode-installation \
     earlier-brokers databases macos dist-test bench-smoke
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -251,6 +252,10 @@ node-mode-failures: programs release ## Node mode with crashes, a reboot, pods t
 .PHONY: node-mode-clusters
 node-mode-clusters: programs release ## Node mode between two clusters: a drain, `verify` and `leave`; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::clusters::
+
+.PHONY: node-mode-installation
+node-mode-installation: programs release ## Adding and removing node mode, with commands and with Helm; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::installation::
 
 .PHONY: node-mode-servers
 node-mode-servers: programs release ## The tests of sidecars, with the servers in node mode; needs root

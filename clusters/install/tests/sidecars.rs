@@ -180,6 +180,42 @@ fn sidecar_of(pod: &Value) -> Value {
 }
 
 #[test]
+fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
+    let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
+    let [by_policy, by_webhook] = [None, Some(certificate)].map(|certificate| {
+        let values = "{mesh: {enabled: true, nodeAgent: true, nodeMode: true}}";
+        let stage = Stage::with_values(Version::Newest, certificate, values);
+        stage.publish_settings();
+        stage
+            .plane
+            .run_kubectl(&["label", "namespace", "plain", "tombolo.io/mesh=node"])
+            .unwrap();
+
+        [
+            ("plain", json!({}), 1),
+            ("shop", json!({}), 2),
+            ("shop", json!({ "tombolo.io/mesh": "node" }), 1),
+            ("plain", json!({ "tombolo.io/mesh": "enabled" }), 2),
+            ("plain", json!({ "tombolo.io/mesh": "disabled" }), 0),
+        ]
+        .map(|(namespace, labels, containers)| {
+            let mut pod = pod(json!({}));
+            pod["metadata"] = json!({ "name": "checkout", "namespace": namespace, "labels": labels });
+            let (added, _) = within(POLICY_DEADLINE, "the pod gets its containers", || {
+                let created = create(&stage.plane, &pod)?;
+                match names(&created["spec"]["initContainers"]).len() == containers {
+                    true => Ok(sidecar_of(&created)),
+                    false => Err(created.to_string()),
+                }
+            });
+            added
+        })
+    });
+
+    assert_eq!(by_policy, by_webhook);
+}
+
+#[test]
 fn policy_and_webhook_add_the_same_sidecar() {
     let by_policy = check(&Stage::set(Version::Newest, None));
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();

@@ -153,6 +153,18 @@ mod tests {
     }
 
     #[test]
+    fn a_retired_proxy_must_confirm_too() {
+        let mut all = running(&[("web", "0.3.0")]);
+        let web = ObjectId::new("shop", "web");
+
+        for (of_retired, is_missing) in [(1, true), (2, false)] {
+            let answers = vec![answer("web", 2, 0), answer("web/retired", of_retired, 0)];
+            all.update(answers, Instant::now());
+            assert_eq!(all.is_missing(&web, 2), is_missing);
+        }
+    }
+
+    #[test]
     fn only_a_recent_confirmation_of_the_policy_counts() {
         let mut all = running(&[("web", "0.3.0"), ("cut-off", "0.3.0"), ("earlier", "0.2.0")]);
         let missing = |all: &Confirmations, policy| {

@@ -1,10 +1,13 @@
 //! Start and shutdown.
 
+use std::time::Duration;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::Seams;
 
+use super::requests::server;
 use super::site::{Site, World, backend, in_time, name_of};
 use crate::config::Mode;
 
@@ -51,6 +54,36 @@ async fn a_drain_lets_flows_end_and_resets_the_rest() {
             "the flow must not end normally"
         );
     }
+    in_time(site.running).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retired_proxy_closes_an_idle_connection_only_with_a_response() {
+    const REQUEST: &[u8] = b"HEAD / HTTP/1.1\r\nhost: checkout\r\n\r\n";
+    let (local, _) = server("home", 0).await;
+    let mut site = Site::start(&World::new());
+    site.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[local])]);
+    site.publish().await;
+
+    let mut client = TcpStream::connect(site.listener(1)).await.unwrap();
+    client.write_all(REQUEST).await.unwrap();
+    let mut first = Vec::new();
+    while !first.ends_with(b"\r\n\r\n") {
+        first.push(in_time(client.read_u8()).await.unwrap());
+    }
+
+    site.shutdown
+        .retire(Seams::host().clock.now() + Duration::from_secs(3600));
+    in_time(async { while TcpStream::connect(site.listener(1)).await.is_ok() {} }).await;
+
+    client.write_all(REQUEST).await.unwrap();
+    let mut last = String::new();
+    in_time(client.read_to_string(&mut last)).await.unwrap();
+    assert!(
+        last.starts_with("HTTP/1.1 200") && last.to_lowercase().contains("connection: close"),
+        "{last}"
+    );
+    drop(client);
     in_time(site.running).await.unwrap().unwrap();
 }
 

@@ -3,6 +3,7 @@
 mod clusters;
 mod connections;
 mod failures;
+mod installation;
 
 use serde_json::{Value, json};
 use tombolo_bed::{Cluster, ClusterSpec, Node};

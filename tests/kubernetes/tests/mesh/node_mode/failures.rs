@@ -139,6 +139,14 @@ impl Stage<'_> {
     }
 
     fn the_agent_may_change_only_its_label(&self) {
+        // kubectl reads an object before it patches it.
+        for line in [
+            "create role read --verb=get --resource=pods/status",
+            "create rolebinding read --role=read --serviceaccount=tombolo-system:tombolo-agent",
+        ] {
+            kubectl(self.cluster, &format!("{line} --namespace=orders"));
+        }
+
         for patch in [
             r#"{"metadata":{"labels":{"app":"web"}}}"#,
             r#"{"status":{"message":"changed"}}"#,
