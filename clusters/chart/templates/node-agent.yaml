@@ -94,6 +94,8 @@ spec:
       # An old agent ends with the last connection of its proxies, at the latest after a day.
       terminationGracePeriodSeconds: 86460
       {{- else }}
+      # Without a name, Kubernetes would keep the account of node mode after that is removed.
+      serviceAccountName: default
       terminationGracePeriodSeconds: 5
       {{- end }}
       containers:

@@ -135,7 +135,7 @@ pub(super) async fn serve(
     core.supervisor.companion("outdated keys", infallible(keys));
     let reports = Arc::clone(&core.proxy.upstream).report_drains(agent.clone());
     core.supervisor.companion("drain reports", infallible(reports));
-    core.supervisor.essential(
+    core.supervisor.companion(
         "drill traffic",
         send_traffic(
             Sender::Sidecar(Arc::clone(&core.proxy)),

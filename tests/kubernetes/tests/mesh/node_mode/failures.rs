@@ -179,7 +179,11 @@ impl Stage<'_> {
 
     fn other_namespaces_of_a_pod_get_no_proxy(&self) {
         println!("a pod has processes in a namespace of its own, and in another one of the node");
-        shell(self.node, "ip netns add visited");
+        // `ip netns add` would mount the namespaces of all pods a second time.
+        shell(
+            self.node,
+            "touch /run/netns/visited; unshare --net=/run/netns/visited true",
+        );
         kubectl(self.cluster, "create namespace nested");
         await_text("default", || {
             kubectl(self.cluster, "get serviceaccounts --namespace=nested")
@@ -241,12 +245,18 @@ impl Stage<'_> {
         installation: &Installation,
     ) {
         println!("the node restarts without an agent");
-        let findings = tombolo(installation, testbed, &["check", "--namespace=orders"]);
-        assert!(
-            findings.contains("running in c1/orders") && findings.contains("unprotected after a reboot"),
-            "{findings}"
+        within(
+            TIMEOUT,
+            "`check` names only the pod without the container",
+            || {
+                let findings = tombolo(installation, testbed, &["check", "--namespace=orders"]);
+                let is_named = findings.contains(": running in c1/orders")
+                    && findings.contains("unprotected after a reboot");
+                (is_named && !findings.contains(": new"))
+                    .then_some(())
+                    .ok_or(findings)
+            },
         );
-        assert!(!findings.contains("new, running"), "{findings}");
 
         select_nodes(self.cluster, "none");
         await_text("Terminating", || {
