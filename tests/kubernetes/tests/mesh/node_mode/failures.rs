@@ -275,8 +275,9 @@ impl Stage<'_> {
         );
         self.node.reboot().expect("the node restarts");
         assert_ne!(first_status(self.cluster, "running", 1), "200");
-        await_text("Init:", || {
-            kubectl(self.cluster, "get pod new --namespace=orders")
+        await_text("the pod waits for the node agent", || {
+            let words = ["logs", "new", "--namespace=orders", "--container=tombolo-rules"];
+            format!("{:?}", self.cluster.plane().run_kubectl(&words))
         });
 
         select_nodes(self.cluster, "linux");
