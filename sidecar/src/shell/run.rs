@@ -26,6 +26,9 @@ pub enum Error {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The node agent that has started this process does not answer.
+    #[error("lost the node agent: {0}")]
+    NodeAgent(std::io::Error),
     /// A part that sidecars and edges have in common has failed.
     #[error(transparent)]
     Core(#[from] tombolo_sidecar_core::Error),
@@ -132,7 +135,7 @@ pub(super) async fn serve(
     core.supervisor.companion("outdated keys", infallible(keys));
     let reports = Arc::clone(&core.proxy.upstream).report_drains(agent.clone());
     core.supervisor.companion("drain reports", infallible(reports));
-    core.supervisor.essential(
+    core.supervisor.companion(
         "drill traffic",
         send_traffic(
             Sender::Sidecar(Arc::clone(&core.proxy)),

@@ -18,6 +18,7 @@ mod lab;
 mod link;
 mod mesh;
 mod network;
+mod node_mode;
 mod process;
 mod report;
 mod row;
@@ -126,6 +127,12 @@ const WORKS: &[Work] = &[
         run: mesh::run,
     },
     Work {
+        name: "node-mode",
+        about: "50 running pods of a real node join the mesh; their proxies compared with a sidecar",
+        tools: &[],
+        run: node_mode::run,
+    },
+    Work {
         name: "start",
         about: "start time of each role",
         tools: &[],
@@ -197,7 +204,13 @@ fn main() -> Result<()> {
         Command::Profile { load } => {
             gateway::profile(&Bed::prepare(&repository().join("target/profile"))?, load)
         }
-        Command::Install { works } => tools::install(&needed(&chosen(&works)?)),
+        Command::Install { works } => {
+            let works = chosen(&works)?;
+            if works.iter().any(|work| work.name == "node-mode") {
+                node_mode::prepare()?;
+            }
+            tools::install(&needed(&works))
+        }
         Command::NetworkLab(args) => lab::as_child(&args, network::measure),
         Command::LinkLab(args) => lab::as_child(&args, link::measure),
         Command::Echo { listen } => dns::echo(listen),
