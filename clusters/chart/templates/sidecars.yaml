@@ -109,6 +109,9 @@ webhooks:
       operator: NotIn
       values:
       - disabled
+{{- if .Values.mesh.nodeMode }}
+      - node
+{{- end }}
   reinvocationPolicy: IfNeeded
   rules:
   - apiGroups:
@@ -240,6 +243,9 @@ webhooks:
       values:
       - enabled
       - disabled
+{{- if .Values.mesh.nodeMode }}
+      - node
+{{- end }}
     - key: kubernetes.io/metadata.name
       operator: NotIn
       values:
@@ -260,6 +266,9 @@ webhooks:
       values:
       - enabled
       - disabled
+{{- if .Values.mesh.nodeMode }}
+      - node
+{{- end }}
   reinvocationPolicy: IfNeeded
   rules:
   - apiGroups:
@@ -355,7 +364,6 @@ webhooks:
       operator: NotIn
       values:
       - node
-      - enabled
     - key: kubernetes.io/metadata.name
       operator: NotIn
       values:
@@ -601,6 +609,9 @@ spec:
         operator: NotIn
         values:
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
   paramRef:
     name: tombolo-sidecars
     namespace: "{{ .Release.Namespace }}"
@@ -672,6 +683,9 @@ spec:
         values:
         - enabled
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
       - key: kubernetes.io/metadata.name
         operator: NotIn
         values:
@@ -692,6 +706,9 @@ spec:
         values:
         - enabled
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
   paramRef:
     name: tombolo-sidecars
     namespace: "{{ .Release.Namespace }}"
@@ -807,7 +824,6 @@ spec:
         operator: NotIn
         values:
         - node
-        - enabled
       - key: kubernetes.io/metadata.name
         operator: NotIn
         values:
@@ -937,6 +953,9 @@ spec:
         operator: NotIn
         values:
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
   policyName: tombolo-sidecar
   validationActions:
   - Deny
@@ -996,6 +1015,9 @@ spec:
         values:
         - enabled
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
       - key: kubernetes.io/metadata.name
         operator: NotIn
         values:
@@ -1008,6 +1030,9 @@ spec:
         values:
         - enabled
         - disabled
+{{- if .Values.mesh.nodeMode }}
+        - node
+{{- end }}
   policyName: tombolo-sidecar
   validationActions:
   - Deny

@@ -194,8 +194,7 @@ fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
         [
             ("plain", json!({}), 1),
             ("shop", json!({}), 2),
-            // A limit: the request of a namespace for sidecars precedes this label.
-            ("shop", json!({ "tombolo.io/mesh": "node" }), 2),
+            ("shop", json!({ "tombolo.io/mesh": "node" }), 1),
             ("plain", json!({ "tombolo.io/mesh": "enabled" }), 2),
             ("plain", json!({ "tombolo.io/mesh": "disabled" }), 0),
         ]

@@ -94,9 +94,6 @@ fn request(namespace: Option<NamespaceLabel>, pod: &PodFacts, istio_kinds: bool)
     match (namespace, pod.labels.get(MESH_LABEL).map(String::as_str)) {
         (Some(NamespaceLabel::Own), Some(ENABLED)) => Request::ByNamespace(NamespaceLabel::Own),
         (_, Some(ENABLED)) => Request::ByPod,
-        (Some(NamespaceLabel::Own), Some(NODE)) if pod.has_sidecar_container() => {
-            Request::ByNamespace(NamespaceLabel::Own)
-        }
         (_, Some(NODE)) => Request::NodeModeByPod,
         (None, _) => Request::Nobody,
         (Some(NamespaceLabel::Istio), _) if !istio_kinds => Request::OnlyOfIstio,

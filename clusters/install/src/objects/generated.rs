@@ -3,6 +3,8 @@
 use data_encoding::BASE64;
 use serde_saphyr::ser::Error;
 use serde_saphyr::to_string;
+use tombolo_clusterset::mesh::DISABLED;
+use tombolo_clusterset::node_mode::NODE;
 use tombolo_injection::Sidecar;
 
 use super::sidecars::{FIRST_MINOR_WITH_POLICY, Injection, mutating, node_mode, validating, webhook};
@@ -151,9 +153,17 @@ fn with_node_mode(sidecars: &str) -> Result<String, Error> {
     let webhooks = webhooks.replace(CLIENT, &format!("{CLIENT}{bundle}"));
     let policy = documents(&node_mode::policy(&injection))?;
 
-    Ok(sidecars
-        .replace(NODE_MODE_WEBHOOKS, &block(NODE_MODE, &webhooks))
-        .replace(NODE_MODE_POLICY, &block(NODE_MODE, &policy)))
+    // Where a selector excepts `disabled` from sidecars, it excepts node mode too.
+    let with_exception = |line: &str| match line.trim().strip_prefix("- ") {
+        Some(DISABLED) => line.to_owned() + &block(NODE_MODE, &line.replace(DISABLED, NODE)),
+        _ => line.to_owned(),
+    };
+
+    Ok(
+        String::from_iter(sidecars.split_inclusive('\n').map(with_exception))
+            .replace(NODE_MODE_WEBHOOKS, &block(NODE_MODE, &webhooks))
+            .replace(NODE_MODE_POLICY, &block(NODE_MODE, &policy)),
+    )
 }
 
 /// The policies and the webhook.

@@ -21,6 +21,7 @@ use tombolo_clusterset::mesh::{
     CPU_ANNOTATION, CPU_LIMIT_ANNOTATION, DISABLED, ENABLED, MEMORY_ANNOTATION, MEMORY_LIMIT_ANNOTATION,
     MESH_LABEL, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SETTINGS_VARIABLE, SIDECAR_LABEL,
 };
+use tombolo_clusterset::node_mode::NODE;
 use tombolo_injection::Sidecar;
 use tombolo_injection::parts::SIDECAR;
 use tombolo_injection::parts::{Addition, PodValues, RULES, VOLUMES, label_path, parents, parts};
@@ -106,23 +107,27 @@ impl Group {
     }
 
     /// The `matchResources` of a binding.
-    fn selectors(self, system_namespace: &str) -> Value {
-        let label = |operator: &str, value: &str| json!({ "key": MESH_LABEL, "operator": operator, "values": [value] });
+    fn selectors(self, injection: &Injection<'_>) -> Value {
+        let label = |operator: &str, values: &[&str]| json!({ "key": MESH_LABEL, "operator": operator, "values": values });
+        let no_sidecar: &[&str] = if injection.node_mode {
+            &[DISABLED, NODE]
+        } else {
+            &[DISABLED]
+        };
         let (mut namespace, pod) = match self {
-            Self::Namespaces => (vec![label("In", ENABLED)], label("NotIn", DISABLED)),
-            Self::Pods => (vec![label("NotIn", ENABLED)], label("In", ENABLED)),
+            Self::Namespaces => (vec![label("In", &[ENABLED])], label("NotIn", no_sidecar)),
+            Self::Pods => (vec![label("NotIn", &[ENABLED])], label("In", &[ENABLED])),
             Self::Istio => {
                 let requested =
                     json!({ "key": istio::INJECTION_LABEL, "operator": "In", "values": [ENABLED] });
-                let undecided =
-                    json!({ "key": MESH_LABEL, "operator": "NotIn", "values": [ENABLED, DISABLED] });
+                let undecided = label("NotIn", &[&[ENABLED], no_sidecar].concat());
                 (vec![requested, undecided.clone()], undecided)
             }
         };
         namespace.push(json!({
             "key": "kubernetes.io/metadata.name",
             "operator": "NotIn",
-            "values": ["kube-system", system_namespace],
+            "values": ["kube-system", injection.namespace],
         }));
         json!({
             "namespaceSelector": { "matchExpressions": namespace },
@@ -183,7 +188,7 @@ fn named(kind: &str, name: &str) -> Object {
 
 /// The `matchResources` for pods that get a sidecar.
 fn mutating_selectors(group: Group, injection: &Injection<'_>) -> Value {
-    let mut selectors = group.selectors(injection.namespace);
+    let mut selectors = group.selectors(injection);
     if injection.sidecar.node_agent {
         return selectors;
     }
@@ -304,7 +309,7 @@ fn validating_binding(injection: &Injection<'_>, group: Group) -> Object {
         json!({
             "policyName": POLICY,
             "validationActions": ["Deny"],
-            "matchResources": group.selectors(injection.namespace),
+            "matchResources": group.selectors(injection),
         }),
     )
 }

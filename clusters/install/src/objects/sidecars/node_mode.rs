@@ -65,11 +65,11 @@ fn name(group: Group) -> String {
     format!("{OBJECT_NAME}-{}", group.name())
 }
 
-/// A label that requests a sidecar wins.
+/// The label of a pod precedes that of its namespace.
 fn selectors(group: Group, injection: &Injection<'_>) -> Value {
     let label = |operator: &str, values: &[&str]| json!({ "key": MESH_LABEL, "operator": operator, "values": values });
     let (namespace, pod) = match group {
-        Group::Pods => (label("NotIn", &[NODE, ENABLED]), label("In", &[NODE])),
+        Group::Pods => (label("NotIn", &[NODE]), label("In", &[NODE])),
         _ => (label("In", &[NODE]), label("NotIn", &[ENABLED, DISABLED])),
     };
     let exempt = [
