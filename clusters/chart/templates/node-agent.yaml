@@ -111,10 +111,13 @@ spec:
             failureThreshold: 6
           {{- if .Values.mesh.nodeMode }}
             terminationGracePeriodSeconds: 5
-          readinessProbe:
+          # Unlike a readiness probe, this leaves an old agent ready. The status of the DaemonSet counts that agent.
+          startupProbe:
             httpGet: { path: /readyz, port: 7482 }
             timeoutSeconds: 5
             periodSeconds: 2
+            # Without `mesh`, an agent does not become ready, but it serves its pods.
+            failureThreshold: 1000000
           env:
             - name: TOMBOLO_PROXIES_OF_NODE
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }

@@ -15,12 +15,18 @@ spec:
   matchConditions:
     - name: account
       expression: {{ printf "request.userInfo.username == %q && request.namespace != %q" $account .Release.Namespace | quote }}
+  variables:
+    # An old node agent gets the revision of its successor, so that their rollout completes.
+    - name: label
+      expression: >-
+        request.namespace == '{{ .Release.Namespace }}-node' && has(oldObject.metadata.deletionTimestamp) ?
+        'controller-revision-hash' : 'tombolo.io/sidecar'
   validations:
     - expression: >-
         object.status == oldObject.status && object.metadata.?finalizers == oldObject.metadata.?finalizers &&
         [object, oldObject].all(pod,
         pod.metadata.?labels.orValue({}).all(name,
-        name == 'tombolo.io/sidecar' || object.metadata.?labels[?name] == oldObject.metadata.?labels[?name]) &&
+        name == variables.label || object.metadata.?labels[?name] == oldObject.metadata.?labels[?name]) &&
         pod.metadata.?annotations.orValue({}).all(name,
         name == 'tombolo.io/node-proxy' || object.metadata.?annotations[?name] == oldObject.metadata.?annotations[?name]))
       message: This account may change only the label tombolo.io/sidecar and the annotation tombolo.io/node-proxy.

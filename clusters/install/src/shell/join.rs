@@ -233,14 +233,7 @@ pub async fn join(
         progress.action_required(SIDECARS_REPLACED);
     }
     if options.node_agent.is_some() {
-        node_agent::wait(
-            cluster,
-            own_namespace,
-            options.node_mode,
-            request.within,
-            progress,
-        )
-        .await?;
+        node_agent::wait(cluster, own_namespace, request.within, progress).await?;
     }
     if options.edge {
         edge::wait(cluster, own_namespace, request.within, progress).await?;

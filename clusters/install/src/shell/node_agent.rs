@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use kube::runtime::wait::await_condition;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, watch_failed};
@@ -19,13 +19,11 @@ use crate::pod_state::{PodState, is_restarting, pod_state};
 
 /// The longest wait of `join`. A node that is down never gets its agent.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Waits until each node has an agent of this version. Agents that cannot work are an error; slow or lost nodes are none.
 pub(super) async fn wait(
     cluster: &Cluster,
     own_namespace: &str,
-    has_node_mode: bool,
     within: Duration,
     progress: &mut dyn Progress,
 ) -> Result<(), Error> {
@@ -36,19 +34,8 @@ pub(super) async fn wait(
     let complete = await_condition(api, NODE_AGENT, |set: Option<&DaemonSet>| {
         set.is_some_and(is_rolled_out)
     });
-    let complete = async {
-        match has_node_mode {
-            true => wait_for_successors(cluster, &namespace)
-                .await
-                .map_err(|error| Error::api(format!("read {what}"), &error)),
-            false => complete
-                .await
-                .map(drop)
-                .map_err(|error| watch_failed(&what, &error)),
-        }
-    };
     if let Ok(waited) = timeout(within.min(ROLLOUT_TIMEOUT), complete).await {
-        waited?;
+        waited.map_err(|error| watch_failed(&what, &error))?;
         progress.done("all nodes have their node agent");
         return Ok(());
     }
@@ -61,35 +48,6 @@ pub(super) async fn wait(
         "some nodes have no node agent yet, so new pods with a sidecar wait there; {advice}"
     ));
     Ok(())
-}
-
-/// The status of a DaemonSet counts the oldest pod of each node. In node mode, that stays until its last connection ends.
-async fn wait_for_successors(cluster: &Cluster, namespace: &str) -> Result<(), kube::Error> {
-    loop {
-        let set = Api::<DaemonSet>::namespaced(cluster.client(), namespace)
-            .get(NODE_AGENT)
-            .await?;
-        let generation = set.annotations().get("deprecated.daemonset.template.generation");
-        let is_successor = |pod: Pod| {
-            let is_current = pod.labels().get("pod-template-generation") == generation;
-            (is_current && pod.metadata.deletion_timestamp.is_none() && pod_state(&pod) == PodState::Ready)
-                .then_some(())
-        };
-        let ready = list::all(
-            &Api::<Pod>::namespaced(cluster.client(), namespace),
-            ListParams::default(),
-            is_successor,
-        )
-        .await?;
-
-        let status = set.status.unwrap_or_default();
-        if status.observed_generation >= set.metadata.generation
-            && usize::try_from(status.desired_number_scheduled).is_ok_and(|wanted| ready.len() >= wanted)
-        {
-            return Ok(());
-        }
-        sleep(LOOK_EVERY).await;
-    }
 }
 
 /// Where users find the cause of a [`problem`].

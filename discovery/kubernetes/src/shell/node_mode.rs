@@ -1,5 +1,6 @@
 //! Answers node agents, and writes what they report into their pods. Every replica does so for the node agents that ask it.
 
+mod rollouts;
 mod setup;
 mod watches;
 
@@ -17,7 +18,9 @@ use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::name::excerpt;
-use tombolo_clusterset::node_mode::{NodePod, NodePods, PodReport, ProxyStatus, STATUS_ANNOTATION};
+use tombolo_clusterset::node_mode::{
+    NodePod, NodePods, PodReport, ProxyStatus, STATUS_ANNOTATION, node_agent_namespace,
+};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_discovery::shell::platform::{NodeAgents, PodIdentity, PodTokens};
@@ -77,7 +80,9 @@ impl NodeMode {
 
     /// Keeps the table up to date until the task is dropped.
     pub(super) async fn run(self: Arc<Self>) {
+        let of_agents = node_agent_namespace(self.table.borrow().system.as_str());
         tokio::join!(
+            rollouts::complete(Api::namespaced(self.client.clone(), &of_agents)),
             watches::pods(&self.client, &self.table),
             watches::namespaces(&self.client, &self.table),
             setup::keep(&self.client, &self.table),

@@ -10,7 +10,7 @@ use tombolo_bed::{Cluster, ClusterSpec, Node};
 use tombolo_test_support::within;
 
 use crate::callers::Callers;
-use crate::{TIMEOUT, apply, await_enforced, await_rollout, get, run, start_joined, tls_secret};
+use crate::{TIMEOUT, apply, await_rollout, get, run, start_joined, tls_secret};
 
 const AGENTS: &str = "daemonset/tombolo-node-agent --namespace=tombolo-system-node";
 
@@ -44,10 +44,9 @@ fn running_pods_join_get_a_new_proxy_and_leave() {
 
     replace_agents(cluster);
     set_policy(cluster, &json!({ "mtls": "Permissive" }));
-    await_enforced(cluster, "True", "");
+    outsiders.await_answers(&["200"]);
     leave(cluster, "shop");
 
-    outsiders.await_answers(&["200"]);
     callers.await_count(callers.count() + 100);
     assert_eq!(callers.failures(), [].into());
     assert_no_restarts(cluster, "shop");
@@ -128,22 +127,9 @@ fn await_text(wanted: &str, mut text: impl FnMut() -> String) {
     });
 }
 
-/// `kubectl rollout status` would wait for the old agents to end.
 fn replace_agents(cluster: &Cluster) {
-    let current = || {
-        let all = pods(cluster, "tombolo-system-node").into_iter();
-        let staying = all.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-        Vec::from_iter(staying.map(|pod| pod["metadata"]["name"].clone()))
-    };
-    let old = current();
-
     kubectl(cluster, &format!("rollout restart {AGENTS}"));
-    within(TIMEOUT, "ready agents have replaced the old ones", || {
-        let new = current();
-        (new.len() == old.len() && !new.iter().any(|name| old.contains(name)))
-            .then_some(())
-            .ok_or(new)
-    });
+    kubectl(cluster, &format!("rollout status {AGENTS} --timeout=120s"));
 }
 
 fn set_policy(cluster: &Cluster, spec: &Value) {
