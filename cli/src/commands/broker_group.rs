@@ -286,13 +286,13 @@ pub(crate) async fn restore(from: &Path, config: &Path) -> Result<()> {
     ))?;
     print_line(&format!("operator identity: {}", summary.operator.display()))?;
     print_line(&format!(
-        "{} join tokens are no longer valid; create new ones",
+        "join tokens that are no longer valid: {}",
         summary.tokens_voided
     ))?;
     if !summary.brokers_dropped.is_empty() {
         let dropped: Vec<String> = summary.brokers_dropped.iter().map(ToString::to_string).collect();
         print_line(&format!(
-            "broker {id} is the only broker of the restored group; brokers {} are removed. Add new brokers, with new ids, with `tombolo broker add`",
+            "broker {id} is the only broker of the restored group (removed: {}). Add new brokers, with new ids, with `tombolo broker add`",
             dropped.join(", ")
         ))?;
     }

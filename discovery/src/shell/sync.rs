@@ -138,7 +138,7 @@ pub struct Session {
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
 enum SessionEnd {
-    #[error("cannot connect: {0}")]
+    #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("{stream} stream: {status}", status = .status.message())]
     Stream { stream: &'static str, status: Status },
