@@ -276,9 +276,14 @@ pub(crate) enum Command {
     /// Serve one pod as a child of the node agent
     #[command(hide = true)]
     NodeProxy { files: PathBuf },
-    /// Take all pods out of node mode, before Helm removes the installation in this namespace
+    /// Take all pods out of node mode, before Helm removes it from the installation in this namespace
     #[command(hide = true)]
-    ReleasePods { namespace: Namespace },
+    ReleasePods {
+        namespace: Namespace,
+        /// Let pods join again
+        #[arg(long)]
+        cancel: bool,
+    },
     /// Wait until no process listens at a port of this pod
     #[command(hide = true)]
     AwaitExit {

@@ -126,7 +126,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         } => roles::node_mode::agent(namespaces, admin, node).await?,
         #[cfg(target_os = "linux")]
         Command::NodeProxy { files } => roles::node_mode::proxy(&files).await?,
-        Command::ReleasePods { namespace } => kubernetes::leave::release_pods(&namespace).await?,
+        Command::ReleasePods { namespace, cancel } => {
+            kubernetes::leave::release_pods(&namespace, cancel).await?
+        }
         #[cfg(target_os = "linux")]
         Command::NodeAgent {
             namespaces, admin, ..

@@ -1,37 +1,50 @@
-{{- /* Only for Helm with a cluster: `kubectl apply` would run the hook of rendered manifests at once. */}}
+{{- /*
+Hooks take all pods out of node mode before it is removed. Their rules would otherwise outlive their proxies. Another hook cancels
+that when node mode returns. `lookup` finds nothing without a cluster: `kubectl apply` would run a rendered hook at once.
+*/}}
+{{- $events := dict }}
 {{- if and .Values.mesh.nodeMode (lookup "v1" "Namespace" "" "kube-system") }}
-{{- $hook := dict "helm.sh/hook" "pre-delete" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $_ := set $events "release" "pre-delete" }}
+{{- $namespace := lookup "v1" "Namespace" "" (printf "%s-node" .Release.Namespace) }}
+{{- $isReleased := dig "metadata" "annotations" "tombolo.io/release-pods" "" $namespace }}
+{{- $_ := set $events "keep" (ternary "pre-rollback" "pre-rollback,pre-upgrade" (empty $isReleased)) }}
+{{- else if lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" "tombolo-node-mode" }}
+{{- $_ := set $events "release" "pre-upgrade,pre-rollback" }}
+{{- end }}
+{{- range $action, $event := $events }}
+{{- $name := printf "tombolo-%s-pods" $action }}
+{{- $hook := dict "helm.sh/hook" $event "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: tombolo-release-pods
-  namespace: {{ .Release.Namespace | quote }}
+  name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   annotations: {{ toJson $hook }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: tombolo-release-pods
+  name: {{ $name }}
   annotations: {{ toJson $hook }}
 rules:
-  - { apiGroups: [""], resources: [namespaces], resourceNames: ["{{ .Release.Namespace }}-node"], verbs: [patch] }
+  - { apiGroups: [""], resources: [namespaces], resourceNames: ["{{ $.Release.Namespace }}-node"], verbs: [patch] }
   - { apiGroups: [""], resources: [pods], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: tombolo-release-pods
+  name: {{ $name }}
   annotations: {{ toJson $hook }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tombolo-release-pods }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: tombolo-release-pods, namespace: {{ .Release.Namespace | quote }} }
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace | quote }} }
 ---
-# Takes all pods out of node mode. Their rules would otherwise outlive their proxies.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: tombolo-release-pods
-  namespace: {{ .Release.Namespace | quote }}
+  name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   annotations: {{ toJson (merge (dict "helm.sh/hook-weight" "1") $hook) }}
 spec:
   backoffLimit: 1
@@ -40,24 +53,24 @@ spec:
       serviceAccountName: tombolo-release-pods
       restartPolicy: Never
       enableServiceLinks: false
-      {{- with .Values.imagePullSecrets }}
+      {{- with $.Values.imagePullSecrets }}
       imagePullSecrets:
         {{- range . }}
         - name: {{ . | quote }}
         {{- end }}
       {{- end }}
       securityContext:
-        {{- include "tombolo.podSecurity" . | nindent 8 }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
+        {{- include "tombolo.podSecurity" $ | nindent 8 }}
+      nodeSelector: {{ toJson $.Values.nodeSelector }}
+      tolerations: {{ toJson $.Values.tolerations }}
       containers:
         - name: release-pods
-          image: {{ .Values.image | quote }}
-          imagePullPolicy: {{ .Values.imagePullPolicy }}
-          args: [release-pods, {{ .Release.Namespace | quote }}]
+          image: {{ $.Values.image | quote }}
+          imagePullPolicy: {{ $.Values.imagePullPolicy }}
+          args: [release-pods, {{ if eq $action "keep" }}--cancel, {{ end }}{{ $.Release.Namespace | quote }}]
           resources:
-            {{- include "tombolo.resources" .Values.resources.agent | nindent 12 }}
+            {{- include "tombolo.resources" $.Values.resources.agent | nindent 12 }}
           securityContext:
-            {{- include "tombolo.containerSecurity" . | nindent 12 }}
+            {{- include "tombolo.containerSecurity" $ | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::leave::{LeaveReport, LeaveRequest, check, leave};
+use tombolo_install::shell::node_mode;
 use tombolo_install::shell::progress::Progress;
 
 use super::progress::ProgressLines;
@@ -124,10 +125,15 @@ pub(crate) fn copy_identity_files(from: &Path, data_dir: &Path) -> Result<()> {
 }
 
 /// Runs in a pod, as a hook of Helm.
-pub(crate) async fn release_pods(namespace: &tombolo_clusterset::Namespace) -> Result<()> {
+pub(crate) async fn release_pods(namespace: &tombolo_clusterset::Namespace, cancel: bool) -> Result<()> {
     let client = tombolo_kubernetes::client().await?;
     let mut progress = ProgressLines { dry_run: false };
-    Ok(tombolo_install::shell::node_mode::release_pods(client, namespace.as_str(), &mut progress).await?)
+
+    match cancel {
+        true => node_mode::set_release(client, namespace.as_str(), false).await?,
+        false => node_mode::release_pods(client, namespace.as_str(), &mut progress).await?,
+    }
+    Ok(())
 }
 
 #[cfg(test)]

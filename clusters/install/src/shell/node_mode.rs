@@ -85,7 +85,10 @@ pub async fn release_pods(
 }
 
 /// Tells the agents whether all pods must leave.
-pub(super) async fn set_release(client: Client, own_namespace: &str, releases: bool) -> Result<(), Error> {
+///
+/// # Errors
+/// If the API server refuses the annotation.
+pub async fn set_release(client: Client, own_namespace: &str, releases: bool) -> Result<(), Error> {
     let name = node_agent_namespace(own_namespace);
     let patch = Patch::Merge(
         json!({ "metadata": { "annotations": { RELEASE_ANNOTATION: releases.then_some("true") } } }),

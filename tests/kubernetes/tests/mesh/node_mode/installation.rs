@@ -47,7 +47,7 @@ fn the_mode_is_added_to_a_mesh_of_sidecars_and_removed() {
 
 #[test]
 #[ignore = "`make node-mode-installation` runs it"]
-fn helm_takes_the_pods_out_before_it_uninstalls() {
+fn helm_takes_the_pods_out_before_it_removes_the_mode() {
     let program = Program::Helm.path().expect("helm");
     let image = tombolo_image(&binary()).expect("the image is built");
     let testbed = Testbed::start(&[ClusterSpec::numbered(1).quick_dns()]).expect("the testbed starts");
@@ -72,6 +72,12 @@ fn helm_takes_the_pods_out_before_it_uninstalls() {
         "join --context=c1",
     );
     let callers = start_calls(cluster, "node");
+    join(cluster, "shop");
+
+    let upgrade = "upgrade tombolo ./clusters/chart --reuse-values --wait --set mesh.nodeMode";
+    helm(&format!("{upgrade}=false"));
+    assert_released(cluster, &callers);
+    helm(&format!("{upgrade}=true"));
     join(cluster, "shop");
 
     helm("uninstall tombolo");
