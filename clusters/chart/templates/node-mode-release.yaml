@@ -50,7 +50,7 @@ spec:
   backoffLimit: 1
   template:
     spec:
-      serviceAccountName: tombolo-release-pods
+      serviceAccountName: {{ $name }}
       restartPolicy: Never
       enableServiceLinks: false
       {{- with $.Values.imagePullSecrets }}
