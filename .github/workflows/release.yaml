@@ -8,7 +8,8 @@ permissions:
   packages: write
 jobs:
   publish:
-    runs-on: ubuntu-24.04
+    # The program needs the glibc of this system, or a newer one.
+    runs-on: ubuntu-22.04
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
