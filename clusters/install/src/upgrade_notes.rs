@@ -250,6 +250,12 @@ const NOTES: &[Note] = &[
         change: "after a failed connection, proxies probe a port that is not HTTP, and refuse its clients until it opens",
         remedy: "if a server of a headless export accepts only one connection, list its port in `tombolo.io/extra-ports`",
     },
+    Note {
+        since: Release::new(0, 5, 0),
+        needs_mesh: false,
+        change: "a drain rolls back when calls get slower",
+        remedy: "to keep draining, raise `--latency-budget`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
