@@ -30,6 +30,9 @@ pub const RETIRED_SUFFIX: &str = "/retired";
 /// How long a retired proxy serves its open connections.
 pub const RETIREMENT_MAX: Duration = Duration::from_secs(24 * 3600);
 
+/// Time for callers in all clusters to learn whether a pod speaks mTLS. It usually takes a second or two.
+pub const CALLERS_LEARN: Duration = Duration::from_secs(10);
+
 /// How long the agent holds back a list of pods that has not changed. `mesh` closes connections without a certificate after 30 s.
 pub const LIST_WAIT: Duration = Duration::from_secs(10);
 
@@ -43,15 +46,15 @@ pub fn node_agent_namespace(namespace: &str) -> String {
 }
 
 /// Whether a pod without a sidecar container should have a proxy, by the values of the mesh's label. A pod that `has_proxy` keeps
-/// it when a label requests a sidecar, because only the next pod can get that.
+/// it when a label requests a sidecar, because only the next pod can get that. A misspelt value removes no protection either.
 #[must_use]
 pub fn is_requested(of_namespace: Option<&str>, of_pod: Option<&str>, has_proxy: bool) -> bool {
-    let of_pod = of_pod.filter(|value| [NODE, ENABLED, DISABLED].contains(value));
+    let known = of_pod.filter(|value| [NODE, ENABLED, DISABLED].contains(value));
 
-    match of_pod.or(of_namespace) {
+    match known.or(of_namespace).or(of_pod) {
         Some(NODE) => true,
-        Some(ENABLED) => has_proxy,
-        _ => false,
+        Some(DISABLED) | None => false,
+        Some(_) => has_proxy,
     }
 }
 
@@ -159,7 +162,10 @@ pub struct PlainConnection {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProxyCommand {
     /// The pod has its rules, so accept connections.
-    Serve,
+    Serve {
+        /// Its applications have served plain callers until now. Those keep their access for [`CALLERS_LEARN`].
+        is_joining: bool,
+    },
     /// Answer with [`ProxyEvent::Denied`].
     Check(BTreeSet<PlainConnection>),
     /// Accept nothing more, and exit after the last connection.
@@ -186,6 +192,8 @@ mod tests {
             (Some(NODE), Some("misspelt"), [true, true]),
             (None, Some(NODE), [true, true]),
             (Some(NODE), Some(DISABLED), [false, false]),
+            (Some("Node"), None, [false, true]),
+            (None, Some("Node"), [false, true]),
             (None, None, [false, false]),
             (Some(ENABLED), None, [false, true]),
             (Some(NODE), Some(ENABLED), [false, true]),

@@ -11,6 +11,7 @@ mod admission;
 mod caller;
 mod grant;
 mod https_probe;
+mod joining;
 mod multiplexed;
 mod policy;
 mod probe;
@@ -111,18 +112,6 @@ impl Inbound {
             () = when_woken(self.upstream().process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
         };
         record.end(end);
-    }
-
-    /// Whether the policies allow a connection of `client` that does not pass this process.
-    #[must_use]
-    pub fn allows_bypass(&self, client: SocketAddr) -> bool {
-        let policy = self.policy();
-        let nobody = Caller::default();
-
-        policy.as_ref().is_some_and(|policy| policy.tokens.is_empty())
-            && self
-                .admitter(&nobody, client, policy.as_deref())
-                .allows_any_connection()
     }
 
     /// Authenticates the caller, detects its protocol, and serves it. Short steps are boxed, so that their

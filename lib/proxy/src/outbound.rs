@@ -117,16 +117,6 @@ impl Outbound {
         self.serve_client(Client::Connection(stream), client, destination)
     }
 
-    /// Whether the policies allow a connection to `to` that does not pass this process.
-    pub async fn allows_bypass(&self, to: SocketAddr) -> bool {
-        let outside = egress::Outside {
-            upstream: &self.upstream,
-            to,
-            opened: self.upstream.process.now(),
-        };
-        outside.allows_nameless().await
-    }
-
     async fn serve_client(
         self: Arc<Self>,
         client: Client,

@@ -11,7 +11,9 @@ use std::future::ready;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use futures_util::future::{Either, OptionFuture};
 use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep_until};
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT};
 use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
@@ -67,12 +69,13 @@ async fn serve(
     let snapshots = member.snapshots.clone();
     let drills = member.drills.clone();
     let watching = member.mesh.clone();
-    if let Some(node_agent) = &mut node_agent {
-        node_agent
+    let joined = match &mut node_agent {
+        Some(node_agent) => node_agent
             .wait_for_rules(&snapshots)
             .await
-            .map_err(Error::NodeAgent)?;
-    }
+            .map_err(Error::NodeAgent)?,
+        None => None,
+    };
 
     let core = &mut member.core;
     let incoming = listen(
@@ -85,7 +88,11 @@ async fn serve(
     let applications = Arc::new(applications);
     let called = Arc::clone(&applications);
     core.accept("inbound", incoming, ready(()), move |stream, client| {
-        Ok(called.called(&stream, client)?.serve(stream, client))
+        let inbound = called.called(&stream, client)?;
+        Ok(match joined.filter(|joined| Instant::now() < *joined) {
+            Some(joined) => Either::Left(Box::pin(inbound.serve_while_joining(stream, client, joined))),
+            None => Either::Right(inbound.serve(stream, client)),
+        })
     });
     let outgoing = listen(
         "the port for outgoing connections",
@@ -124,9 +131,15 @@ async fn serve(
         config.pod.clone(),
         shutdown.clone(),
     );
-    core.supervisor.companion("confirmations", infallible(confirming));
+    core.supervisor.companion(
+        "confirmations",
+        infallible(async move {
+            OptionFuture::from(joined.map(sleep_until)).await;
+            confirming.await;
+        }),
+    );
     if let Some(node_agent) = node_agent {
-        let following = node_agent.follow(applications, Arc::clone(&core.proxy), seams.clone(), shutdown);
+        let following = node_agent.follow(applications, joined, seams.clone(), shutdown);
         core.supervisor.companion("node agent", following);
     }
     core.supervisor.companion("snapshot", async move {

@@ -9,6 +9,7 @@ use super::pod::Sidecar;
 use super::request::Request;
 
 const UNREPORTED: &str = "waits for the node agent of its node, which `tombolo join --node-mode` installs";
+const UNREQUESTED: &str = "is leaving the mesh, unless the value of the label tombolo.io/mesh is misspelt";
 const WITHOUT_INIT_CONTAINER: &str = "joined while running, so it is unprotected after a reboot until the node agent starts; replace the pod when convenient";
 
 /// What a pod without a sidecar container has of node mode.
@@ -65,7 +66,8 @@ impl NodeFacts {
             Some(ProxyStatus::Joined {
                 plain_connections, ..
             }) if !is_leaving => *plain_connections,
-            Some(_) => return (State::Starting, "is leaving the mesh".to_owned()),
+            Some(ProxyStatus::Joined { .. }) => return (State::Starting, UNREQUESTED.to_owned()),
+            Some(ProxyStatus::Leaving) => return (State::Starting, "is leaving the mesh".to_owned()),
         };
 
         let mut notes = Vec::new();

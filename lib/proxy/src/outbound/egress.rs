@@ -53,17 +53,6 @@ impl Outside<'_> {
         }
     }
 
-    /// Whether a connection is allowed whatever host it names.
-    pub(super) async fn allows_nameless(self) -> bool {
-        let Ok(compiled) = self.policies() else {
-            return false;
-        };
-        let call = Call::nameless(self.to);
-
-        let way = self.way(&compiled.policies, &call).await;
-        self.refusal(&compiled.policies, &call, &way).is_none()
-    }
-
     fn policies(self) -> Result<Arc<PolicySet>, FlowError> {
         Ok(self.upstream.process.policies().ok_or(NoRoute::NoSnapshot)?)
     }

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 use tombolo_capture::{Exclusions, load_for_running_pod, unload};
 use tombolo_clusterset::mesh::{MESH_PORT, SIDECAR_LABEL};
-use tombolo_clusterset::node_mode::{PodReport, ProxyCommand, ProxyEvent, ProxyStatus};
+use tombolo_clusterset::node_mode::{CALLERS_LEARN, PodReport, ProxyCommand, ProxyEvent, ProxyStatus};
 
 use super::listeners::{Listeners, Offer};
 use super::plan::{self, Facts, Outcome, Phase, Rules, Step};
@@ -23,9 +23,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// A proxy that is not ready after this time is reported.
 const START_PATIENCE: Duration = Duration::from_secs(20);
-
-/// Time for callers in all clusters to learn that a pod no longer speaks mTLS. It usually takes a second or two.
-const CALLERS_LEARN: Duration = Duration::from_secs(10);
 
 /// Time for the last redirected connections to finish their handshake.
 const LAST_HANDSHAKES: Duration = Duration::from_millis(1_500);
@@ -55,6 +52,8 @@ pub(super) struct Enrolment {
     problem: Option<String>,
     /// Since when the pod is neither requested nor labelled.
     unlabelled: Option<Instant>,
+    /// Whether callers reach the applications in plain text. After a reboot, the label still tells them to use mTLS.
+    is_unprotected: bool,
     next_start: Instant,
     next_check: Instant,
 }
@@ -68,6 +67,9 @@ impl Enrolment {
         record: Record,
     ) -> Self {
         let enrolment = Self {
+            is_unprotected: record.rules != Rules::Redirecting
+                && !record.pod.has_init_container
+                && !record.pod.labels.contains_key(SIDECAR_LABEL),
             node,
             inode,
             namespace,
@@ -219,7 +221,8 @@ impl Enrolment {
 
         if let Some((proxy, listeners)) = self.proxy.as_mut().zip(self.listeners.as_mut()) {
             self.offer = Some(listeners.offer(&self.folder.socket())?);
-            proxy.send(&ProxyCommand::Serve).await?;
+            let is_joining = std::mem::take(&mut self.is_unprotected) && before != Rules::Redirecting;
+            proxy.send(&ProxyCommand::Serve { is_joining }).await?;
             proxy.phase = Phase::Serving;
             listeners.release_predecessor().await;
         }
@@ -326,6 +329,7 @@ impl Enrolment {
     async fn clean_up(&mut self, is_check_due: bool) -> io::Result<()> {
         self.retire().await?;
         self.problem = None;
+        self.is_unprotected |= !self.record.pod.is_requested;
 
         // The sockets also show the retired proxies of earlier agents.
         if is_check_due
@@ -382,7 +386,7 @@ impl Enrolment {
 
         // Callers must know whether to use mTLS before the pod is ready.
         let is_labelled = self.record.pod.labels.contains_key(SIDECAR_LABEL);
-        let may_start = serves && is_labelled || plan::next_step(facts) == Step::CleanUp;
+        let may_start = serves && is_labelled || plan::starts_without_proxy(facts, &self.record.pod);
         self.node.cleared.send_if_modified(|all| match may_start {
             true => all.insert(self.inode),
             false => all.remove(&self.inode),

@@ -70,6 +70,11 @@ pub(super) fn next_step(facts: Facts) -> Step {
     }
 }
 
+/// Whether the applications of a new pod may start without a proxy. A mistake in an annotation must stop a rollout instead.
+pub(super) fn starts_without_proxy(facts: Facts, pod: &NodePod) -> bool {
+    next_step(facts) == Step::CleanUp && (!facts.is_requested || exclusions(&pod.exclusions).is_ok())
+}
+
 /// What the task of a pod tells the rest of the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outcome {

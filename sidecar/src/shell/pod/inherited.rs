@@ -1,4 +1,6 @@
 //! The host's network, with listeners that the node agent has bound. They outlive this process, so no connection is refused.
+//!
+//! The pod loses its network when its applications have ended, with all bytes that wait in this process. So the sockets hold few.
 
 use std::future::ready;
 use std::io;
@@ -7,9 +9,14 @@ use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::net::{TcpListener, UdpSocket};
+use tombolo_clusterset::mesh::OUTBOUND_PORT;
 use tombolo_daemon::seam::net::{HostNetwork, Listener, Network, Stream};
 use tombolo_daemon::uds::{Socket, UdsError};
+
+/// Most bytes of an application that wait in one socket. Bytes on their way do not count, so distant transfers keep their speed.
+const WAITING_MAX: u32 = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct InheritedListeners(Mutex<Vec<net::TcpListener>>);
@@ -30,15 +37,13 @@ impl Network for InheritedListeners {
         };
 
         match unused.iter().position(has_port) {
-            Some(at) => Box::pin(ready(
-                TcpListener::from_std(unused.swap_remove(at)).map(Listener::Tcp),
-            )),
+            Some(at) => Box::pin(ready(adopt(unused.swap_remove(at)))),
             None => HostNetwork.listen(address),
         }
     }
 
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
-        HostNetwork.dial(peer)
+        Box::pin(with_small_buffers(HostNetwork.dial(peer), false))
     }
 
     fn dial_with_mss(&self, peer: SocketAddr, mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
@@ -51,7 +56,10 @@ impl Network for InheritedListeners {
         peer: SocketAddr,
         priority: u8,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        HostNetwork.dial_marked(source, peer, priority)
+        Box::pin(with_small_buffers(
+            HostNetwork.dial_marked(source, peer, priority),
+            true,
+        ))
     }
 
     fn dial_local(&self, path: PathBuf) -> BoxFuture<'static, io::Result<Stream>> {
@@ -65,4 +73,32 @@ impl Network for InheritedListeners {
     fn udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
         HostNetwork.udp(address)
     }
+}
+
+/// Accepted connections inherit the limits.
+fn adopt(listener: net::TcpListener) -> io::Result<Listener> {
+    limit_buffers(
+        &SockRef::from(&listener),
+        listener.local_addr()?.port() == OUTBOUND_PORT,
+    )?;
+    TcpListener::from_std(listener).map(Listener::Tcp)
+}
+
+async fn with_small_buffers(
+    dialling: BoxFuture<'static, io::Result<Stream>>,
+    is_of_application: bool,
+) -> io::Result<Stream> {
+    let stream = dialling.await?;
+    if let Stream::Tcp(tcp) = &stream {
+        limit_buffers(&SockRef::from(tcp), is_of_application)?;
+    }
+    Ok(stream)
+}
+
+fn limit_buffers(socket: &SockRef<'_>, is_of_application: bool) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if !is_of_application {
+        return socket.set_tcp_notsent_lowat(WAITING_MAX);
+    }
+    socket.set_recv_buffer_size(2 * WAITING_MAX as usize)
 }

@@ -1,18 +1,15 @@
 //! Follows the commands of the node agent that has started this process.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::time::{sleep, timeout};
-use tombolo_clusterset::node_mode::{PlainConnection, ProxyCommand, ProxyEvent, RETIREMENT_MAX};
+use tokio::time::{Instant, sleep, timeout};
+use tombolo_clusterset::node_mode::{CALLERS_LEARN, ProxyCommand, ProxyEvent, RETIREMENT_MAX};
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::{Seams, Shutdown};
-use tombolo_proxy::outbound::Outbound;
 use tombolo_wire::local::SnapshotFeed;
 
 use super::inbound::Applications;
@@ -31,8 +28,8 @@ impl NodeAgent {
         Self(BufReader::new(control))
     }
 
-    /// Reports when this process could serve, and waits until the pod has its rules.
-    pub(super) async fn wait_for_rules(&mut self, snapshots: &SnapshotFeed) -> io::Result<()> {
+    /// Reports when this process could serve, and waits until the pod has its rules. Returns until when the pod is joining.
+    pub(super) async fn wait_for_rules(&mut self, snapshots: &SnapshotFeed) -> io::Result<Option<Instant>> {
         let mut changes = snapshots.receiver();
         let news = async { while snapshots.unchanged_for().is_none() && changes.changed().await.is_ok() {} };
         if timeout(NEWS_TIMEOUT, news).await.is_err() {
@@ -41,7 +38,7 @@ impl NodeAgent {
 
         self.send(&ProxyEvent::Ready).await?;
         match self.receive().await? {
-            ProxyCommand::Serve => Ok(()),
+            ProxyCommand::Serve { is_joining } => Ok(is_joining.then(|| Instant::now() + CALLERS_LEARN)),
             other => Err(io::Error::other(format!("unexpected command {other:?}"))),
         }
     }
@@ -50,12 +47,16 @@ impl NodeAgent {
     pub(super) async fn follow(
         mut self,
         applications: Arc<Applications>,
-        outbound: Arc<Outbound>,
+        joined: Option<Instant>,
         seams: Seams,
         shutdown: Shutdown,
     ) -> TaskResult {
-        while let ProxyCommand::Check(connections) = self.receive().await? {
-            let denied = denied(connections, &applications, &outbound).await;
+        while let ProxyCommand::Check(mut denied) = self.receive().await? {
+            // As with sidecars, egress control affects only new connections.
+            let has_joined = joined.is_none_or(|joined| joined <= Instant::now());
+            denied.retain(|plain| {
+                has_joined && plain.is_inbound && !applications.at(plain.local).allows_bypass(plain.peer)
+            });
             self.send(&ProxyEvent::Denied(denied)).await?;
         }
 
@@ -76,20 +77,4 @@ impl NodeAgent {
         self.0.read_line(&mut line).await?;
         Ok(serde_json::from_str(&line)?)
     }
-}
-
-async fn denied(
-    connections: BTreeSet<PlainConnection>,
-    applications: &Applications,
-    outbound: &Outbound,
-) -> BTreeSet<PlainConnection> {
-    let checks = connections.into_iter().map(|connection| async move {
-        let is_allowed = match connection.is_inbound {
-            true => applications.at(connection.local).allows_bypass(connection.peer),
-            false => outbound.allows_bypass(connection.peer).await,
-        };
-        (!is_allowed).then_some(connection)
-    });
-
-    join_all(checks).await.into_iter().flatten().collect()
 }

@@ -24,10 +24,12 @@ fn running_pods_join_get_a_new_proxy_and_leave() {
     let start =
         |namespace, mesh| Callers::with_options(cluster, namespace, mesh, "--rate 20/s", "http://web.shop");
     let callers = start("callers", "node");
+    let options = "--rate 20/s --header 'Connection: close'";
+    let reconnecting = Callers::with_options(cluster, "reconnecting", "enabled", options, "http://web.shop");
     let outsiders = start("outsiders", "disabled");
 
-    join(cluster, "shop");
     set_policy(cluster, &json!({ "mtls": "Strict" }));
+    join(cluster, "shop");
     outsiders.await_answers(&["403"]);
     kubectl(
         cluster,
@@ -49,6 +51,7 @@ fn running_pods_join_get_a_new_proxy_and_leave() {
 
     callers.await_count(callers.count() + 100);
     assert_eq!(callers.failures(), [].into());
+    assert_eq!(reconnecting.failures(), [].into());
     assert_no_restarts(cluster, "shop");
 }
 

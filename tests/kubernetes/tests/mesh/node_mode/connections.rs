@@ -31,9 +31,10 @@ fn under_network_policies_a_pod_joins_once_it_reaches_mesh() {
     let allow = |ports: &[u16]| {
         let ports = ports.iter().map(|port| json!({ "port": port }));
         let ports = Vec::from_iter(ports.chain([json!({ "port": 53, "protocol": "UDP" })]));
+        // The plugin learns the address of a new pod late, so a rule for pods would refuse first calls even without the mesh.
         let policy = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": "default", "namespace": "shop" },
-            "spec": { "podSelector": {}, "ingress": [{ "from": [{ "podSelector": {} }] }], "egress": [{ "ports": ports }] },
+            "spec": { "podSelector": {}, "ingress": [{ "ports": ports }], "egress": [{ "ports": ports }] },
         });
         apply(cluster, &policy.to_string());
     };

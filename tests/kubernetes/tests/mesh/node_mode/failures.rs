@@ -6,7 +6,7 @@ use tombolo_test_support::{eventually, within};
 
 use super::{AGENTS, await_text, join, kubectl, processes, shell, two_nodes};
 use crate::node_agent::{client, first_status, network_namespaces, select_nodes, tombolo};
-use crate::{TIMEOUT, apply, get, start_joined};
+use crate::{TIMEOUT, apply, await_enforced, get, start_joined};
 
 #[test]
 #[ignore = "`make node-mode-failures` runs it"]
@@ -23,6 +23,7 @@ fn proxies_fail_closed_and_recover() {
         "rollout status deployment/web --namespace=shop --timeout=120s",
     );
     join(cluster, "shop");
+    await_enforced(cluster, "True", "");
 
     let stage = Stage {
         cluster,
@@ -38,6 +39,7 @@ fn proxies_fail_closed_and_recover() {
     stage.a_proxy_sees_only_its_own_pod();
     stage.the_agent_may_change_only_its_label();
     stage.a_pod_that_cannot_join_keeps_working();
+    stage.a_new_pod_with_a_wrong_annotation_waits();
     stage.other_namespaces_of_a_pod_get_no_proxy();
     stage.killed_processes_recover_without_mesh();
     stage.a_pod_with_the_init_container_waits_after_a_reboot(&testbed, &installation);
@@ -175,6 +177,28 @@ impl Stage<'_> {
             kubectl(self.cluster, "get events --namespace=orders")
         });
         kubectl(self.cluster, "delete pods reserved copied --namespace=orders");
+    }
+
+    fn a_new_pod_with_a_wrong_annotation_waits(&self) {
+        self.start("typo", |pod| {
+            pod["metadata"]["annotations"] = json!({ "tombolo.io/exclude-outbound-ports": "25;26" })
+        });
+        await_text("is invalid", || {
+            kubectl(self.cluster, "get events --namespace=orders")
+        });
+        await_text("the pod waits", || {
+            kubectl(
+                self.cluster,
+                "logs typo --namespace=orders --container=tombolo-rules",
+            )
+        });
+
+        kubectl(
+            self.cluster,
+            "annotate pod typo --namespace=orders tombolo.io/exclude-outbound-ports-",
+        );
+        assert_eq!(first_status(self.cluster, "typo", 0), "200");
+        kubectl(self.cluster, "delete pod typo --namespace=orders");
     }
 
     fn other_namespaces_of_a_pod_get_no_proxy(&self) {
