@@ -172,7 +172,9 @@ pub async fn join(
     let options = &with_webhook(cluster, survey, options).await?;
     let wanted = objects(options)?;
     let mut unneeded = unneeded_objects(&wanted, options, survey);
-    if !options.node_mode && survey.foreign.is_none() && node_mode::is_installed(cluster).await? {
+    let ends_node_mode =
+        !options.node_mode && survey.foreign.is_none() && node_mode::is_installed(cluster).await?;
+    if ends_node_mode {
         if !request.dry_run {
             node_mode::release_pods(cluster.client(), options.namespace.as_str(), progress).await?;
         }
@@ -232,7 +234,9 @@ pub async fn join(
     if options.mesh && options.join.as_ref().is_some_and(|join| join.replace) {
         progress.action_required(SIDECARS_REPLACED);
     }
-    if options.node_agent.is_some() {
+    if ends_node_mode {
+        progress.done("each old node agent works until the last connection of its proxies has ended");
+    } else if options.node_agent.is_some() {
         node_agent::wait(cluster, own_namespace, request.within, progress).await?;
     }
     if options.edge {
