@@ -13,8 +13,9 @@ use tombolo_wire::v1;
 
 use crate::args::Target;
 use crate::layout::Layout;
+use crate::operator::known_brokers::remember;
 use crate::operator::{BrokerConnector, certificate_and_roots, status_error};
-use crate::output::print_line;
+use crate::output::{print_line, warn};
 
 /// The new broker.
 #[derive(Debug, Clone)]
@@ -140,7 +141,17 @@ pub(crate) async fn add(connector: &BrokerConnector, request: &Request) -> Resul
         .await
         .map_err(|status| status_error(&status))?;
     std::fs::write(&config, config_text(*id, *api, *peer, *admin, false, profile))
-        .with_context(|| format!("cannot write {}", config.display()))
+        .with_context(|| format!("cannot write {}", config.display()))?;
+
+    // Commands must find the new broker when the earlier ones are lost.
+    match client.group_status(v1::GroupStatusRequest {}).await {
+        Ok(group) => remember(&connector.identity, group.get_ref()),
+        Err(status) => warn(&format!(
+            "cannot store the new broker's address: {}; `tombolo status` does that",
+            status.message()
+        )),
+    }
+    Ok(())
 }
 
 /// Writes a file with mode 0600.

@@ -47,7 +47,7 @@ async fn leave(target: &Target, config: &Path, args: &Leave) -> Result<()> {
     tombolo_discovery::leave(&site.agent_config(), &Seams::host())
         .await
         .with_context(|| {
-            format!("{cluster} cannot leave; new addresses of brokers go into `agent.brokers`")
+            format!("{cluster} cannot leave; new addresses of brokers go into `agent.brokers`, and an evicted cluster needs --evicted")
         })?;
     print_line(&format!(
         "{cluster} has left the clusterset. Stop its processes; you can delete {}",

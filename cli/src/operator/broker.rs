@@ -19,7 +19,8 @@ use tombolo_daemon::lookup::resolve;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{
-    CertStore, CertificateDer, Permit, Subject, TrustState, TrustStore, client_config, new_key_and_csr,
+    CertStore, CertificateDer, Permit, Subject, TrustError, TrustState, TrustStore, client_config,
+    new_key_and_csr,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
@@ -279,7 +280,11 @@ async fn connect(broker: SocketAddr, identity: &Path) -> Result<Channel> {
             let stream = network.dial(broker).await?;
             // The peer's SPIFFE id is verified, not its host name. TLS needs a server name anyway.
             let name = ServerName::IpAddress(broker.ip().into());
-            connector.connect(name, stream).await.map(TokioIo::new)
+            connector
+                .connect(name, stream)
+                .await
+                .map(TokioIo::new)
+                .map_err(with_advice)
         }
     });
     let endpoint = Endpoint::from_static("http://broker.tombolo").connect_timeout(CONNECT_TIMEOUT);
@@ -295,6 +300,17 @@ async fn connect(broker: SocketAddr, identity: &Path) -> Result<Channel> {
             anyhow!("{cause}")
         })
         .context("cannot connect")
+}
+
+/// rustls prints the reason for a refused certificate in its debug form.
+fn with_advice(error: std::io::Error) -> std::io::Error {
+    match tombolo_trust::refusal(&error) {
+        Some(TrustError::UnknownRoot { .. }) => std::io::Error::other(
+            "the operator's folder is of another clusterset, or has missed a root rotation; another operator can run `tombolo operator create`",
+        ),
+        Some(reason) => std::io::Error::other(reason.to_string()),
+        None => error,
+    }
 }
 
 /// The error message that the broker sent.

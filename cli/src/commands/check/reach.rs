@@ -21,7 +21,7 @@ use crate::commands::status::findings::reported;
 use crate::commands::status::{group_status, services};
 use crate::operator::admin::is_ready;
 use crate::operator::listeners::ports;
-use crate::operator::local::query_cluster;
+use crate::operator::local::{ObservedCluster, query_cluster};
 use crate::operator::view::now_unix_ms;
 use crate::operator::{BrokerConnector, CALL_TIMEOUT};
 use crate::output::format_duration;
@@ -82,6 +82,8 @@ pub(super) async fn peers(site: &Site, findings: &mut Findings) {
     findings
         .found
         .extend(reported(cluster.as_str(), &observed.inspect.problems));
+    agent(site, &observed, findings);
+
     let others = observed
         .snapshot
         .clusters
@@ -108,8 +110,33 @@ pub(super) async fn peers(site: &Site, findings: &mut Findings) {
             findings.problem(
                 format!("{cluster} → {}", link.cluster),
                 message,
-                "see `tombolo get links`",
+                format!(
+                    "see the log of the gateway, and http://{}/state",
+                    site.gateway.admin
+                ),
             );
+        }
+    }
+}
+
+/// Reports what only the agent knows. It may run as another user, and brokers may refuse its certificate.
+fn agent(site: &Site, observed: &ObservedCluster, findings: &mut Findings) {
+    if !observed.snapshot.fresh {
+        findings.problem(
+            format!("agent of {}", site.site.cluster),
+            "has no broker, and uses its last snapshot",
+            "see its log; after an eviction, or a restore of the brokers with an older root, run `tombolo join --replace`",
+        );
+    }
+
+    let Some(directory) = site.agent.directory() else {
+        return;
+    };
+    for error in &observed.inspect.manifest_errors {
+        let file = directory.manifests.join(&error.file).display().to_string();
+        if !findings.found.iter().any(|known| known.about.starts_with(&file)) {
+            let message = format!("the running agent does not use it: {}", error.reason);
+            findings.warning(file, message, "check that the agent's user can read it");
         }
     }
 }
