@@ -30,9 +30,6 @@ pub const RETIRED_SUFFIX: &str = "/retired";
 /// How long a retired proxy serves its open connections.
 pub const RETIREMENT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Time for callers in all clusters to learn whether a pod speaks mTLS. It usually takes a second or two.
-pub const CALLERS_LEARN: Duration = Duration::from_secs(10);
-
 /// How long the agent holds back a list of pods that has not changed. `mesh` closes connections without a certificate after 30 s.
 pub const LIST_WAIT: Duration = Duration::from_secs(10);
 
@@ -162,10 +159,9 @@ pub struct PlainConnection {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProxyCommand {
     /// The pod has its rules, so accept connections.
-    Serve {
-        /// Its applications have served plain callers until now. Those keep their access for [`CALLERS_LEARN`].
-        is_joining: bool,
-    },
+    Serve,
+    /// Let plain callers pass all policies for so long. They do not know yet that the pod joins, or know already that it leaves.
+    Tolerate(Duration),
     /// Answer with [`ProxyEvent::Denied`].
     Check(BTreeSet<PlainConnection>),
     /// Accept nothing more, and exit after the last connection.

@@ -11,13 +11,13 @@ use std::future::ready;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use futures_util::future::{Either, OptionFuture};
+use futures_util::future::Either;
 use tokio::net::UnixStream;
-use tokio::time::{Instant, sleep_until};
 use tombolo_clusterset::mesh::{INBOUND_PORT, OUTBOUND_PORT};
 use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_proxy::drill::{Sender, send_traffic};
+use tombolo_proxy::inbound::Tolerance;
 use tombolo_proxy::upstream::OwnConnections;
 use tombolo_sidecar_core::pod::PodConfig;
 use tombolo_sidecar_core::shell::core::listen;
@@ -69,13 +69,15 @@ async fn serve(
     let snapshots = member.snapshots.clone();
     let drills = member.drills.clone();
     let watching = member.mesh.clone();
-    let joined = match &mut node_agent {
-        Some(node_agent) => node_agent
+    let mut tolerance = Tolerance::default();
+    if let Some(node_agent) = &mut node_agent {
+        node_agent
             .wait_for_rules(&snapshots)
             .await
-            .map_err(Error::NodeAgent)?,
-        None => None,
-    };
+            .map_err(Error::NodeAgent)?;
+        tolerance = node_agent.tolerance.clone();
+    }
+    let enforced = tolerance.clone().end();
 
     let core = &mut member.core;
     let incoming = listen(
@@ -89,9 +91,13 @@ async fn serve(
     let called = Arc::clone(&applications);
     core.accept("inbound", incoming, ready(()), move |stream, client| {
         let inbound = called.called(&stream, client)?;
-        Ok(match joined.filter(|joined| Instant::now() < *joined) {
-            Some(joined) => Either::Left(Box::pin(inbound.serve_while_joining(stream, client, joined))),
-            None => Either::Right(inbound.serve(stream, client)),
+        Ok(match tolerance.holds() {
+            true => Either::Left(Box::pin(inbound.serve_with_tolerance(
+                stream,
+                client,
+                tolerance.clone(),
+            ))),
+            false => Either::Right(inbound.serve(stream, client)),
         })
     });
     let outgoing = listen(
@@ -134,12 +140,12 @@ async fn serve(
     core.supervisor.companion(
         "confirmations",
         infallible(async move {
-            OptionFuture::from(joined.map(sleep_until)).await;
+            enforced.await;
             confirming.await;
         }),
     );
     if let Some(node_agent) = node_agent {
-        let following = node_agent.follow(applications, joined, seams.clone(), shutdown);
+        let following = node_agent.follow(applications, seams.clone(), shutdown);
         core.supervisor.companion("node agent", following);
     }
     core.supervisor.companion("snapshot", async move {

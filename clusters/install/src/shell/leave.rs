@@ -208,7 +208,9 @@ pub async fn leave(
             released => released?,
         }
 
-        // The node agents stay until the last connection of their proxies has ended.
+        progress.done(
+            "node agents and their Namespace stay until the last connection of their proxies has ended",
+        );
         for object in &node_agents {
             if apply::delete_if_present(cluster, object, false).await? {
                 progress.object(object, Change::Deleted);

@@ -95,12 +95,23 @@ fn failure(pod: Pod) -> Option<String> {
     Some(format!("the node agent on {} fails: {why}", pod.spec?.node_name?))
 }
 
-/// Refuses a namespace of the user whose pod security level would refuse the agents. Tombolo does not change such a namespace.
+/// Refuses a namespace that would refuse the agents. Tombolo does not change the pod security level of one that the user has made.
 pub(super) async fn check_namespace(cluster: &Cluster, own_namespace: &str) -> Result<(), Error> {
-    let Some(namespace) = namespace(cluster, own_namespace)
-        .await?
-        .filter(|namespace| !is_ours(namespace))
-    else {
+    let found = namespace(cluster, own_namespace).await?;
+    if let Some(ending) = found
+        .as_ref()
+        .filter(|found| found.metadata.deletion_timestamp.is_some())
+    {
+        return Err(Error::Refused {
+            reason: format!(
+                "Namespace {} is being deleted. Node agents stay in it until the last connection of their proxies ends; wait, or \
+                 restart the pods that were in node mode",
+                ending.name_any()
+            ),
+        });
+    }
+
+    let Some(namespace) = found.filter(|namespace| !is_ours(namespace)) else {
         return Ok(());
     };
     match namespace.labels().get(POD_SECURITY).map(String::as_str) {

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 use tombolo_capture::{Exclusions, load_for_running_pod, unload};
 use tombolo_clusterset::mesh::{MESH_PORT, SIDECAR_LABEL};
-use tombolo_clusterset::node_mode::{CALLERS_LEARN, PodReport, ProxyCommand, ProxyEvent, ProxyStatus};
+use tombolo_clusterset::node_mode::{PodReport, ProxyCommand, ProxyEvent, ProxyStatus, RETIREMENT_MAX};
 
 use super::listeners::{Listeners, Offer};
 use super::plan::{self, Facts, Outcome, Phase, Rules, Step};
@@ -23,6 +23,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// A proxy that is not ready after this time is reported.
 const START_PATIENCE: Duration = Duration::from_secs(20);
+
+/// Time for callers in all clusters to learn whether a pod speaks mTLS. It usually takes a second or two.
+const CALLERS_LEARN: Duration = Duration::from_secs(10);
 
 /// Time for the last redirected connections to finish their handshake.
 const LAST_HANDSHAKES: Duration = Duration::from_millis(1_500);
@@ -132,7 +135,21 @@ impl Enrolment {
             Step::Yield => self.release_ports(),
             Step::Wait | Step::StartProxy | Step::Supervise => {}
         }
-        self.save()
+        self.save()?;
+        self.announce_leaving().await
+    }
+
+    /// The proxies must accept plain text before callers are told to send it.
+    async fn announce_leaving(&mut self) -> io::Result<()> {
+        let is_leaving = !self.record.pod.is_requested;
+        let time = if is_leaving { RETIREMENT_MAX } else { CALLERS_LEARN };
+
+        for proxy in self.proxy.iter_mut().chain(&mut self.retired) {
+            if std::mem::replace(&mut proxy.is_leaving, is_leaving) != is_leaving && !proxy.has_exited() {
+                proxy.send(&ProxyCommand::Tolerate(time)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// A pod that the list lacks keeps its proxy, because its processes may still run.
@@ -221,8 +238,10 @@ impl Enrolment {
 
         if let Some((proxy, listeners)) = self.proxy.as_mut().zip(self.listeners.as_mut()) {
             self.offer = Some(listeners.offer(&self.folder.socket())?);
-            let is_joining = std::mem::take(&mut self.is_unprotected) && before != Rules::Redirecting;
-            proxy.send(&ProxyCommand::Serve { is_joining }).await?;
+            if std::mem::take(&mut self.is_unprotected) && before != Rules::Redirecting {
+                proxy.send(&ProxyCommand::Tolerate(CALLERS_LEARN)).await?;
+            }
+            proxy.send(&ProxyCommand::Serve).await?;
             proxy.phase = Phase::Serving;
             listeners.release_predecessor().await;
         }

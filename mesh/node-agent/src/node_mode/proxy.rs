@@ -50,6 +50,8 @@ const LINE_EVERY: Duration = Duration::from_millis(10);
 pub(super) struct Proxy {
     pub(super) phase: Phase,
     pub(super) started: Instant,
+    /// Whether it was told that its pod leaves.
+    pub(super) is_leaving: bool,
     process: Child,
     control: Framed<UnixStream, LinesCodec>,
     is_checking: bool,
@@ -107,6 +109,7 @@ impl Proxy {
             started: Instant::now(),
             process,
             control: Framed::new(control, LinesCodec::new_with_max_length(EVENT_MAX)),
+            is_leaving: false,
             is_checking: false,
             checks: 0,
         })

@@ -45,10 +45,9 @@ fn running_pods_join_get_a_new_proxy_and_leave() {
     });
 
     replace_agents(cluster);
-    set_policy(cluster, &json!({ "mtls": "Permissive" }));
-    outsiders.await_answers(&["200"]);
     leave(cluster, "shop");
 
+    outsiders.await_answers(&["200"]);
     callers.await_count(callers.count() + 100);
     assert_eq!(callers.failures(), [].into());
     assert_eq!(reconnecting.failures(), [].into());

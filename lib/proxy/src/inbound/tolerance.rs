@@ -1,9 +1,11 @@
-//! A running pod gets its proxy before its callers know that. Until they do, their plain connections must pass as before.
+//! A running pod has its proxy before its callers begin with mTLS, and after they stop. Meanwhile their plain connections must pass.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tombolo_daemon::seam::net::Stream;
 
 use super::Inbound;
@@ -12,6 +14,36 @@ use crate::callee::Callee;
 use crate::flow::detect::{self, Protocol, SILENCE};
 use crate::flow::{self, Permit};
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
+
+/// The time in which plain callers pass all policies. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Tolerance(watch::Sender<Option<Instant>>);
+
+impl Tolerance {
+    /// Lets it hold for this time from now on.
+    pub fn end_after(&self, time: Duration) {
+        self.0.send_replace(Some(Instant::now() + time));
+    }
+
+    /// Whether plain callers pass now.
+    #[must_use]
+    pub fn holds(&self) -> bool {
+        self.0.borrow().is_some_and(|end| Instant::now() < end)
+    }
+
+    /// Resolves when it does not hold.
+    pub async fn end(self) {
+        let mut ends = self.0.subscribe();
+        loop {
+            let Some(end) = *ends.borrow_and_update() else {
+                return;
+            };
+            if timeout_at(end, ends.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+}
 
 impl Inbound {
     /// Whether the policies allow a connection of `client` that does not pass this process.
@@ -26,8 +58,13 @@ impl Inbound {
                 .allows_any_connection()
     }
 
-    /// Like [`Inbound::serve`], but a plain connection that the policies may deny passes unchecked, and is reset at `joined`.
-    pub async fn serve_while_joining(self: Arc<Self>, stream: Stream, client: SocketAddr, joined: Instant) {
+    /// Like [`Inbound::serve`], but a plain connection that the policies may deny passes unchecked, until the tolerance ends.
+    pub async fn serve_with_tolerance(
+        self: Arc<Self>,
+        stream: Stream,
+        client: SocketAddr,
+        tolerance: Tolerance,
+    ) {
         if self.allows_bypass(client) {
             return self.serve(stream, client).await;
         }
@@ -43,7 +80,7 @@ impl Inbound {
         let mut record = FlowRecord::begin(&self.upstream().telemetry, Direction::Inbound, callee, client);
         let end = tokio::select! {
             end = async { self.relay_unchecked(stream?, &mut record).await } => end,
-            () = sleep_until(joined) => Ok(End::ResetByLocal("the pod has joined the mesh, so its policies apply".to_owned())),
+            () = tolerance.end() => Ok(End::ResetByLocal("the pod has joined the mesh, so its policies apply".to_owned())),
         };
         record.end(end);
     }
