@@ -36,7 +36,7 @@ NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
     scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
     standby-drain standby-loss standby-price walkthrough \
-    node-mode node-mode-policies node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
+    node-mode node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
     node-mode-installation \
     earlier-brokers databases macos dist-test bench-smoke
 
@@ -236,17 +236,17 @@ databases: programs release $(PREVIOUS) $(DATABASES)/bin/mongod ## PostgreSQL, M
 $(DATABASES)/bin/mongod:
 	micromamba create --yes --quiet --prefix $(DATABASES) --channel conda-forge $(DATABASE_PACKAGES)
 
-.PHONY: node-mode
-node-mode: programs release ## Running pods join node mode, get three new proxies and leave, without a lost call; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::no_
-
-.PHONY: node-mode-policies
-node-mode-policies: programs release ## The same under NetworkPolicies; needs root
+# For clusters that enforce NetworkPolicies.
+.PHONY: ipset
+ipset:
 	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::under_
+
+.PHONY: node-mode
+node-mode: ipset programs release ## Running pods join node mode, get three new proxies and leave, without a lost call; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::
 
 .PHONY: node-mode-failures
-node-mode-failures: programs release ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods; needs root
+node-mode-failures: ipset programs release ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::failures::
 
 .PHONY: node-mode-clusters
@@ -258,11 +258,11 @@ node-mode-installation: programs release ## Adding and removing node mode, with 
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::installation::
 
 .PHONY: node-mode-servers
-node-mode-servers: programs release ## The tests of sidecars, with the servers in node mode; needs root
+node-mode-servers: ipset programs release ## The tests of sidecars, with the servers in node mode; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::servers_
 
 .PHONY: node-mode-conformance
-node-mode-conformance: programs release ## Gateway API's suite for service meshes in node mode; needs root
+node-mode-conformance: ipset programs release ## Gateway API's suite for service meshes in node mode; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --ignored --test-threads=1 --nocapture node_mode
 
 .PHONY: node-agent
@@ -291,8 +291,7 @@ platforms: control-planes ## The installation against API servers that imitate A
 	cargo test --workspace --locked --test install -- --ignored --test-threads=4 platforms:: gitops::manifests_with_the_policy
 
 .PHONY: policies
-policies: programs release ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names; needs root
-	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
+policies: ipset programs release ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names; needs root
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::policies::
 
 .PHONY: cilium

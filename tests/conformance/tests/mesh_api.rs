@@ -26,7 +26,12 @@ fn sidecars_pass_the_suite_of_gateway_api_over_ipv6() {
 #[test]
 #[ignore = "`make node-mode-conformance` runs it"]
 fn pods_in_node_mode_pass_the_suite_of_gateway_api() {
-    pass_the_suite(ClusterSpec::numbered(1).quick_dns(), NODE, "node-mode");
+    let spec = ClusterSpec {
+        nodes: 2,
+        enforces_policies: true,
+        ..ClusterSpec::numbered(1).quick_dns()
+    };
+    pass_the_suite(spec, NODE, "node-mode");
 }
 
 /// `mesh` is the value of the namespaces' label. `results` is the name of a folder for the report and the output.

@@ -18,7 +18,10 @@ fn servers_work_as_they_do_without_sidecars() {
 
 /// The clusters join with `option`, and `mesh` is the value of the label of the servers' namespace.
 pub(crate) fn check_servers(option: &str, mesh: &str) {
-    let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
+    let specs = [1, 2].map(|number| ClusterSpec {
+        enforces_policies: mesh == "node",
+        ..ClusterSpec::numbered(number).quick_dns().apart()
+    });
     let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);
     let image = image.expect("the image is built");
     let (testbed, _installation) = start_joined(&specs, option);

@@ -46,7 +46,10 @@ fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
 
 /// The clusters join with `option`, and `mesh` is the value of the namespace's label. The callers have sidecars.
 fn join_require_mtls_and_leave(option: &str, mesh: &str) {
-    let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns());
+    let specs = [1, 2].map(|number| ClusterSpec {
+        enforces_policies: mesh == "node",
+        ..ClusterSpec::numbered(number).quick_dns()
+    });
     let (testbed, installation) = start_joined(&specs, option);
     let one = testbed.cluster("c1");
     let two = testbed.cluster("c2");

@@ -69,6 +69,7 @@ fn servers_work_as_they_do_without_proxies() {
 fn two_nodes() -> ClusterSpec {
     ClusterSpec {
         nodes: 2,
+        enforces_policies: true,
         ..ClusterSpec::numbered(1).quick_dns()
     }
 }

@@ -1,7 +1,7 @@
 //! POSTs, a gRPC stream and a session of PostgreSQL, while their pods join, get new proxies and leave.
 
 use serde_json::json;
-use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed};
+use tombolo_bed::{Cluster, Installation, Testbed};
 use tombolo_test_support::within;
 
 use super::{
@@ -16,17 +16,7 @@ const SUCCESS: &str = r#""<nil>""#;
 #[test]
 #[ignore = "`make node-mode` runs it"]
 fn no_call_is_lost() {
-    let (testbed, installation) = start(two_nodes());
-    join_upgrade_and_leave(&testbed, &installation);
-}
-
-#[test]
-#[ignore = "`make node-mode-policies` runs it"]
-fn under_network_policies_a_pod_joins_once_it_reaches_mesh() {
-    let (testbed, installation) = start(ClusterSpec {
-        enforces_policies: true,
-        ..two_nodes()
-    });
+    let (testbed, installation) = start();
     let cluster = testbed.cluster("c1");
     let allow = |ports: &[u16]| {
         let ports = ports.iter().map(|port| json!({ "port": port }));
@@ -39,6 +29,7 @@ fn under_network_policies_a_pod_joins_once_it_reaches_mesh() {
         apply(cluster, &policy.to_string());
     };
 
+    println!("a NetworkPolicy keeps the pods from `mesh`");
     allow(&[5432, 8080, 9090]);
     start_caller(cluster, "blocked", None);
     kubectl(cluster, "label namespace shop tombolo.io/mesh=node");
@@ -53,8 +44,8 @@ fn under_network_policies_a_pod_joins_once_it_reaches_mesh() {
     join_upgrade_and_leave(&testbed, &installation);
 }
 
-fn start(spec: ClusterSpec) -> (Testbed, Installation) {
-    let (testbed, installation) = start_joined(&[spec], "--node-mode");
+fn start() -> (Testbed, Installation) {
+    let (testbed, installation) = start_joined(&[two_nodes()], "--node-mode");
     pools::load_images(&testbed);
     pools::start_server(testbed.cluster("c1"), "disabled");
     kubectl(
