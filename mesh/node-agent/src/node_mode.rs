@@ -3,7 +3,7 @@
 //! - Pure: `plan` (the next step for one pod), `sockets` (which connections do not pass the proxy).
 //! - `feed` gets the pods from `mesh` and reports them. `sandbox` finds their namespaces.
 //! - `enrolment` is the task of one pod. It uses `store` (its files), `listeners` (its ports, and their handover), `proxy` (its
-//!   process) and `reset`.
+//!   process), `reset` and `unsent`.
 //! - `succession` decides which agent of the node is in charge during an upgrade.
 //! - [`isolation`] runs in the child.
 
@@ -18,6 +18,7 @@ mod sandbox;
 mod sockets;
 mod store;
 mod succession;
+mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

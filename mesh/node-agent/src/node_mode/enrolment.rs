@@ -15,7 +15,7 @@ use super::listeners::{Listeners, Offer};
 use super::plan::{self, Facts, Outcome, Phase, Rules, Step};
 use super::proxy::Proxy;
 use super::store::{PodFolder, Record};
-use super::{Node, reset, sockets};
+use super::{Node, reset, sockets, unsent};
 use crate::namespace::within;
 
 /// Interval of the checks, and the shortest one between two starts of a proxy.
@@ -247,7 +247,7 @@ impl Enrolment {
         }
         self.problem = None;
         tracing::info!(pod = self.name(), "the proxy serves its pod");
-        Ok(())
+        unsent::limit(&self.namespace, true).await
     }
 
     /// Exclusions that have become invalid change nothing.
@@ -360,6 +360,7 @@ impl Enrolment {
             self.record.rules = Rules::Absent;
             self.folder.remove_key()?;
             self.saved = None;
+            unsent::limit(&self.namespace, false).await?;
         }
         Ok(())
     }

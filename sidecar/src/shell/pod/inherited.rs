@@ -15,8 +15,8 @@ use tombolo_clusterset::mesh::OUTBOUND_PORT;
 use tombolo_daemon::seam::net::{HostNetwork, Listener, Network, Stream};
 use tombolo_daemon::uds::{Socket, UdsError};
 
-/// Most bytes of an application that wait in one socket. Bytes on their way do not count, so distant transfers keep their speed.
-const WAITING_MAX: u32 = 64 << 10;
+/// Size of the receive buffer for a connection with an application. The node agent limits the send buffers.
+const RECEIVE_BUFFER: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(super) struct InheritedListeners(Mutex<Vec<net::TcpListener>>);
@@ -43,7 +43,7 @@ impl Network for InheritedListeners {
     }
 
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
-        Box::pin(with_small_buffers(HostNetwork.dial(peer), false))
+        HostNetwork.dial(peer)
     }
 
     fn dial_with_mss(&self, peer: SocketAddr, mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
@@ -56,10 +56,13 @@ impl Network for InheritedListeners {
         peer: SocketAddr,
         priority: u8,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        Box::pin(with_small_buffers(
-            HostNetwork.dial_marked(source, peer, priority),
-            true,
-        ))
+        Box::pin(async move {
+            let stream = HostNetwork.dial_marked(source, peer, priority).await?;
+            if let Stream::Tcp(tcp) = &stream {
+                SockRef::from(tcp).set_recv_buffer_size(RECEIVE_BUFFER)?;
+            }
+            Ok(stream)
+        })
     }
 
     fn dial_local(&self, path: PathBuf) -> BoxFuture<'static, io::Result<Stream>> {
@@ -75,30 +78,10 @@ impl Network for InheritedListeners {
     }
 }
 
-/// Accepted connections inherit the limits.
+/// Accepted connections inherit the size of the buffer.
 fn adopt(listener: net::TcpListener) -> io::Result<Listener> {
-    limit_buffers(
-        &SockRef::from(&listener),
-        listener.local_addr()?.port() == OUTBOUND_PORT,
-    )?;
+    if listener.local_addr()?.port() == OUTBOUND_PORT {
+        SockRef::from(&listener).set_recv_buffer_size(RECEIVE_BUFFER)?;
+    }
     TcpListener::from_std(listener).map(Listener::Tcp)
-}
-
-async fn with_small_buffers(
-    dialling: BoxFuture<'static, io::Result<Stream>>,
-    is_of_application: bool,
-) -> io::Result<Stream> {
-    let stream = dialling.await?;
-    if let Stream::Tcp(tcp) = &stream {
-        limit_buffers(&SockRef::from(tcp), is_of_application)?;
-    }
-    Ok(stream)
-}
-
-fn limit_buffers(socket: &SockRef<'_>, is_of_application: bool) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    if !is_of_application {
-        return socket.set_tcp_notsent_lowat(WAITING_MAX);
-    }
-    socket.set_recv_buffer_size(2 * WAITING_MAX as usize)
 }

@@ -5,7 +5,8 @@ use tombolo_bed::{Cluster, Installation, Testbed};
 use tombolo_test_support::within;
 
 use super::{
-    assert_no_restarts, await_clean, await_text, join, kubectl, leave, replace_agents, set_policy, two_nodes,
+    assert_no_restarts, await_clean, await_text, join, kubectl, leave, replace_agents, set_policy, shell,
+    two_nodes,
 };
 use crate::node_agent::{await_agents, tombolo};
 use crate::{TIMEOUT, apply, pools, start_joined};
@@ -74,6 +75,14 @@ fn join_upgrade_and_leave(testbed: &Testbed, installation: &Installation) {
     await_text("POST", || command("tap shop/web --count=1 --method=POST"));
     await_text(r#""workload": "shop/late""#, || command("get costs -o=json"));
 
+    let unsent_max = || {
+        shell(
+            &cluster.nodes()[0],
+            "for pod in /run/netns/*; do nsenter --net=$pod cat /proc/sys/net/ipv4/tcp_notsent_lowat; done | sort -n | head -1",
+        )
+    };
+    assert_eq!(unsent_max(), "65536");
+
     for round in 1..=3 {
         println!("rollout {round} of the node agents");
         replace_agents(cluster);
@@ -105,6 +114,7 @@ fn join_upgrade_and_leave(testbed: &Testbed, installation: &Installation) {
     leave(cluster, "shop");
     cluster.nodes().iter().for_each(await_clean);
     await_agents(cluster, 2);
+    await_text(&u32::MAX.to_string(), unsent_max);
 }
 
 /// Starts a pod on the node without the server.
