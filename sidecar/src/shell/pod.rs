@@ -77,7 +77,6 @@ async fn serve(
             .map_err(Error::NodeAgent)?;
         tolerance = node_agent.tolerance.clone();
     }
-    let enforced = tolerance.clone().end();
 
     let core = &mut member.core;
     let incoming = listen(
@@ -89,13 +88,14 @@ async fn serve(
     let applications = Applications::new(&config, Arc::clone(&core.proxy), snapshots.clone(), &seams).await;
     let applications = Arc::new(applications);
     let called = Arc::clone(&applications);
+    let of_callers = tolerance.clone();
     core.accept("inbound", incoming, ready(()), move |stream, client| {
         let inbound = called.called(&stream, client)?;
-        Ok(match tolerance.holds() {
+        Ok(match of_callers.holds() {
             true => Either::Left(Box::pin(inbound.serve_with_tolerance(
                 stream,
                 client,
-                tolerance.clone(),
+                of_callers.clone(),
             ))),
             false => Either::Right(inbound.serve(stream, client)),
         })
@@ -135,15 +135,10 @@ async fn serve(
         watching.clone(),
         config.namespace.clone(),
         config.pod.clone(),
+        tolerance,
         shutdown.clone(),
     );
-    core.supervisor.companion(
-        "confirmations",
-        infallible(async move {
-            enforced.await;
-            confirming.await;
-        }),
-    );
+    core.supervisor.companion("confirmations", infallible(confirming));
     if let Some(node_agent) = node_agent {
         let following = node_agent.follow(applications, seams.clone(), shutdown);
         core.supervisor.companion("node agent", following);

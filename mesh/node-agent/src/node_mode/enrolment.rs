@@ -139,7 +139,7 @@ impl Enrolment {
         self.announce_leaving().await
     }
 
-    /// The proxies must accept plain text before callers are told to send it.
+    /// The proxies must accept plain text before callers send it.
     async fn announce_leaving(&mut self) -> io::Result<()> {
         let is_leaving = !self.record.pod.is_requested;
         let time = if is_leaving { RETIREMENT_MAX } else { CALLERS_LEARN };

@@ -50,7 +50,7 @@ const LINE_EVERY: Duration = Duration::from_millis(10);
 pub(super) struct Proxy {
     pub(super) phase: Phase,
     pub(super) started: Instant,
-    /// Whether it was told that its pod leaves.
+    /// Whether it knows that its pod leaves.
     pub(super) is_leaving: bool,
     process: Child,
     control: Framed<UnixStream, LinesCodec>,

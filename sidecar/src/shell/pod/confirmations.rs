@@ -10,6 +10,7 @@ use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_daemon::Shutdown;
+use tombolo_proxy::inbound::Tolerance;
 use tombolo_traffic_api::Object;
 use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 use tombolo_wire::v1::ConfirmRequest;
@@ -18,12 +19,13 @@ use tonic::{Code, Status};
 /// Time limit of a confirmation, and the pause after a failed one.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Confirms until the process ends.
+/// Confirms until the process ends. While plain callers are tolerated, no policy counts as followed.
 pub(super) async fn keep(
     feed: SnapshotFeed,
     mesh: AgentConnection,
     namespace: Namespace,
     pod: String,
+    tolerance: Tolerance,
     shutdown: Shutdown,
 ) {
     let mut snapshots = feed.receiver();
@@ -36,12 +38,17 @@ pub(super) async fn keep(
             );
         }
         let policies = access_policies(feed.current().as_deref(), &namespace);
+        let is_enforcing = !tolerance.holds();
         let request = ConfirmRequest {
             pod: match shutdown.is_retiring() {
                 true => format!("{pod}{RETIRED_SUFFIX}"),
                 false => pod.clone(),
             },
-            policies: policies.iter().filter_map(fingerprint_of).collect(),
+            policies: policies
+                .iter()
+                .filter(|_| is_enforcing)
+                .filter_map(fingerprint_of)
+                .collect(),
         };
         let sent = timeout(CONFIRM_TIMEOUT, mesh.mesh_client().confirm(request)).await;
         let pause = match sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
@@ -56,6 +63,7 @@ pub(super) async fn keep(
             |newest: &Option<Arc<Snapshot>>| access_policies(newest.as_deref(), &namespace) != policies;
         tokio::select! {
             () = sleep(pause) => {}
+            () = tolerance.clone().end(), if !is_enforcing => {}
             () = shutdown.retirement(), if !shutdown.is_retiring() => {}
             () = feed.wait_until_disconnected() => {}
             true = async { snapshots.wait_for(have_changed).await.is_ok() } => {}
