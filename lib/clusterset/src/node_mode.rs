@@ -110,7 +110,7 @@ pub enum ProxyStatus {
         /// Why not.
         reason: String,
     },
-    /// Callers are told to use plain text. Then the redirection ends.
+    /// Callers switch to plain text. Then the redirection ends.
     Leaving,
 }
 

@@ -1,4 +1,4 @@
-//! The next step for one pod, and what the cluster is told. Pure.
+//! The next step for one pod, and the reports to the cluster. Pure.
 
 use std::collections::BTreeMap;
 
