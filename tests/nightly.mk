@@ -34,7 +34,7 @@ NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_SEED_PARTS) discovery-seeds-0 \
     discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 goodput-seeds crowd capacity liveness soak search integrations authorities kubernetes flat \
     gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
-    scale drains real-verdicts platforms policies cilium balancers own-dns recovery production access shared-network flagger istio earlier \
+    scale drains spot-nodes real-verdicts platforms policies cilium balancers own-dns recovery production rollouts upgrades access shared-network flagger istio earlier \
     standby-drain standby-loss standby-price walkthrough \
     node-mode node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
     node-mode-installation \
@@ -274,8 +274,12 @@ outage: programs release ## Pods with sidecars work for ten minutes without agen
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture outage::
 
 .PHONY: drains
-drains: programs release ## A drain, the end of a spot node, and the failover of a Service's own name, under traffic in real clusters; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::
+drains: programs release ## A drain, a failback, and the failover of a Service's own name, under traffic in real clusters; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains:: --skip calls_leave_a_node
+
+.PHONY: spot-nodes
+spot-nodes: programs release ## Calls leave a spot node before its end, in real clusters; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::calls_leave_a_node
 
 .PHONY: real-verdicts
 real-verdicts: programs release ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters; needs root
@@ -311,11 +315,19 @@ recovery: programs release ## A lost hub is restored by the runbook, and a resto
 	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::recovery::
 
 .PHONY: production
-production: programs release $(EARLIER_MESH) $(PREVIOUS) ## Rollouts, upgrades and `leave` under traffic, lost brokers and agents, and the commands that find causes; needs root
-	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production::
-	TOMBOLO_EARLIER_BIN=$(PREVIOUS) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::upgrade::
+production: programs release ## `leave` under traffic, lost brokers and agents, and the commands that find causes; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production:: --skip rollouts:: --skip upgrade::
+
+.PHONY: rollouts
+rollouts: programs release ## Ten rollouts of Tombolo fail no request; needs root
+	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::rollouts::
+
+.PHONY: upgrades
+upgrades: programs release $(EARLIER_MESH) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
+	for earlier in $(EARLIER_MESH) $(PREVIOUS); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier \
+	        $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::upgrade::; \
+	done
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the dashboard in two real clusters; needs root

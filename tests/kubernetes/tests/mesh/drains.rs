@@ -280,13 +280,13 @@ fn traffic_moves_through_gateways() {
 }
 
 #[test]
-#[ignore = "`make drains` runs it"]
+#[ignore = "`make spot-nodes` runs it"]
 fn calls_leave_a_node_before_its_end_in_one_network() {
     end_a_node(&one_network(2));
 }
 
 #[test]
-#[ignore = "`make drains` runs it"]
+#[ignore = "`make spot-nodes` runs it"]
 fn calls_leave_a_node_before_its_end_through_gateways() {
     end_a_node(&one_network(2).map(ClusterSpec::apart));
 }
