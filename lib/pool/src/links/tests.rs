@@ -47,6 +47,22 @@ fn a_silent_link_loses_new_flows_and_keeps_its_tunnel() {
 }
 
 #[test]
+fn a_link_that_returns_in_one_direction_is_reported() {
+    let mut harness = Harness::connected();
+    harness.cut();
+    harness.run_for(5_000);
+
+    harness.inbound(2);
+    for _ in 0..30 {
+        harness.fail_dials();
+        harness.run_for(1_000);
+    }
+
+    assert_eq!(harness.tunnels(), [2, 1]);
+    assert!(harness.report().reason.ends_with("cannot be dialled"));
+}
+
+#[test]
 fn a_new_tunnel_comes_before_a_silent_one() {
     let mut harness = Harness::connected();
     harness.answering.clear();

@@ -89,7 +89,10 @@ impl Peer {
         let address = self.addresses.keys().next()?;
         let is_one_way = self.link.state == LinkState::Up
             && self.addresses.values().all(|dials| dials.is_useless())
-            && self.members.values().all(|member| member.dialled.is_none());
+            && self
+                .members
+                .values()
+                .all(|member| member.dialled.is_none() || member.is_silent());
 
         is_one_way.then(|| format!("its advertised address {address} cannot be dialled"))
     }
