@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tombolo_test_support::{Clusterset, dig, eventually, http_get, within};
 
+use crate::ca::{output, refused};
 use crate::{AKS, EKS, GKE};
 
 /// Time until all certificates are renewed. The renewals are spread over some seconds, so that 250 clusters do not send
@@ -31,6 +32,9 @@ fn stage(clusterset: &Clusterset) -> String {
 #[test]
 fn the_root_is_rotated_and_a_cluster_evicted() {
     let mut clusterset = Clusterset::start();
+    let absent = clusterset.path("absent").display().to_string();
+    output(&clusterset, &["operator", "create", "absent", "--out", &absent]);
+
     for expected in ["staged", "switched", "steady"] {
         let (_, took) = within(RENEWAL, "the next stage", || {
             let finished = clusterset.tombolo(&["ca", "rotate"]);
@@ -47,6 +51,12 @@ fn the_root_is_rotated_and_a_cluster_evicted() {
             "no traffic when the rotation is {expected}"
         );
     }
+    refused(
+        &clusterset,
+        &["token", "list", "--identity", &absent],
+        "has missed a root rotation",
+    );
+
     // New tunnels use only the new root.
     clusterset.kill(EKS, Some("gateway"), Duration::from_millis(100));
     eventually(Duration::from_secs(15), "new tunnels under the new root", || {
@@ -73,6 +83,8 @@ fn the_root_is_rotated_and_a_cluster_evicted() {
         .rcode
             == "NXDOMAIN"
     });
+    commands_name_the_eviction(&clusterset);
+
     assert_eq!(clusterset.stop(), 0);
     clusterset.up();
     assert!(
@@ -84,4 +96,19 @@ fn the_root_is_rotated_and_a_cluster_evicted() {
     );
     let clusters = clusterset.json(&["get", "clusters"]);
     assert_eq!(clusters["items"].as_array().map(Vec::len), Some(2), "{clusters}");
+}
+
+fn commands_name_the_eviction(clusterset: &Clusterset) {
+    let config = clusterset.clusters().join(EKS).join("cluster.toml");
+    let config = config.to_string_lossy();
+
+    eventually(Duration::from_secs(20), "`check` names the eviction", || {
+        let checked = clusterset.tombolo(&["check", "--config", &config]);
+        checked.code == 1 && checked.stdout.contains("after an eviction")
+    });
+    refused(
+        clusterset,
+        &["leave", "--yes", "--config", &config],
+        "an evicted cluster needs --evicted",
+    );
 }
