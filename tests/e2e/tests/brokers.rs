@@ -1,11 +1,13 @@
 //! Loss of brokers. DNS, traffic and acknowledged writes must survive it.
 
-use std::net::SocketAddr;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tombolo_test_support::{Clusterset, dig, eventually, http_get};
 
+use crate::ca::output;
 use crate::{AKS, EKS, GKE};
 
 const CHECKOUT: &str = "checkout.shop.svc.clusterset.local";
@@ -30,8 +32,8 @@ fn export(clusterset: &Clusterset, cluster: &str, name: &str) {
     );
     let folder = clusterset.clusters().join(cluster).join("manifests");
     let temporary = folder.join(".new");
-    std::fs::write(&temporary, text).expect("written");
-    std::fs::rename(temporary, folder.join(format!("{name}.yaml"))).expect("renamed");
+    fs::write(&temporary, text).expect("written");
+    fs::rename(temporary, folder.join(format!("{name}.yaml"))).expect("renamed");
 }
 
 fn exists(clusterset: &Clusterset, cluster: &str, name: &str) -> bool {
@@ -106,7 +108,32 @@ fn nothing_is_lost_when_brokers_are_killed() {
         },
     );
     remote_traffic(&clusterset);
+    check_tries_the_configured_brokers(&clusterset);
     assert_eq!(clusterset.stop(), 0, "`up` exits successfully");
+}
+
+fn check_tries_the_configured_brokers(clusterset: &Clusterset) {
+    let config = clusterset.clusters().join(AKS).join("cluster.toml");
+    let text = fs::read_to_string(&config).expect("readable");
+    let text = text.replace("\n[agent]\n", "\n[agent]\nbrokers = ['127.10.0.9:7400']\n");
+    fs::write(&config, text).expect("written");
+
+    // Without an operator's identity, `check` only connects.
+    let check = || {
+        clusterset
+            .tombolo(&[
+                "check",
+                "--identity",
+                "absent",
+                "--config",
+                &config.to_string_lossy(),
+            ])
+            .stdout
+    };
+    assert!(check().contains("no quorum"), "{}", check());
+
+    let _restored = TcpListener::bind("127.10.0.9:7400").expect("a listener");
+    assert!(!check().contains("no quorum"), "{}", check());
 }
 
 fn without_any_broker(clusterset: &Clusterset) {
@@ -163,6 +190,21 @@ fn the_last_broker_works_after_the_leaders_were_removed_and_stopped() {
         assert_eq!(created.code, 0, "{created:?}");
     }
     assert_eq!(clusterset.stop(), 0);
+}
+
+#[test]
+fn an_operator_knows_the_broker_that_it_has_added() {
+    let clusterset = Clusterset::start();
+    let [operator, out] = ["operator", "fourth"].map(|name| clusterset.path(name).display().to_string());
+    output(&clusterset, &["operator", "create", "second", "--out", &operator]);
+
+    let add = format!(
+        "broker add --id 4 --api 127.10.0.4:7400 --peer 127.10.0.4:7401 --admin 127.10.0.4:7402 --out {out} --identity {operator}"
+    );
+    output(&clusterset, &add.split(' ').collect::<Vec<_>>());
+
+    let known = fs::read_to_string(clusterset.path("operator").join("brokers.json")).expect("readable");
+    assert!(known.contains("127.10.0.4:7400"), "{known}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Checks the connectivity of roles, gateways and brokers, and the clocks of the brokers.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -160,14 +161,40 @@ pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Find
     addresses.extend(connector.iter().flat_map(|connector| connector.brokers.clone()));
     addresses.sort();
     addresses.dedup();
-    let answers = join_all(
-        addresses
-            .iter()
-            .map(|broker| clock_skew(broker, connector.as_ref())),
-    )
-    .await;
+
+    // After a restore, `agent.brokers` replaces the stored addresses.
+    let configured = sites.iter().flat_map(|site| &site.agent.brokers);
+    let further: BTreeSet<_> = configured
+        .filter(|broker| !addresses.contains(broker))
+        .cloned()
+        .collect();
+    let further = Vec::from_iter(further);
+    let has_further = ask_brokers(&further, connector.as_ref(), findings).await < further.len();
+
+    let unanswered = ask_brokers(&addresses, connector.as_ref(), findings).await;
+    if unanswered * 2 >= addresses.len() && unanswered > 0 && !has_further {
+        let message = format!(
+            "{unanswered} of {} do not answer, so there is no quorum",
+            addresses.len()
+        );
+        findings.problem(
+            "the brokers",
+            message,
+            "start them; until then, existing services keep working, but changes are blocked",
+        );
+    }
+}
+
+/// Returns how many of the brokers do not answer.
+async fn ask_brokers(
+    brokers: &[HostPort],
+    connector: Option<&BrokerConnector>,
+    findings: &mut Findings,
+) -> usize {
+    let answers = join_all(brokers.iter().map(|broker| clock_skew(broker, connector))).await;
+
     let mut unanswered = 0;
-    for (broker, answer) in addresses.iter().zip(answers) {
+    for (broker, answer) in brokers.iter().zip(answers) {
         findings.record_check(format!("broker {broker}"));
         match answer {
             Ok(skew) => check_skew(broker, skew, findings),
@@ -181,17 +208,8 @@ pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Find
             }
         }
     }
-    if unanswered * 2 >= addresses.len() && unanswered > 0 {
-        let message = format!(
-            "{unanswered} of {} do not answer, so there is no quorum",
-            addresses.len()
-        );
-        findings.problem(
-            "the brokers",
-            message,
-            "start them; until then, existing services keep working, but changes are blocked",
-        );
-    }
+
+    unanswered
 }
 
 /// The broker addresses stored in the cluster's membership file.
