@@ -391,7 +391,7 @@ $(CACHE)/earlier-%/tombolo:
 
 .PHONY: scale
 scale: programs ## The agent at real API servers: an export's way in three clusters, thousands of services, lost gateways
-	cargo test --locked --profile checked -p tombolo-kubernetes --test api -- --ignored --nocapture --test-threads 1 propagation:: scale::
+	cargo test --workspace --locked --profile checked --test api -- --ignored --nocapture --test-threads 1 propagation:: scale::
 
 .PHONY: bench-smoke
 bench-smoke: bench-tools ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures
