@@ -4,7 +4,7 @@ use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed};
-use tombolo_test_support::within;
+use tombolo_test_support::{eventually, within};
 
 use super::{page, text};
 use crate::{TIMEOUT, apply, start_joined};
@@ -52,14 +52,30 @@ fn verify_passes_with_the_policy_of_the_guide_and_names_what_blocks_a_call() {
     check_cause(&verify(""), "the gateways have no tunnel");
     testbed.restore_link("c1", "c2").expect("the link is back");
 
-    let mut unhook = installation.tombolo();
-    unhook.env("KUBECONFIG", testbed.kubeconfig());
-    tombolo_bed::run(unhook.args(["install", "dns", "--remove", "--context=c2"]))
-        .expect("the hook is removed");
+    remove_dns_hook(&testbed, &installation);
     check_cause(
         &verify(""),
         "likely cause in c2: the cluster's DNS does not forward",
     );
+}
+
+/// Returns when CoreDNS of `c2` uses the changed Corefile.
+fn remove_dns_hook(testbed: &Testbed, installation: &Installation) {
+    let reloads = || {
+        let log = crate::run(
+            testbed.cluster("c2"),
+            &["logs", "--namespace=kube-system", "deployment/coredns"],
+        );
+        log.matches("Reloading complete").count()
+    };
+    let before = reloads();
+
+    let mut unhook = installation.tombolo();
+    unhook.env("KUBECONFIG", testbed.kubeconfig());
+    tombolo_bed::run(unhook.args(["install", "dns", "--remove", "--context=c2"]))
+        .expect("the hook is removed");
+
+    eventually(TIMEOUT, "CoreDNS reloads", || reloads() > before);
 }
 
 #[track_caller]
