@@ -49,6 +49,7 @@ fn a_silent_link_loses_new_flows_and_keeps_its_tunnel() {
 #[test]
 fn a_link_that_returns_in_one_direction_is_reported() {
     let mut harness = Harness::connected();
+    harness.tunnel(1).status.flows = 1;
     harness.cut();
     harness.run_for(5_000);
 
