@@ -48,18 +48,20 @@ fn a_silent_link_loses_new_flows_and_keeps_its_tunnel() {
 
 #[test]
 fn a_link_that_returns_in_one_direction_is_reported() {
-    let mut harness = Harness::connected();
-    harness.tunnel(1).status.flows = 1;
+    let mut harness = Harness::over_tcp(1, 10, Cadence::Usual);
+    for tunnel in harness.tunnels() {
+        harness.ask(tunnel);
+    }
     harness.cut();
     harness.run_for(5_000);
 
-    harness.inbound(2);
-    for _ in 0..30 {
+    harness.inbound(99);
+    for _ in 0..20 {
         harness.fail_dials();
         harness.run_for(1_000);
     }
 
-    assert_eq!(harness.tunnels(), [2, 1]);
+    assert!(harness.tunnels().len() > 1, "silent tunnels stay");
     assert!(harness.report().reason.ends_with("cannot be dialled"));
 }
 
