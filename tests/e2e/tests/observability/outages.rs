@@ -13,6 +13,7 @@ use crate::shop::apply;
 use crate::{AKS, EKS};
 
 const PORT: u16 = 8097;
+const SICK_POD: &str = "127.11.1.44";
 
 const GIVES_UP: [&str; 2] = ["--max-time", "1"];
 const GRPC: [&str; 2] = ["-H", "Content-Type: application/grpc"];
@@ -111,6 +112,30 @@ fn each_outage_raises_an_alert() {
 
 #[test]
 #[ignore = "needs Prometheus; `make integrations` runs it"]
+fn an_overflow_raises_an_alert() {
+    let mut clusterset = Clusterset::start();
+    let _prometheus = prometheus::start(&clusterset);
+    export(&clusterset, AKS, "spills", Some(start_pod(SICK_POD)));
+    export(&clusterset, EKS, "spills", Some(start_pod("127.12.1.44")));
+
+    let address = listener(&clusterset, AKS, "spills");
+    wait_for(200, address, "/", &[]);
+    with_traffic(&[(address, "/")], || {
+        await_result(r#"tombolo:calls:rate5m{destination_service_name="spills"} > 0"#);
+    });
+
+    let query = format!(
+        r#"ALERTS{{alertname="TomboloServiceOverflows", destination_service_name="spills", from="{AKS}"}}"#
+    );
+    within(DEADLINE, &query, || {
+        curl(address, "/hang-if-sick", &GIVES_UP);
+        expect(&query, |_| true)
+    });
+    assert_eq!(clusterset.stop(), 0);
+}
+
+#[test]
+#[ignore = "needs Prometheus; `make integrations` runs it"]
 fn a_rollout_and_a_drain_page_nobody() {
     let mut clusterset = Clusterset::start();
     export(&clusterset, AKS, "calm", Some(start_pod("127.11.1.43")));
@@ -168,7 +193,10 @@ fn start_pod(ip: &str) -> &str {
 fn answer(mut stream: &TcpStream) -> io::Result<()> {
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head: String = lines.take_while(|line| !line.is_empty()).collect();
-    let path = head.split(' ').nth(1).unwrap_or_default();
+    let path = match head.split(' ').nth(1).unwrap_or_default() {
+        "/hang-if-sick" if stream.local_addr()?.ip().to_string() == SICK_POD => "/hang",
+        path => path,
+    };
 
     let response = match path {
         "/hang" => None,

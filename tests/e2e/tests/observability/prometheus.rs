@@ -18,10 +18,11 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Only agents in Kubernetes have them. The tests of sidecars in real clusters read them.
-const ONLY_IN_KUBERNETES: [&str; 2] = [
+/// These need Kubernetes or an overflow. The tests of sidecars in real clusters and of outages read them.
+const TESTED_ELSEWHERE: [&str; 3] = [
     "tombolo_agent_kubernetes_names_resolve",
     "tombolo_agent_kubernetes_sidecar_lags",
+    "tombolo_agent_overflow_calls_total",
 ];
 
 /// Repeats requests that get 500.
@@ -190,7 +191,7 @@ fn each_metric_of_the_alerts_exists() {
         .filter(|word| word.starts_with("tombolo_") || word.starts_with("istio_"))
         .collect();
     assert!(
-        ONLY_IN_KUBERNETES.iter().all(|metric| metrics.remove(metric)) && metrics.len() > 10,
+        TESTED_ELSEWHERE.iter().all(|metric| metrics.remove(metric)) && metrics.len() > 10,
         "{metrics:?}"
     );
     for metric in metrics {
