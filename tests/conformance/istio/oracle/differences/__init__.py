@@ -21,6 +21,8 @@ QUESTIONS: dict[str, Callable[[Istio, Question, Request], Question]] = {
     "the hosts `web.shop` and `web.shop.svc`": traffic.full_hosts,
     "several VirtualServices for a host": traffic.own_routes_first,
     "several providers of `CUSTOM` for a workload": authorizers.several_providers,
+    "a new `Host` with `%`": traffic.invalid_host_is_not_set,
+    "`httpsRedirect` for a host with a namespace": edge.redirects_without_routes,
     "trusted proxies": edge.proxies_by_address,
     "`ipBlocks` and `source.ip` at the edge": edge.source_is_client,
     "routes by the headers of tokens and authorizers": edge.route_after_policies,

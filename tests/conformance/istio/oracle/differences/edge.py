@@ -1,5 +1,6 @@
 """The differences in how the edge finds its client, and in the order of its steps."""
 
+import copy
 import itertools
 import json
 import re
@@ -41,6 +42,14 @@ def source_is_client(_: Istio, question: Question, request: Request) -> Question
     }.items():
         text = text.replace(f'"{peer}"', f'"{client}"')
     return replace(question, objects=json.loads(text))
+
+
+def redirects_without_routes(_: Istio, question: Question, __: Request) -> Question:
+    objects = copy.deepcopy(question.objects)
+    for server in (server for spec in specs_of(objects, "Gateway") for server in spec["servers"]):
+        if server.get("tls", {}).get("httpsRedirect"):
+            server["hosts"] = [host.rpartition("/")[2] for host in server["hosts"]]
+    return replace(question, objects=objects)
 
 
 def route_after_policies(_: Istio, question: Question, __: Request) -> Question:

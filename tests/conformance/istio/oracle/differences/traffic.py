@@ -73,6 +73,13 @@ def full_hosts(_: Istio, question: Question, __: Request) -> Question:
     return question if question.side == SERVER else replace(question, objects=json.loads(text))
 
 
+def invalid_host_is_not_set(_: Istio, question: Question, __: Request) -> Question:
+    def valid(fields: dict[str, Json]) -> Json:
+        return {name: value for name, value in fields.items() if name != "host" or "%" not in value}
+
+    return replace(question, objects=json.loads(json.dumps(question.objects), object_hook=valid))
+
+
 def own_routes_first(istio: Istio, question: Question, request: Request) -> Question:
     kept = [one for one in question.objects if one["kind"] != "VirtualService" or namespace_of(one) == question.side]
     own = replace(question, objects=kept)
