@@ -84,10 +84,8 @@ impl ImportView {
             self.refresh_export(inputs, key);
             let before = self.services.remove(key);
             let view = compute(inputs, addresses, key, before.as_ref());
-            let holders = |view: &Option<ServiceView>| {
-                view.as_ref().map(|view| view.holders.clone()).unwrap_or_default()
-            };
-            released |= !holders(&before).is_subset(&holders(&view));
+            let mut earlier_holders = before.iter().flat_map(|before| &before.holders);
+            released |= earlier_holders.any(|holder| view.as_ref().is_none_or(|view| !view.holds(holder)));
             match view.as_ref().and_then(ServiceView::usable) {
                 Some(import) => drop(self.usable.insert(key.clone(), Arc::clone(import))),
                 None => drop(self.usable.remove(key)),

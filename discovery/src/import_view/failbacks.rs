@@ -60,6 +60,7 @@ impl Failbacks {
         };
 
         let mut next = Self::default();
+        next.clusters.reserve_exact(ready.len());
         for (&id, &ready) in &ready {
             let seen = Observation {
                 ready,

@@ -41,7 +41,8 @@ pub(super) struct ServiceView {
     /// Whether clients may use the import.
     pub(super) is_usable: bool,
     pub(super) conflicts: Vec<(Conflict, String)>,
-    pub(super) holders: BTreeSet<Holder>,
+    /// Sorted. Most services have one, and a set would reserve room for eleven.
+    pub(super) holders: Box<[Holder]>,
     /// For each port, how many endpoints of this cluster are usually ready.
     usually_ready: UsuallyReady,
     failbacks: Failbacks,
@@ -60,6 +61,10 @@ impl ServiceView {
             .chain(self.failbacks.next_step_ms(now_ms))
             .chain(self.vacancies.next_end_ms(now_ms))
             .min()
+    }
+
+    pub(super) fn holds(&self, holder: &Holder) -> bool {
+        self.holders.binary_search(holder).is_ok()
     }
 
     /// The import, if clients may use it.
@@ -124,7 +129,7 @@ pub(super) fn compute(
             state: None,
             is_usable: false,
             conflicts,
-            holders: BTreeSet::new(),
+            holders: Box::default(),
             usually_ready: UsuallyReady::new(),
             failbacks: Failbacks::default(),
             vacancies: Vacancies::default(),
@@ -234,7 +239,7 @@ pub(super) fn compute(
         // With a manifest directory, an import without an address stays in the snapshot, so that operators can see it.
         is_usable: has_namespace && (has_address || !addresses.is_from_platform()),
         conflicts,
-        holders: assigned.holders,
+        holders: assigned.holders.into_iter().collect(),
         usually_ready,
         failbacks,
         vacancies,
@@ -366,9 +371,11 @@ fn with_merged_port_names(
             .collect(),
         endpoints: slice.endpoints.clone(),
     });
-    renamed
-        .filter(|slice| kind == ServiceType::Headless || !slice.ports.is_empty())
-        .collect()
+
+    // `collect` would reserve four places, and most services have one slice.
+    let mut kept = Vec::with_capacity(slices.len());
+    kept.extend(renamed.filter(|slice| kind == ServiceType::Headless || !slice.ports.is_empty()));
+    kept
 }
 
 /// The endpoints of `clusters` that need a stand-in address, and the `existing` stand-ins that have lost their pod.
