@@ -134,6 +134,9 @@ fn check_tries_the_configured_brokers(clusterset: &Clusterset) {
 
     let _restored = TcpListener::bind("127.10.0.9:7400").expect("a listener");
     assert!(!check().contains("no quorum"), "{}", check());
+
+    let _last_of_three = TcpListener::bind("127.10.0.1:7400").expect("a listener");
+    assert!(check().contains("no quorum"), "{}", check());
 }
 
 fn without_any_broker(clusterset: &Clusterset) {

@@ -172,7 +172,9 @@ pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Find
     let has_further = ask_brokers(&further, connector.as_ref(), findings).await < further.len();
 
     let unanswered = ask_brokers(&addresses, connector.as_ref(), findings).await;
-    if unanswered * 2 >= addresses.len() && unanswered > 0 && !has_further {
+    // While a stored address answers, a further one may be another name of that broker.
+    let is_restored = has_further && unanswered == addresses.len();
+    if unanswered * 2 >= addresses.len() && unanswered > 0 && !is_restored {
         let message = format!(
             "{unanswered} of {} do not answer, so there is no quorum",
             addresses.len()
