@@ -51,6 +51,12 @@ fn the_released_files_work_in_a_cluster() {
     let folder = tempfile::tempdir().expect("a folder");
     output(folder.path(), "tar", &["-xf", &file(format!("{name}.tar.gz"))]);
     let program = folder.path().join(&name).join("tombolo");
+    let sections = output(
+        folder.path(),
+        "readelf",
+        &["--sections", &program.to_string_lossy()],
+    );
+    assert!(!sections.contains(".symtab"), "the program has symbols");
     let demo = r#"ip link set lo up; mkdir demo; cd demo; trap '"$0" down' EXIT; "$0" up --detach; "$0" get imports"#;
     let imports = output(
         folder.path(),
