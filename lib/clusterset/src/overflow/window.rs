@@ -56,6 +56,10 @@ pub(super) struct Window {
     latest: [f32; 3],
     size: f32,
     shrunk_at: Instant,
+    /// When an answer last came too late for [`QUEUE_TARGET`].
+    late_at: Option<Instant>,
+    /// When the latest round of cuts began, and the size before it.
+    round: (Instant, f32),
     since: Instant,
     /// When the running calls began.
     running: VecDeque<Instant>,
@@ -84,6 +88,8 @@ impl Window {
             latest: [f32::INFINITY; 3],
             size,
             shrunk_at: now,
+            late_at: None,
+            round: (now, 0.0),
             since: now,
             running: VecDeque::new(),
             credit: None,
@@ -145,6 +151,9 @@ impl Window {
             Ending::Rejection | Ending::Unknown => return,
         };
 
+        if sample.ending == Ending::Answer && step < 0.0 {
+            self.late_at = Some(now);
+        }
         if sample.ending == Ending::Answer && step < -1.0 {
             self.queued_at = Some(now);
         }
@@ -158,9 +167,26 @@ impl Window {
             // Room that is not used has not been tested.
             self.size = moved_by(self.size, step).min(self.size.max(2.0 * used + 4.0));
         } else if is_news {
-            self.size = moved_by(self.size.min(used + 1.0), step).max(self.size_min());
-            self.shrunk_at = now;
+            self.shrink(self.size.min(used + 1.0), step, sample.waited, now);
         }
+    }
+
+    /// One queue delays and loses many calls. Together they only halve the window, or the cluster would be idle afterwards.
+    fn shrink(&mut self, from: f32, step: f32, waited: Duration, now: Instant) {
+        if now >= self.round.0 + waited {
+            self.round = (now, from);
+        }
+
+        let half = self.round.1 / 2.0;
+        let has_queue = self.late_at.is_some_and(|at| now < at + waited / 2);
+        let floor = if has_queue && half >= 1.0 {
+            half.min(from)
+        } else {
+            self.size_min()
+        };
+
+        self.size = moved_by(from, step).max(floor);
+        self.shrunk_at = now;
     }
 
     /// 1 without a queue, and 0 at [`QUEUE_TARGET`].
@@ -192,4 +218,32 @@ impl Window {
 fn moved_by(size: f32, steps: f32) -> f32 {
     let level = steps + if size < 1.0 { size.log2() } else { size - 1.0 };
     if level < 0.0 { level.exp2() } else { level + 1.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_halve_a_window_if_a_queue_explains_them() {
+        // (milliseconds of the answers before the losses, the size after them)
+        for (answer_ms, expected) in [(1_900, 16.0..21.0), (50, 0.0..1.0)] {
+            let start = Instant::now();
+            let mut window = Window::new(Role::Receiver, 40.0, start);
+            (0..40).for_each(|_| window.on_call(start));
+
+            let answers = [50, answer_ms, answer_ms, answer_ms].map(|ms| (Ending::Answer, ms));
+            for (ending, ms) in answers.into_iter().chain([(Ending::Loss, 2_000); 12]) {
+                let waited = Duration::from_millis(ms);
+                let sample = Sample {
+                    ending,
+                    waited,
+                    was_placed: true,
+                };
+                window.on_sample(sample, &Usual::default(), start + waited);
+            }
+
+            assert!(expected.contains(&window.size), "{answer_ms}: {}", window.size);
+        }
+    }
 }
