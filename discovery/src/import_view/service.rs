@@ -200,7 +200,7 @@ pub(super) fn compute(
         gateway_ports: assigned.gateway_ports,
         has_detour: detour.is_listed(),
         external_ips: Vec::new(),
-        history: History {
+        history: Arc::new(History {
             returning: failbacks.returning(inputs.now_unix_ms),
             usually_ready: None,
             short_names: claims.short_names(inputs.watched),
@@ -210,15 +210,19 @@ pub(super) fn compute(
                 .map(|one| one.new_stand_ins.clone())
                 .unwrap_or_default(),
             paces: BTreeMap::new(),
-        },
+        }),
     };
-    import.history.paces = paces(&import, &borrowed);
+    Arc::make_mut(&mut import.history).paces = paces(&import, &borrowed);
     let (usually_ready, is_short_of_endpoints) = own_readiness(&inputs.site.cluster, &import, before);
-    import.history.usually_ready = usually_ready
-        .values()
-        .copied()
-        .min()
-        .filter(|_| is_short_of_endpoints);
+    import.history = History {
+        usually_ready: usually_ready
+            .values()
+            .copied()
+            .min()
+            .filter(|_| is_short_of_endpoints),
+        ..Arc::unwrap_or_clone(import.history)
+    }
+    .shared();
     let import = match old.filter(|old| *old.import == import) {
         Some(old) => Arc::clone(&old.import),
         None => Arc::new(import),

@@ -371,7 +371,7 @@ fn a_short_name_leads_only_to_its_own_cluster() {
         &[port("sql", Protocol::Tcp, 5432)],
         &[(EKS, &["a@10.2.0.1"]), (GKE, &["a@10.3.0.1"])],
     );
-    db.history.short_names = [(Label::parse("a").unwrap(), id(EKS))].into();
+    Arc::make_mut(&mut db.history).short_names = [(Label::parse("a").unwrap(), id(EKS))].into();
 
     check(
         &zone(&snapshot([db]), &[]),
@@ -398,7 +398,7 @@ fn a_new_stand_in_is_listed_only_without_a_host_name_and_as_a_last_resort() {
         (vec![unnamed], &["db.shop A 1 127.11.70.1"]),
         (vec![unnamed, named], &["db.shop A 1 127.11.70.7"]),
     ] {
-        db.history.new_stand_ins = new;
+        Arc::make_mut(&mut db.history).new_stand_ins = new;
         check(
             &zone(&snapshot([db.clone()]), &[]),
             "db.shop.svc.clusterset.local.",

@@ -7,7 +7,7 @@ mod slices;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::capacity::Pace;
 use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol};
@@ -116,7 +116,7 @@ pub struct Import {
     /// Only for a Service of this cluster: its `externalIPs` and the addresses of its load balancer.
     pub external_ips: Vec<IpAddr>,
     /// What the agent knows about its past.
-    pub history: History,
+    pub history: Arc<History>,
 }
 
 /// The past of a service, as far as it moves calls now. So a new proxy and `explain` decide like an old proxy.
@@ -135,6 +135,20 @@ pub struct History {
     pub short_names: BTreeMap<Label, ClusterId>,
     /// The cheaper clusters whose calls wait for their pods.
     pub paces: BTreeMap<ClusterId, Pace>,
+}
+
+impl History {
+    /// Most services have an empty history, and share it.
+    #[must_use]
+    pub fn shared(self) -> Arc<Self> {
+        static EMPTY: LazyLock<Arc<History>> = LazyLock::new(Arc::default);
+
+        if self == **EMPTY {
+            Arc::clone(&EMPTY)
+        } else {
+            Arc::new(self)
+        }
+    }
 }
 
 /// Most external IPs of a Service. Earlier releases get them as one text of at most 4,096 bytes.

@@ -46,7 +46,7 @@ impl TryFrom<&v1::Import> for Import {
                 .collect::<Result<_, _>>()?,
             has_detour: import.has_detour,
             external_ips: parse_external_ips(&import.external_ips)?,
-            history: parse_history(import)?,
+            history: parse_history(import)?.shared(),
         })
     }
 }

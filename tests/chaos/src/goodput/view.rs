@@ -1,6 +1,7 @@
 //! The shares that the callers of one simulated cluster follow.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use rand::Rng;
 use tombolo_clusterset::endpoint::Protocol;
@@ -90,8 +91,7 @@ impl View {
                 })
                 .collect();
         }
-        import
-            .history
+        Arc::make_mut(&mut import.history)
             .returning
             .extend(returned_percent.map(|percent| (primary, percent)));
 
