@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use tombolo_clusterset::capacity::Capacity;
 use tombolo_clusterset::{ClusterId, Drill, Export, Label, Locality, ServiceKey, Snapshot};
 use tombolo_discovery::cache;
 use tombolo_discovery::drill_start::{DrillStart, DrillStartTracker};
@@ -55,6 +56,8 @@ struct Disk {
     vips: Option<String>,
     cache: Option<Vec<u8>>,
     cache_at: Duration,
+    /// Restored before the first export is published (`kubernetes::shell::scaling`).
+    capacities: BTreeMap<ServiceKey, Capacity>,
 }
 
 /// State of the running process.
@@ -218,6 +221,7 @@ impl Agent {
             has_health_path: false,
         };
         let mut reconciler = Reconciler::new(setup, restored, now_ms);
+        reconciler.set_capacities(self.disk.capacities.clone(), now_ms, &mut env.rng);
         reconciler.set_manifests(self.manifests.clone(), now_ms, &mut env.rng);
         self.process = Some(Process {
             reconciler,
@@ -243,6 +247,17 @@ impl Agent {
             process
                 .reconciler
                 .set_manifests(self.manifests.clone(), now_ms, &mut env.rng);
+        }
+    }
+
+    /// Stores and publishes the capacities of its exports.
+    pub fn set_capacities(&mut self, capacities: BTreeMap<ServiceKey, Capacity>, env: &mut Environment) {
+        let now_ms = env.wall_ms(self.skew_ms);
+        self.disk.capacities.clone_from(&capacities);
+        if let Some(process) = &mut self.process {
+            process
+                .reconciler
+                .set_capacities(capacities, now_ms, &mut env.rng);
         }
     }
 

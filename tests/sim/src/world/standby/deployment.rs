@@ -94,7 +94,6 @@ impl Deployment {
         agent.apply(self.manifests.clone(), env);
 
         let now = env.instant();
-        let now_ms = env.wall_ms(agent.skew_ms);
         let Some((snapshot, reconciler)) = agent.snapshot.clone().zip(agent.reconciler()) else {
             self.floor = None;
             self.losses = Losses::default();
@@ -117,10 +116,9 @@ impl Deployment {
         for (key, service) in reconciler.scaled_services() {
             let write = floor.step(self.range, &self.workload, &service, &situation);
             self.stored = floor.memory;
-            reconciler.set_capacities(
+            agent.set_capacities(
                 self.stored.capacity.map(|one| (key, one)).into_iter().collect(),
-                now_ms,
-                &mut env.rng,
+                env,
             );
 
             // Some writes are lost, and some of their answers.
