@@ -31,7 +31,7 @@ const WATCH_LOG_MAX: usize = 40;
 const SNAPSHOT_EVERY: u64 = 30;
 /// Time limit of a write (`broker::limits::PROPOSE_TIMEOUT`).
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A proposal without an forwarded_result is retried after this time, if it may be repeated.
+/// A proposal without an answer is retried after this time, if it may be repeated.
 const RETRY_AFTER: Duration = Duration::from_millis(400);
 /// A silent stream is pinged after this time, and closed after twice this time (`broker::shell::run`).
 const PING_AFTER: Duration = Duration::from_secs(5);

@@ -17,6 +17,9 @@ const FAULT_SECONDS: u32 = 120;
 /// The time in which the others must cover a lost cluster.
 const COVER_SECONDS: u32 = 30;
 
+/// A broker may still commit the first try of a repeated call for so long. That would bring a drain or confinement back.
+const LATE_CALL_SECONDS: u32 = 10;
+
 /// What a release may take beyond its delay, because writes fail.
 const RELEASE_RESERVE: Duration = Duration::from_secs(30);
 
@@ -51,6 +54,7 @@ impl World {
                 .then_some(())
                 .ok_or_else(|| "one has no answer".to_owned())
         })?;
+        (0..LATE_CALL_SECONDS).try_for_each(|_| self.scale_for_a_second(&mut all))?;
         self.operator.undrain(self.clusters(), &self.env);
         self.converge()?;
 
