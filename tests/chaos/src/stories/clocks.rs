@@ -43,6 +43,8 @@ async fn off(harness: &mut Harness) -> Result<()> {
         .await?;
     let cached = harness.testbed.layout.data(AKS).join("leaf/gateway");
     fs::remove_dir_all(&cached).with_context(|| format!("cannot remove {}", cached.display()))?;
+    // Calls wait for a gateway that is back at once, and no failover could be measured.
+    harness.wait(Duration::from_secs(2)).await;
     let back = harness.mark_recovery("it is started again");
     harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
     harness.wait_for_links().await?;
