@@ -28,6 +28,17 @@ fn rollouts_of_tombolo_fail_no_request() {
         .expect("the image is loaded");
     for cluster in [one, two] {
         run(cluster, &["create", "namespace", "shop"]);
+        // The ending pods of these quick rollouts fill the only node. New ones must wait, and not preempt the callers.
+        run(
+            cluster,
+            &[
+                "create",
+                "priorityclass",
+                "as-tombolo",
+                "--value=1000000000",
+                "--global-default",
+            ],
+        );
     }
     label(one, "tombolo.io/mesh=enabled");
     apply(one, include_str!("../rollout.yaml"));
