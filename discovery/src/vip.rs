@@ -19,6 +19,9 @@ use tombolo_clusterset::{ClusterId, Label, ServiceKey, fnv};
 /// of 5 s, and longer than most client connection pools keep an address.
 pub const QUARANTINE: Duration = Duration::from_secs(10 * 60);
 
+/// So many released addresses stay reserved until their range is full. A clock that jumps then ends no quarantine.
+const RESTING_KEPT: usize = 256;
+
 /// Most stand-in addresses of one service. Enough for typical headless services (message brokers, databases), and a limit on the
 /// number of gateway listeners per service.
 pub const MAX_STAND_INS: usize = 64;
@@ -281,7 +284,9 @@ impl VipBook {
         if let Some(reason) = self.closed.clone() {
             return Err(VipError::NotStored { reason });
         }
-        self.end_quarantines(now_unix_ms);
+        if self.resting.len() > RESTING_KEPT || self.find_free(range, holder).is_none() {
+            self.end_quarantines(now_unix_ms);
+        }
         let address = match self.resting.iter().find(|(_, resting)| &resting.holder == holder) {
             Some((address, _)) => *address,
             None => self.find_free(range, holder).ok_or_else(|| {

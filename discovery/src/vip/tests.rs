@@ -68,6 +68,20 @@ fn released_address_is_reserved_for_its_holder_during_quarantine() {
 }
 
 #[test]
+fn a_limited_number_of_addresses_stays_reserved_when_the_clock_jumps() {
+    for (released, kept) in [(RESTING_KEPT, RESTING_KEPT), (RESTING_KEPT + 1, 0)] {
+        let mut book = VipBook::new(vec!["127.11.64.0/22".parse().unwrap()]);
+        for number in 0..released {
+            book.assign(&holder(&format!("old-{number}")), 0).unwrap();
+        }
+        book.release_all_except(&BTreeSet::new(), 0);
+
+        book.assign(&holder("new"), 60 * MINUTE_MS).unwrap();
+        assert_eq!(book.to_record().resting.len(), kept);
+    }
+}
+
+#[test]
 fn each_family_uses_its_own_range() {
     let mut book = VipBook::new(vec![
         "127.11.64.0/24".parse().unwrap(),
