@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, id};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -353,6 +353,7 @@ fn a_running_pod_keeps_its_connections_when_it_joins_and_leaves() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "it waits for the real kernel")]
 fn a_new_connection_cannot_use_the_ports_of_an_earlier_one_to_pass_the_sidecar_by() {
     let (pod, node) = pod_and_node();
     let to: SocketAddr = "10.9.0.2:5432".parse().unwrap();
@@ -372,8 +373,10 @@ fn a_new_connection_cannot_use_the_ports_of_an_earlier_one_to_pass_the_sidecar_b
     for end in earlier {
         setsockopt(&end, sockopt::TcpRepair, &1).unwrap();
     }
-    assert_eq!(
-        node.within(connect).unwrap_err().kind(),
-        std::io::ErrorKind::TimedOut
-    );
+
+    // A process that another test starts holds copies of these sockets until its `exec`.
+    let deadline = Instant::now() + Duration::from_secs(5);
+    let failure = std::iter::repeat_with(|| node.within(connect).unwrap_err().kind())
+        .find(|kind| *kind != std::io::ErrorKind::AddrInUse || Instant::now() >= deadline);
+    assert_eq!(failure, Some(std::io::ErrorKind::TimedOut));
 }
