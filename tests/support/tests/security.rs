@@ -109,11 +109,15 @@ fn has_test(source: &str, name: &str) -> bool {
         return false;
     };
     let before = source[..at].trim_end_matches("async ").trim_end();
-    let attribute = before.lines().last().unwrap_or_default().trim();
+    let mut attributes = before
+        .lines()
+        .rev()
+        .map(str::trim)
+        .take_while(|line| line.starts_with("#["));
     let is_case = source
         .lines()
         .any(|line| line.trim() == format!("{name},") || line.contains(&format!("!({name});")));
-    attribute.starts_with("#[test") || attribute.starts_with("#[tokio::test") || is_case
+    is_case || attributes.any(|line| line.starts_with("#[test") || line.starts_with("#[tokio::test"))
 }
 
 #[test]
@@ -193,7 +197,8 @@ fn constants_are_parsed() {
 
 #[test]
 fn tests_are_recognised_by_attribute_or_table() {
-    let source = "#[test]\nfn one() {}\nfn two() {}\nboth!(three);\ntable!(\n    four,\n);\nasync fn three(x: u8) {}\nasync fn four() {}\n#[tokio::test(flavor = \"x\")]\nasync fn five() {}\n";
+    let source = "#[test]\nfn one() {}\nfn two() {}\nboth!(three);\ntable!(\n    four,\n);\nasync fn three(x: u8) {}\nasync fn four() {}\n#[tokio::test(flavor = \"x\")]\nasync fn five() {}\n\
+                  #[test]\n#[expect(x)]\nfn seven() {}\n#[expect(x)]\nfn eight() {}\n";
     for (name, is_test) in [
         ("one", true),
         ("two", false),
@@ -201,6 +206,8 @@ fn tests_are_recognised_by_attribute_or_table() {
         ("four", true),
         ("five", true),
         ("six", false),
+        ("seven", true),
+        ("eight", false),
     ] {
         assert_eq!(has_test(source, name), is_test, "{name}");
     }
