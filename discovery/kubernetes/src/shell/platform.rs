@@ -335,7 +335,10 @@ impl Platform for Kubernetes {
             let election = tokio::spawn(candidate.run(Some(view.clone()), shutdown.clone()));
 
             let mut scaler = Scaler::new(&client, &system, updates.clone(), metrics.clone(), seams.clone());
-            scaler.restore().await;
+            tokio::select! {
+                () = scaler.restore() => {}
+                () = shutdown.drain() => return Ok(election.await?),
+            }
             tasks.spawn(scaler.run(view.clone(), drill, leader_watch.clone()));
 
             let config = ReconcilerConfig {

@@ -3,6 +3,8 @@
 mod condition;
 mod request;
 mod store;
+#[cfg(test)]
+mod tests;
 mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,10 +27,14 @@ pub use self::store::{Store, StoreError};
 pub use self::workloads::Workloads;
 use super::election::LeaderWatch;
 use super::metrics::{ExportLabels, Metrics};
+use crate::failure::Failure;
 use crate::scaling::{Reading, Record, ScaledExport};
 
 /// The pause between two rounds. Most rounds send no request.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a starting agent asks a busy API server for the records. Its other work waits meanwhile.
+const RESTORE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How often a follower reads the records. It needs them for its metrics, and for its first publication as leader.
 const FOLLOW_EVERY: Duration = Duration::from_secs(10);
@@ -85,8 +91,24 @@ impl Scaler {
 
     /// Gives the agent the stored capacities. If it published its exports without them, a drain would stop waiting for pods.
     pub(super) async fn restore(&mut self) {
-        let loaded = self.load().await;
-        self.log(loaded);
+        let deadline = self.now() + RESTORE_PATIENCE;
+
+        loop {
+            let loaded = self.load().await;
+            let is_transient = matches!(
+                loaded,
+                Err(StoreError::Request(
+                    Failure::Throttled(_) | Failure::Unreachable(_)
+                ))
+            );
+            self.log(loaded);
+
+            if !is_transient || self.now() >= deadline {
+                break;
+            }
+            sleep(ROUND_PAUSE).await;
+        }
+
         self.publish(|_| false).await;
     }
 
