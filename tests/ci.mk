@@ -1,13 +1,13 @@
 # The parts of `make test`, and what they need.
 
-# `a+b` runs these targets at the same time. While the tests of `a` wait, `b` uses the idle processors.
-.PHONY: local+control-planes unit+sim network+discovery+verdicts api-servers+programs
-local+control-planes unit+sim network+discovery+verdicts api-servers+programs:
+# `a+b` runs both targets at the same time. While the tests of `a` wait, `b` uses the idle processors.
+.PHONY: local+control-planes unit+sim api-servers+programs
+local+control-planes unit+sim api-servers+programs:
 	@$(MAKE) --no-print-directory --jobs $(subst +, ,$@)
 
 .PHONY: local
 local: ## All of these but the last two, which need Kubernetes
-	$(call timed,unit+sim e2e istio-replay chaos network+discovery+verdicts goodput,exit 1)
+	$(call timed,unit+sim e2e istio-replay chaos network discovery verdicts goodput,exit 1)
 
 # Install what the tests need, from Debian.
 .PHONY: tools
