@@ -196,6 +196,11 @@ impl Pair {
         let mut caller = Site::start(&world);
         caller.member("gke", &[endpoint.local_addr().unwrap()]);
         caller.link(&[("gke", LinkState::Up, 1)]);
+
+        // A call before the report would take the gateway, also on a flat network, and its tunnel would stay.
+        caller.publish().await;
+        caller.wait_for_admin("/state", r#""state":"up""#).await;
+
         let pod = [server.inbound()];
         for site in [&mut caller, &mut server] {
             site.import(SERVICE, 1, Protocol::Tcp, &[("gke", &pod)]);

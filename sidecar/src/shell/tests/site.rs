@@ -336,12 +336,15 @@ impl Site {
 
     /// Waits until the admin server's response contains `text`.
     pub(super) async fn wait_for_admin(&self, path: &str, text: &str) {
+        let mut response = String::new();
         let wait = async {
-            while !self.admin(path).await.contains(text) {
-                tokio::task::yield_now().await;
+            while !response.contains(text) {
+                response = self.admin(path).await;
             }
         };
-        in_time(wait).await;
+
+        let waited = tokio::time::timeout(TIMEOUT, wait).await;
+        assert!(waited.is_ok(), "{path} lacks {text}:\n{response}");
     }
 }
 
