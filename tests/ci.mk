@@ -95,7 +95,8 @@ discovery: build ## Brokers and agents on bad links; DISCOVERY_SEEDS="0 1 2"
 
 .PHONY: verdicts
 verdicts: build ## Drains and drills, beside real counts; VERDICTS_SEEDS="0 1"
-	$(VERDICTS_TEST) $(VERDICTS_SEEDS)
+	@# With the whole traffic, the handshakes of the debug binary can need more than two processors.
+	$(VERDICTS_TEST) --traffic-percent 50 $(VERDICTS_SEEDS)
 
 .PHONY: goodput
 goodput: build ## A failover serves more calls; GOODPUT_SEEDS="0 1"

@@ -30,11 +30,11 @@ pub(crate) struct Args {
 }
 
 /// What the cases test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject {
     Network { is_calm: bool },
     Discovery,
-    Verdicts,
+    Verdicts { traffic_percent: u8 },
     Goodput,
 }
 
@@ -43,8 +43,17 @@ impl Subject {
         match self {
             Self::Network { .. } => "network",
             Self::Discovery => "discovery",
-            Self::Verdicts => "verdicts",
+            Self::Verdicts { .. } => "verdicts",
             Self::Goodput => "goodput",
+        }
+    }
+
+    /// Its option, as the command in the sandbox gets it.
+    fn option(self) -> Option<String> {
+        match self {
+            Self::Network { is_calm } => is_calm.then(|| "--calm".to_owned()),
+            Self::Verdicts { traffic_percent } => Some(format!("--traffic-percent={traffic_percent}")),
+            Self::Discovery | Self::Goodput => None,
         }
     }
 }
@@ -62,8 +71,9 @@ pub(crate) async fn run(subject: Subject, args: Args) -> Result<ExitCode> {
             true => run_case(subject, case, &out).await?,
             false => {
                 let out = out.to_string_lossy();
+                let option = subject.option();
                 let mut words = vec![subject.command(), "--in-sandbox", "--out", &out, case];
-                words.extend((subject == Subject::Network { is_calm: true }).then_some("--calm"));
+                words.extend(option.as_deref());
                 let failure = sandbox::run(&words, CASE_LIMIT).await?;
                 failure.inspect(|why| println!("{why}")).is_none()
             }
@@ -91,7 +101,9 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
         Subject::Network { is_calm } => network_case(case, is_calm, folder.path(), &binaries).await,
         Subject::Discovery => discovery_case(case, folder.path(), &binaries).await,
         Subject::Goodput => goodput_case(case, folder.path(), &binaries).await,
-        Subject::Verdicts => verdicts_case(case, folder.path(), &binaries).await,
+        Subject::Verdicts { traffic_percent } => {
+            verdicts_case(case, traffic_percent, folder.path(), &binaries).await
+        }
     };
 
     let command = subject.command();
@@ -152,14 +164,14 @@ async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Resul
     Ok(())
 }
 
-async fn verdicts_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
+async fn verdicts_case(case: &str, traffic_percent: u8, folder: &Path, binaries: &Binaries) -> Result<()> {
     let lab = verdicts::lab::Lab::new(folder, binaries)?;
 
     let summary = match case {
-        "healthy" => verdicts::generated::healthy_drains(&lab).await?,
+        "healthy" => verdicts::generated::healthy_drains(&lab, traffic_percent).await?,
         _ => {
             let plan = verdicts::plan::Plan::of(seed(case)?);
-            let result = verdicts::generated::run(&lab, &plan).await;
+            let result = verdicts::generated::run(&lab, &plan, traffic_percent).await;
             result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
         }
     };

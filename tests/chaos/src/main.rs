@@ -60,7 +60,13 @@ enum Command {
     /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
     Discovery(cases::Args),
     /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
-    Verdicts(cases::Args),
+    Verdicts {
+        /// Send this part of the clients' and the drills' calls
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(50..=100))]
+        traffic_percent: u8,
+        #[command(flatten)]
+        cases: cases::Args,
+    },
     /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes
     Goodput(cases::Args),
     /// Run one story in its own namespaces
@@ -113,7 +119,10 @@ fn main() -> Result<ExitCode> {
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
         Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
         Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
-        Command::Verdicts(cases) => cases::run(Subject::Verdicts, cases),
+        Command::Verdicts {
+            traffic_percent,
+            cases,
+        } => cases::run(Subject::Verdicts { traffic_percent }, cases),
         Command::Goodput(cases) => cases::run(Subject::Goodput, cases),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }

@@ -13,8 +13,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::plan::Caller;
 
-const REQUEST_EVERY: Duration = Duration::from_millis(20);
-
 /// The client gives up after this time.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
@@ -45,9 +43,10 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn start(caller: Caller, address: SocketAddr) -> Self {
+    /// Begins `rate` requests a second.
+    pub(super) fn start(caller: Caller, address: SocketAddr, rate: u32) -> Self {
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(send(caller, address, stopped));
+        let task = tokio::spawn(send(caller, address, rate, stopped));
         Self { stop, task }
     }
 
@@ -63,8 +62,13 @@ pub(super) async fn call_once(address: SocketAddr) -> Outcome {
     call(address, None).await.0
 }
 
-async fn send(caller: Caller, address: SocketAddr, mut stopped: oneshot::Receiver<()>) -> Vec<Call> {
-    let mut ticks = interval(REQUEST_EVERY);
+async fn send(
+    caller: Caller,
+    address: SocketAddr,
+    rate: u32,
+    mut stopped: oneshot::Receiver<()>,
+) -> Vec<Call> {
+    let mut ticks = interval(Duration::from_secs(1) / rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut open = JoinSet::new();
     let mut pool = Vec::new();

@@ -21,7 +21,11 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 const STEPS: &str = "--step-duration 1500ms";
 
-const PHASES: &str = "--service shop/web --baseline 1500ms --duration 3s --recovery 500ms --rate 30";
+const PHASES: &str = "--service shop/web --baseline 1500ms --duration 3s --recovery 500ms";
+
+/// The calls a second of each client and of a drill, with the whole traffic.
+const CLIENT_RATE: u32 = 50;
+const DRILL_RATE: u32 = 30;
 
 /// The part of a drill after its failover time. The command announces a drill a moment after its start.
 const FAILURE: Range<Duration> = Duration::from_millis(2_800)..Duration::from_millis(4_100);
@@ -34,6 +38,7 @@ const BACKGROUND_ERRORS: f64 = 0.02;
 struct Stage<'a> {
     lab: &'a Lab,
     plan: &'a Plan,
+    traffic_percent: u8,
     /// Those of west and east.
     servers: [Server; 2],
     _relays: JoinSet<std::io::Result<()>>,
@@ -43,8 +48,8 @@ struct Stage<'a> {
 ///
 /// # Errors
 /// Says how the report differs from the counts.
-pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
-    let stage = Stage::start(lab, plan, 0.0).await?;
+pub async fn run(lab: &Lab, plan: &Plan, traffic_percent: u8) -> Result<String> {
+    let stage = Stage::start(lab, plan, traffic_percent, 0.0).await?;
     if plan.restriction == Some(Restriction::Canary) {
         let preview = lab.must("drain west --dry-run").await?;
         ensure!(
@@ -95,9 +100,9 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
 ///
 /// # Errors
 /// If more than one drain does.
-pub async fn healthy_drains(lab: &Lab) -> Result<String> {
+pub async fn healthy_drains(lab: &Lab, traffic_percent: u8) -> Result<String> {
     let plan = Plan::healthy();
-    let stage = Stage::start(lab, &plan, BACKGROUND_ERRORS).await?;
+    let stage = Stage::start(lab, &plan, traffic_percent, BACKGROUND_ERRORS).await?;
     let _clients = stage.start_clients().await?;
     let mut rolled_back = Vec::new();
 
@@ -116,7 +121,7 @@ pub async fn healthy_drains(lab: &Lab) -> Result<String> {
 
 impl<'a> Stage<'a> {
     /// Returns when the calls of all clusters go to west.
-    async fn start(lab: &'a Lab, plan: &'a Plan, error_share: f64) -> Result<Self> {
+    async fn start(lab: &'a Lab, plan: &'a Plan, traffic_percent: u8, error_share: f64) -> Result<Self> {
         let start = |place| Server::start(server_address(place), error_share);
         let servers = [start(Place::West).await?, start(Place::East).await?];
 
@@ -130,6 +135,7 @@ impl<'a> Stage<'a> {
         let stage = Self {
             lab,
             plan,
+            traffic_percent,
             servers,
             _relays: relays,
         };
@@ -158,8 +164,14 @@ impl<'a> Stage<'a> {
         &self.servers[place as usize]
     }
 
+    fn rate(&self, whole: u32) -> u32 {
+        whole * u32::from(self.traffic_percent) / 100
+    }
+
     async fn start_clients(&self) -> Result<Vec<Client>> {
-        let start = async |caller: &Caller| Ok(Client::start(*caller, self.lab.address(*caller).await?));
+        let rate = self.rate(CLIENT_RATE);
+        let start =
+            async |caller: &Caller| Ok(Client::start(*caller, self.lab.address(*caller).await?, rate));
         try_join_all(self.plan.callers.iter().map(start)).await
     }
 
@@ -204,7 +216,8 @@ impl<'a> Stage<'a> {
                 sleep(WINDOW / 50).await;
             }
         };
-        let words = format!("drill run --kind {kind} --target west {PHASES}");
+        let rate = self.rate(DRILL_RATE);
+        let words = format!("drill run --kind {kind} --target west {PHASES} --rate {rate}");
         let report = tokio::select! {
             report = self.lab.run(&words) => report?,
             never = sampling => never,
