@@ -1,6 +1,5 @@
 //! Interface to the host's clocks.
 
-#[cfg(any(test, feature = "test-doubles"))]
 mod doubles;
 
 use std::fmt::Debug;
@@ -8,7 +7,6 @@ use std::time::SystemTime;
 
 use tokio::time::{Instant, sleep_until};
 
-#[cfg(any(test, feature = "test-doubles"))]
 pub use doubles::{ManualClock, PausedClock};
 
 /// Reads the time. Timers use `tokio::time`, which tests can pause.

@@ -1,7 +1,6 @@
 //! Interface to the host's disk.
 
 mod host;
-#[cfg(any(test, feature = "test-doubles"))]
 mod memory;
 mod random;
 mod steps;
@@ -14,7 +13,6 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 pub use host::HostDisk;
-#[cfg(any(test, feature = "test-doubles"))]
 pub use memory::MemoryDisk;
 pub use random::RandomAccess;
 

@@ -1,6 +1,5 @@
 //! Interface to the host's randomness.
 
-#[cfg(any(test, feature = "test-doubles"))]
 mod seeded;
 
 use std::fmt::Debug;
@@ -8,7 +7,6 @@ use std::fmt::Debug;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-#[cfg(any(test, feature = "test-doubles"))]
 pub use seeded::SeededEntropy;
 
 /// Creates random number generators. Each component creates its own at its start.

@@ -4,7 +4,6 @@
 //! the socket itself (`splice`, `SO_ORIGINAL_DST`) can match on `Tcp`.
 
 mod acknowledgements;
-#[cfg(any(test, feature = "test-doubles"))]
 mod faulty;
 mod host;
 mod silence_limit;
@@ -22,7 +21,6 @@ use tokio::net::UdpSocket;
 use crate::uds::{Socket, UdsError};
 
 pub use acknowledgements::Acknowledgements;
-#[cfg(any(test, feature = "test-doubles"))]
 pub use faulty::FaultyNetwork;
 pub use host::{HostNetwork, Keepalive};
 pub use silence_limit::{SilenceLimit, UNSENT_MAX};
