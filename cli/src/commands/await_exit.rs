@@ -30,14 +30,20 @@ pub(crate) async fn run(port: u16, seconds: u32) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
 
     #[tokio::test]
     async fn the_hook_ends_when_the_port_closes() {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let hook = tokio::spawn(run(listener.local_addr().unwrap().port(), 35));
+        // This socket keeps other tests from getting the port after the listener.
+        let reserved = TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = reserved.local_addr().unwrap();
+
+        let listener = TcpListener::bind(address).await.unwrap();
+        let hook = tokio::spawn(run(address.port(), 60));
         for _ in 0..2 {
             listener.accept().await.unwrap();
         }

@@ -162,6 +162,8 @@ mod tests {
     use hickory_proto::rr::rdata::A;
     use hickory_proto::rr::{RData, Record};
     use tokio::net::TcpListener;
+    use tombolo_daemon::seam::clock::count_only_idle_time;
+    use tombolo_daemon::seam::net::TestAddresses;
 
     use super::*;
 
@@ -179,7 +181,11 @@ mod tests {
     /// The server sends garbage first, then a truncated UDP answer.
     #[tokio::test]
     async fn truncated_answer_is_retried_over_tcp() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
+        count_only_idle_time();
+
+        let listener = TcpListener::bind((TestAddresses::claim().ip(1), 0))
+            .await
+            .expect("a listener");
         let server = listener.local_addr().expect("an address");
         let socket = UdpSocket::bind(server).await.expect("a socket");
         let serve = async {
@@ -205,7 +211,7 @@ mod tests {
         assert_eq!(reply.message.metadata.response_code, ResponseCode::NoError);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn timeout_error_names_the_server() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let server = socket.local_addr().expect("an address");

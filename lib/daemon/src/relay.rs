@@ -303,6 +303,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::seam::clock::count_only_idle_time;
 
     /// Every byte arrives once and in order, then the end, even with small buffers.
     #[tokio::test]
@@ -362,6 +363,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_bytes_arrive_also_if_a_write_notices_the_reset() {
+        count_only_idle_time();
+
         for is_swapped in [false, true] {
             let (mut client, mut a) = connected().await;
             let (mut server, mut b) = connected().await;

@@ -87,7 +87,10 @@ fn remove(mut text: &str, start: &str, length: impl Fn(&str) -> Option<usize>) -
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::process::Command;
+
+    use flate2::read::GzDecoder;
 
     use super::*;
 
@@ -100,11 +103,16 @@ mod tests {
             archive.add(name, text);
         }
         let folder = tempfile::tempdir().unwrap();
-        archive
-            .write(std::fs::File::create(folder.path().join("report.tar.gz")).unwrap())
-            .unwrap();
+        let compressed = folder.path().join("report.tar.gz");
+        archive.write(File::create(&compressed).unwrap()).unwrap();
+
+        // `tar -z` would need the program gzip.
+        let mut content = GzDecoder::new(File::open(compressed).unwrap());
+        let mut plain = File::create(folder.path().join("report.tar")).unwrap();
+        std::io::copy(&mut content, &mut plain).unwrap();
+
         let tar = Command::new("tar")
-            .args(["-xzf", "report.tar.gz"])
+            .args(["-xf", "report.tar"])
             .current_dir(&folder)
             .output()
             .unwrap();

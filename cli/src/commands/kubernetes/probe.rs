@@ -96,6 +96,9 @@ fn parse_pin(text: &str) -> Result<Fingerprint> {
 
 #[cfg(test)]
 mod tests {
+    use tombolo_daemon::seam::clock::count_only_idle_time;
+    use tombolo_daemon::seam::net::TestAddresses;
+
     use super::*;
 
     #[test]
@@ -115,7 +118,9 @@ mod tests {
 
     #[tokio::test]
     async fn refused_connection_is_reported_with_the_reason() {
-        let closed = tokio::net::TcpListener::bind("127.0.0.1:0")
+        count_only_idle_time();
+
+        let closed = tokio::net::TcpListener::bind((TestAddresses::claim().ip(1), 0))
             .await
             .expect("a listener");
         let address = closed.local_addr().expect("an address");

@@ -49,31 +49,34 @@ pub(crate) async fn run(command: VerifyPod) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+    use std::net::SocketAddr;
 
     use tokio::io::{AsyncReadExt, copy_bidirectional};
     use tokio::net::{TcpListener, TcpStream};
+    use tombolo_daemon::seam::clock::count_only_idle_time;
+    use tombolo_daemon::seam::net::TestAddresses;
     use tombolo_install::verify::trials::{Check, Outcome, Symptom};
 
     use super::*;
 
-    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-
     /// Starts a server. Returns its address, and that of its readiness.
     async fn server(cluster: &str, may_retire: bool) -> [SocketAddr; 2] {
-        let server = Server::bind(LOOPBACK, 0, 0).await.unwrap();
+        let server = Server::bind(TestAddresses::claim().ip(1).into(), 0, 0)
+            .await
+            .unwrap();
         let addresses = server.addresses();
         tokio::spawn(server.serve(cluster.to_owned(), may_retire));
         addresses
     }
 
-    async fn run(port: u16, cluster: &str, checks: &[Check], patience_ms: u64) -> Vec<Outcome> {
+    async fn run(server: SocketAddr, cluster: &str, checks: &[Check], patience_ms: u64) -> Vec<Outcome> {
         let trial = |check: &Check| Trial {
             check: *check,
             name: String::new(),
-            address: Some(LOOPBACK),
+            address: Some(server.ip()),
             cluster: cluster.to_owned(),
         };
+        let port = server.port();
         let patience = Duration::from_millis(patience_ms);
         Client { port, patience }
             .run(&checks.iter().map(trial).collect::<Vec<_>>())
@@ -89,10 +92,12 @@ mod tests {
 
     #[tokio::test]
     async fn working_server_gives_figures() {
+        count_only_idle_time();
+
         let [address, _] = server("west", false).await;
 
         let outcomes = run(
-            address.port(),
+            address,
             "west",
             &[Check::Transfer, Check::Tcp, Check::Udp],
             20_000,
@@ -106,21 +111,23 @@ mod tests {
 
     #[tokio::test]
     async fn failures_have_their_symptom() {
+        count_only_idle_time();
+
         let [address, _] = server("north", false).await;
-        let outcomes = run(address.port(), "west", &[Check::Tcp, Check::Udp], 0).await;
+        let outcomes = run(address, "west", &[Check::Tcp, Check::Udp], 0).await;
         assert_eq!(symptoms(outcomes), [Symptom::WrongAnswer; 2]);
 
-        let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
         let close = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
         };
-        let (outcomes, ()) = tokio::join!(run(port, "west", &[Check::Tcp], 0), close);
+        let (outcomes, ()) = tokio::join!(run(address, "west", &[Check::Tcp], 0), close);
         assert_eq!(symptoms(outcomes), [Symptom::Reset]);
 
         assert_eq!(
-            symptoms(run(port, "west", &[Check::Tcp], 0).await),
+            symptoms(run(address, "west", &[Check::Tcp], 0).await),
             [Symptom::Silence]
         );
     }
@@ -128,11 +135,13 @@ mod tests {
     /// A balancer that prefers the local server while it is ready, as kube-proxy does.
     #[tokio::test]
     async fn failover_ends_when_another_cluster_answers() {
+        count_only_idle_time();
+
         for (may_retire, moves) in [(true, true), (false, false)] {
             let [local, ready] = server("east", may_retire).await;
             let [remote, _] = server("west", false).await;
-            let balancer = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
-            let port = balancer.local_addr().unwrap().port();
+            let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = balancer.local_addr().unwrap();
             let balance = async {
                 loop {
                     let (mut caller, _) = balancer.accept().await.unwrap();
@@ -145,7 +154,7 @@ mod tests {
             };
 
             let mut outcomes = tokio::select! {
-                outcomes = run(port, "east", &[Check::Failover], if moves { 20_000 } else { 300 }) => outcomes,
+                outcomes = run(address, "east", &[Check::Failover], if moves { 20_000 } else { 300 }) => outcomes,
                 () = balance => unreachable!("the balancer does not end"),
             };
 

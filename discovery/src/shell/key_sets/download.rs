@@ -36,11 +36,14 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tombolo_daemon::download::ANSWER_MAX;
+    use tombolo_daemon::seam::clock::count_only_idle_time;
 
     use super::*;
 
     #[tokio::test]
     async fn keys_are_found_through_the_description_and_redirects() {
+        count_only_idle_time();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("http://{}", listener.local_addr().unwrap());
         let description = format!(r#"{{"jwks_uri":"{base}/moved"}}"#);

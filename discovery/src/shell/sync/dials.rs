@@ -90,25 +90,35 @@ impl Dials {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::future::{pending, ready};
+    use std::io::ErrorKind;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
-    use tokio::net::TcpListener;
+    use tokio::net::UnixStream;
     use tokio::time::Instant;
     use tombolo_daemon::seam::net::FaultyNetwork;
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn unresponsive_broker_does_not_delay_the_others_and_is_tried_again() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let good = listener.local_addr().unwrap();
-        let closed = TcpListener::bind("127.0.0.1:0")
-            .await
-            .unwrap()
-            .local_addr()
-            .unwrap();
-        let silent = SocketAddr::from(([192, 0, 2, 1], 7400));
-        let network = FaultyNetwork::dialling(move |peer| (peer == silent).then(|| Box::pin(pending()) as _));
+        let [silent, closed, good] = [1, 2, 3].map(|host| SocketAddr::from(([192, 0, 2, host], 7400)));
+        let is_listening = Arc::new(AtomicBool::new(true));
+        let network = FaultyNetwork::dialling({
+            let is_listening = Arc::clone(&is_listening);
+            move |peer| {
+                if peer == silent {
+                    return Some(Box::pin(pending()));
+                }
+
+                let answer = if peer == good && is_listening.load(Ordering::Relaxed) {
+                    UnixStream::pair().map(|(near, _)| Stream::Unix(near))
+                } else {
+                    Err(ErrorKind::ConnectionRefused.into())
+                };
+                Some(Box::pin(ready(answer)))
+            }
+        });
         let mut dials = Dials::new(Arc::new(network), vec![silent, closed, good]);
         let begun = Instant::now();
         let (broker, answer) = dials.next().await.unwrap();
@@ -127,7 +137,7 @@ mod tests {
             took < 8 * ATTEMPT_DELAY,
             "the silent broker does not delay the second attempt: {took:?}"
         );
-        drop(listener);
+        is_listening.store(false, Ordering::Relaxed);
         let mut turns = 0;
         while let Some((broker, answer)) = dials.next().await {
             assert!(answer.is_err(), "{broker}");

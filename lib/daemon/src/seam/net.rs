@@ -8,6 +8,7 @@ mod faulty;
 mod host;
 mod silence_limit;
 mod stream;
+mod test_addresses;
 
 use std::fmt::Debug;
 use std::io;
@@ -25,6 +26,7 @@ pub use faulty::FaultyNetwork;
 pub use host::{HostNetwork, Keepalive};
 pub use silence_limit::{SilenceLimit, UNSENT_MAX};
 pub use stream::{Accept, Duplex, Listener, Stream};
+pub use test_addresses::TestAddresses;
 
 /// Pause after a failed [`Listener::accept`]. In this time some connections end and release their descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

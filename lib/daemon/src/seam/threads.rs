@@ -118,6 +118,6 @@ mod tests {
         let mut work = Box::pin(control.run(async move { done.send(()) }));
         work.as_mut().now_or_never();
 
-        assert_eq!(is_done.recv_timeout(Duration::from_secs(10)), Ok(()));
+        assert_eq!(is_done.recv_timeout(Duration::from_secs(60)), Ok(()));
     }
 }

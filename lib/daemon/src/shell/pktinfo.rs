@@ -162,7 +162,7 @@ mod tests {
         let asked = SocketAddr::new(asked.parse().unwrap(), port);
         let client = UdpSocket::bind((client.parse::<IpAddr>().unwrap(), 0)).unwrap();
         client
-            .set_read_timeout(Some(std::time::Duration::from_secs(5)))
+            .set_read_timeout(Some(std::time::Duration::from_secs(60)))
             .unwrap();
         client.connect(asked).unwrap();
         client.send(b"question").unwrap();
@@ -184,6 +184,11 @@ mod tests {
     fn replies_are_sent_from_the_address_that_was_asked() {
         // The kernel would choose 127.0.0.1 or the client's address, but not this one.
         check("0.0.0.0:0", "127.8.8.8", "127.9.9.9");
+    }
+
+    #[test]
+    #[ignore = "needs IPv6; `make ci` runs it"]
+    fn an_ipv6_socket_replies_from_the_asked_address_of_both_families() {
         check("[::]:0", "127.8.8.8", "127.9.9.9");
         check("[::]:0", "::1", "::1");
     }

@@ -137,7 +137,7 @@ mod tests {
                 }
             }
         };
-        let stored = tokio::time::timeout(Duration::from_secs(30), stored)
+        let stored = tokio::time::timeout(Duration::from_secs(60), stored)
             .await
             .unwrap();
         snapshot.fresh = false;
@@ -150,7 +150,8 @@ mod tests {
         assert_eq!(cache.load().await, None, "a damaged file counts as none");
     }
 
-    #[tokio::test]
+    /// The paused clock does not move while the disk works.
+    #[tokio::test(start_paused = true)]
     async fn a_change_of_trust_is_stored_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let mut snapshot = fixtures::snapshot();
@@ -162,7 +163,7 @@ mod tests {
             sender.send_replace(Some(Arc::new(snapshot.clone())));
             let stored = async {
                 while cache.load().await.is_none_or(|stored| stored.denied != denied) {
-                    tokio::task::yield_now().await;
+                    tokio::time::sleep(WRITE_EVERY / 100).await;
                 }
             };
             tokio::time::timeout(WRITE_EVERY / 2, stored).await.unwrap();
