@@ -8,9 +8,9 @@ use tombolo_wire::v1::watch_event::Event;
 
 use crate::harness::{Node, Operator, config, entry_of, join, single};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_restored_clusterset_is_a_new_incarnation() {
-    let group = single(41).await;
+    let group = single().await;
     let api = group.node.config.api;
     let agent = group.operator.join(api, "west").await;
     agent
@@ -38,7 +38,7 @@ async fn a_restored_clusterset_is_a_new_incarnation() {
     let first = group.node.config.clone();
     group.node.stop().await;
 
-    let restored = config(group.directory.path(), 41, 5, false);
+    let restored = config(group.directory.path(), group.addresses, 5, false);
     std::fs::create_dir_all(&restored.data_dir).unwrap();
     std::fs::copy(first.kek_path(), restored.kek_path()).unwrap();
 

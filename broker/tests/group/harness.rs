@@ -15,6 +15,8 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tombolo_broker::{Config, Profile};
 use tombolo_clusterset::Label;
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{
@@ -27,7 +29,7 @@ use tonic::transport::{Channel, Endpoint};
 pub(crate) use agent::{Agent, Publisher, Watch, entry_of, join, join_with};
 
 /// Time limit for every step. It is only reached if something hangs.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A broker that runs in this process.
 pub(crate) struct Node {
@@ -71,9 +73,9 @@ impl Node {
     }
 }
 
-/// Configuration of broker `id`. Each test has its own `block` of addresses, 127.10.`block`.0.
-pub(crate) fn config(directory: &Path, block: u8, id: u64, bootstrap: bool) -> Config {
-    let address = |port| SocketAddr::from(([127, 10, block, u8::try_from(id).unwrap()], port));
+/// Configuration of broker `id`.
+pub(crate) fn config(directory: &Path, addresses: TestAddresses, id: u64, bootstrap: bool) -> Config {
+    let address = |port| SocketAddr::from((addresses.ip(u8::try_from(id).unwrap()), port));
     Config {
         id,
         clusterset: Some(Label::parse("test").unwrap()),
@@ -89,21 +91,26 @@ pub(crate) fn config(directory: &Path, block: u8, id: u64, bootstrap: bool) -> C
 
 /// A group of one broker, and its operator.
 pub(crate) struct Single {
+    pub(crate) addresses: TestAddresses,
     pub(crate) directory: TempDir,
     pub(crate) node: Node,
     pub(crate) operator: Operator,
 }
 
-pub(crate) async fn single(block: u8) -> Single {
-    single_of(block, Profile::Lan).await
+pub(crate) async fn single() -> Single {
+    single_of(Profile::Lan).await
 }
 
-pub(crate) async fn single_of(block: u8, profile: Profile) -> Single {
+pub(crate) async fn single_of(profile: Profile) -> Single {
+    count_only_idle_time();
+
+    let addresses = TestAddresses::claim();
     let directory = TempDir::new().unwrap();
-    let config = config(directory.path(), block, 1, true);
+    let config = config(directory.path(), addresses, 1, true);
     let node = Node::start(Config { profile, ..config });
     let operator = Operator::load(&node.config).await;
     Single {
+        addresses,
         directory,
         node,
         operator,

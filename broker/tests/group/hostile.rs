@@ -45,9 +45,9 @@ fn guess(token: &str, cluster: &str) -> v1::JoinRequest {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn many_silent_connections_of_one_host_do_not_block_others() {
-    let broker = single(51).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let mut silent = Vec::new();
     for at in 0..HANDSHAKES_PER_SOURCE + 20 {
@@ -70,9 +70,9 @@ async fn many_silent_connections_of_one_host_do_not_block_others() {
     broker.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn calls_without_a_certificate_are_refused_before_their_message() {
-    let broker = single(52).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let token = broker.operator.token(api, "west").await;
     for (service, method) in [
@@ -87,7 +87,7 @@ async fn calls_without_a_certificate_are_refused_before_their_message() {
         let request = Request::new(tokio_stream::pending::<v1::CreateTokenRequest>());
         let path = PathAndQuery::try_from(format!("/tombolo.v1.{service}/{method}")).unwrap();
         let codec = tonic_prost::ProstCodec::<_, v1::CreateTokenReply>::default();
-        let answered = timeout(TIMEOUT / 3, grpc.client_streaming(request, path, codec)).await;
+        let answered = timeout(TIMEOUT / 6, grpc.client_streaming(request, path, codec)).await;
         let refusal = answered
             .expect("the call is refused without waiting for its message")
             .unwrap_err();
@@ -109,9 +109,9 @@ async fn calls_without_a_certificate_are_refused_before_their_message() {
     broker.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn failed_joins_are_limited_per_host() {
-    let broker = single(53).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let token = broker.operator.token(api, "west").await;
     let mut client = MembershipClient::new(anonymous_channel(&token, api));
@@ -131,9 +131,9 @@ async fn failed_joins_are_limited_per_host() {
     broker.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn publish_streams_of_one_member_are_limited() {
-    let broker = single(54).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let agent = broker.operator.join(api, "west").await;
     let mut client = SyncClient::new(agent.channel(api));
@@ -170,9 +170,9 @@ async fn rotate_root(operator: &Operator, api: SocketAddr) -> OperatorClient<Cha
     client
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_operators_connection_is_refused_after_its_root_was_dropped() {
-    let broker = single(55).await;
+    let broker = single().await;
     let mut client = rotate_root(&broker.operator, broker.node.config.api).await;
     let refusal = client
         .issue_certificate(v1::IssueCertificateRequest::default())
@@ -182,9 +182,9 @@ async fn an_operators_connection_is_refused_after_its_root_was_dropped() {
     broker.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_operators_watch_ends_when_its_root_is_dropped() {
-    let broker = single(57).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let request = v1::WatchRequest {
         protocol_version: 1,

@@ -16,9 +16,9 @@ use tonic::Code;
 
 use crate::harness::{Node, eventually, join, join_with, now_ms, single};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_token_joins_one_cluster_and_every_refusal_has_a_reason() {
-    let group = single(11).await;
+    let group = single().await;
     let api = group.node.config.api;
     let token = group.operator.token(api, "west").await;
 
@@ -74,9 +74,9 @@ async fn a_token_joins_one_cluster_and_every_refusal_has_a_reason() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_identity_may_only_call_its_own_services() {
-    let group = single(12).await;
+    let group = single().await;
     let api = group.node.config.api;
     let agent = group.operator.join(api, "west").await;
 
@@ -109,9 +109,9 @@ async fn each_identity_may_only_call_its_own_services() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_member_can_renew_and_an_evicted_member_is_disconnected() {
-    let group = single(13).await;
+    let group = single().await;
     let api = group.node.config.api;
     let agent = group.operator.join(api, "west").await;
     let (_, csr) = new_key_and_csr().unwrap();
@@ -154,9 +154,9 @@ async fn a_member_can_renew_and_an_evicted_member_is_disconnected() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_denied_intermediate_is_refused_at_any_position_in_the_chain() {
-    let group = single(14).await;
+    let group = single().await;
     let api = group.node.config.api;
     let (key, csr) = new_key_and_csr().unwrap();
     let token = group.operator.token(api, "west").await;
@@ -199,9 +199,9 @@ impl Clock for ClockAhead {
 }
 
 /// An operator must still have access after months without any contact.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_first_operators_certificate_is_renewed() {
-    let group = single(49).await;
+    let group = single().await;
     let config = group.node.config.clone();
     let expiry = || {
         let identity = IdentityDir::new(config.operator_path()).load();

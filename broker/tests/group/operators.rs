@@ -34,9 +34,9 @@ fn code<T>(answer: Result<T, Status>) -> Option<Code> {
     answer.err().map(|status| status.code())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_read_only_operator_changes_nothing() {
-    let broker = single(71).await;
+    let broker = single().await;
     let api = broker.node.config.api;
     let reader = create(&broker.operator, api, "kim.read-only").await.unwrap();
     let mut client = reader.at(api);
@@ -80,9 +80,9 @@ async fn a_read_only_operator_changes_nothing() {
     broker.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_revoked_operator_is_refused_and_cannot_hide_behind_another_name() {
-    let broker = single(72).await;
+    let broker = single().await;
     let admin = &broker.operator;
     let api = broker.node.config.api;
     let kim = create(admin, api, "kim").await.unwrap();

@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_wire::v1;
 use tombolo_wire::v1::entry::Entry;
 use tombolo_wire::v1::peer_client::PeerClient;
@@ -23,18 +24,18 @@ struct ThreeBrokers {
     operator: Operator,
 }
 
-async fn three(block: u8) -> ThreeBrokers {
-    three_of(block, Profile::Lan).await
+async fn three() -> ThreeBrokers {
+    three_of(Profile::Lan).await
 }
 
-async fn three_of(block: u8, profile: Profile) -> ThreeBrokers {
-    let first = single_of(block, profile).await;
+async fn three_of(profile: Profile) -> ThreeBrokers {
+    let first = single_of(profile).await;
     let api = first.node.config.api;
     let mut nodes = vec![first.node];
     for id in [2, 3] {
         let added = Config {
             profile,
-            ..config(first.directory.path(), block, id, false)
+            ..config(first.directory.path(), first.addresses, id, false)
         };
         first.operator.add_broker(&nodes[0].config, &added).await;
         nodes.push(Node::start(added));
@@ -56,9 +57,9 @@ async fn wait_for_voters(operator: &Operator, api: SocketAddr, wanted: usize) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn any_broker_accepts_writes_and_they_survive_the_loss_of_the_leader() {
-    let mut group = three(31).await;
+    let mut group = three().await;
     let apis: Vec<SocketAddr> = group.nodes.iter().map(|node| node.config.api).collect();
     // Send each write to another broker, and use the next broker for publishing.
     for (at, cluster) in ["west", "east", "north"].into_iter().enumerate() {
@@ -103,10 +104,10 @@ async fn any_broker_accepts_writes_and_they_survive_the_loss_of_the_leader() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_leader_whose_process_ended_is_replaced_after_one_election_timeout() {
     // In the `wan` profile, Raft alone would take at least 5.6 s.
-    let mut group = three_of(34, Profile::Wan).await;
+    let mut group = three_of(Profile::Wan).await;
     let first = group.nodes.remove(0);
     let api = group.nodes[0].config.api;
     assert_eq!(group.operator.status(api).await.leader, first.config.id);
@@ -123,9 +124,9 @@ async fn a_leader_whose_process_ended_is_replaced_after_one_election_timeout() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_removed_broker_is_refused_and_its_id_cannot_be_reused() {
-    let mut group = three(32).await;
+    let mut group = three().await;
     let api = group.nodes[0].config.api;
     let mut client = group.operator.at(api);
     let identity = v1::IssueCertificateRequest {
@@ -159,7 +160,8 @@ async fn a_removed_broker_is_refused_and_its_id_cannot_be_reused() {
     refused.await;
     removed.stop().await;
 
-    let address = |port: u16| format!("127.10.32.9:{port}");
+    let unused = TestAddresses::claim().ip(9);
+    let address = |port: u16| format!("{unused}:{port}");
     let request = v1::AddBrokerRequest {
         id: 3,
         api_address: address(7400),
@@ -192,10 +194,10 @@ async fn a_removed_broker_is_refused_and_its_id_cannot_be_reused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_clusterset_moves_from_one_broker_to_another() {
-    let first = single(35).await;
-    let added = config(first.directory.path(), 35, 2, false);
+    let first = single().await;
+    let added = config(first.directory.path(), first.addresses, 2, false);
     let old = first.node.config.api;
     let new = added.api;
     first.operator.add_broker(&first.node.config, &added).await;
@@ -227,9 +229,9 @@ async fn applied_metric(admin: SocketAddr) -> Option<u64> {
     line.rsplit(' ').next()?.parse().ok()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_broker_is_removed_only_while_a_majority_of_the_others_is_alive() {
-    let mut group = three(36).await;
+    let mut group = three().await;
     let api = group.nodes[0].config.api;
     let third = group.nodes.pop().unwrap();
     let config = third.config.clone();
@@ -256,9 +258,9 @@ async fn a_broker_is_removed_only_while_a_majority_of_the_others_is_alive() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_restarted_broker_has_all_acknowledged_writes() {
-    let group = single(33).await;
+    let group = single().await;
     let config = group.node.config.clone();
     let agent = group.operator.join(config.api, "west").await;
     agent

@@ -53,9 +53,9 @@ async fn full_state(
     publisher
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_watcher_sees_published_exports_and_resumes_after_a_reconnect() {
-    let group = single(21).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let east = group.operator.join(api, "east").await;
@@ -115,9 +115,9 @@ async fn a_watcher_sees_published_exports_and_resumes_after_a_reconnect() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_new_full_state_keeps_precedence_and_removes_missing_exports() {
-    let group = single(22).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     drop(full_state(&west, api, &["shop/cart", "shop/gone"]).await);
@@ -144,9 +144,9 @@ async fn a_new_full_state_keeps_precedence_and_removes_missing_exports() {
 }
 
 /// Unchanged exports are not written again. They are still acknowledged, in order.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn all_changes_of_a_repeated_full_state_are_acknowledged_in_order() {
-    let group = single(29).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let services = ["shop/a", "shop/b", "shop/c", "shop/d"];
@@ -170,9 +170,9 @@ async fn all_changes_of_a_repeated_full_state_are_acknowledged_in_order() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_superseded_publish_stream_ends_with_the_reason() {
-    let group = single(23).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut first = west.publish(api, 0).await.unwrap();
@@ -193,9 +193,9 @@ async fn a_superseded_publish_stream_ends_with_the_reason() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_replaced_member_cannot_open_a_publish_stream() {
-    let group = single(28).await;
+    let group = single().await;
     let api = group.node.config.api;
     let old = group.operator.join(api, "west").await;
     let mut early = old.call_publish(api).await.unwrap();
@@ -207,9 +207,9 @@ async fn a_replaced_member_cannot_open_a_publish_stream() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_invalid_export_is_rejected_without_affecting_others() {
-    let group = single(24).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let reserve = v1::SetReservationRequest {
@@ -245,9 +245,9 @@ async fn an_invalid_export_is_rejected_without_affecting_others() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_silent_member_loses_its_lease_and_regains_it() {
-    let group = single(25).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let east = group.operator.join(api, "east").await;
@@ -278,9 +278,9 @@ async fn a_silent_member_loses_its_lease_and_regains_it() {
 }
 
 /// The slow profile has the longest time between the election and the leader's first tasks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_new_leader_answers_the_first_renewal() {
-    let group = single_of(39, Profile::Wan).await;
+    let group = single_of(Profile::Wan).await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = west.publish(api, 0).await.unwrap();
@@ -292,9 +292,9 @@ async fn a_new_leader_answers_the_first_renewal() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn operators_see_the_problems_of_members_that_publish() {
-    let group = single(38).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = west.publish(api, 0).await.unwrap();
@@ -336,16 +336,15 @@ async fn operators_see_the_problems_of_members_that_publish() {
     group.node.stop().await;
 }
 
-/// Uses one thread, so that the sleep in the test also pauses the broker.
 #[tokio::test]
-#[expect(clippy::disallowed_methods, reason = "only this pauses the whole runtime")]
 async fn leases_survive_a_pause_of_the_broker() {
-    let group = single(30).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut watch = west.watch(api, 0, 0).await.unwrap();
     init_done(&mut watch).await;
-    std::thread::sleep(2 * Profile::Lan.timing().lease_term);
+    // No task runs while the clock jumps.
+    tokio::time::advance(2 * Profile::Lan.timing().lease_term).await;
     group.operator.join(api, "east").await;
     let first = watch.until(|event| match entry_of(event) {
         Some(Entry::Member(member)) => member.view,
@@ -359,13 +358,15 @@ async fn leases_survive_a_pause_of_the_broker() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn too_large_exports_and_reports_are_refused_before_they_reach_the_log() {
-    let group = single(26).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = full_state(&west, api, &["shop/cart"]).await;
-    let applied = group.operator.status(api).await.applied;
+
+    // The leader writes small entries of its own at any time.
+    let limit = log_bytes(&group.node.config) + EXPORT_MAX_BYTES / 8;
 
     let mut huge = west.export("shop/cart", 1);
     let annotation = ("a".to_owned(), "x".repeat(6 * EXPORT_MAX_BYTES));
@@ -387,20 +388,27 @@ async fn too_large_exports_and_reports_are_refused_before_they_reach_the_log() {
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    assert_eq!(group.operator.status(api).await.applied, applied);
+    assert!(log_bytes(&group.node.config) < limit);
 
     // The report of an unknown drill does not reach the log either. The publish stream continues.
     let largest = client.report_drill(report(DRILL_REPORT_MAX_BYTES - 16)).await;
     assert_eq!(largest.unwrap_err().code(), Code::NotFound);
-    assert_eq!(group.operator.status(api).await.applied, applied);
+    assert!(log_bytes(&group.node.config) < limit);
     let reply = publisher.upsert(3, west.export("shop/cart", 1)).await.unwrap();
     assert!(matches!(reply, Reply::Accepted(_)), "{reply:?}");
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+fn log_bytes(config: &tombolo_broker::Config) -> usize {
+    let files = std::fs::read_dir(config.log_path()).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+
+    bytes.try_into().unwrap()
+}
+
+#[tokio::test]
 async fn constant_large_changes_do_not_fill_the_disk() {
-    let group = single(19).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = full_state(&west, api, &["shop/cart"]).await;
@@ -416,18 +424,13 @@ async fn constant_large_changes_do_not_fill_the_disk() {
         let reply = publisher.upsert(10 + n as u64, large.clone()).await.unwrap();
         assert!(matches!(reply, Reply::Accepted(_)), "{reply:?}");
     }
-    let log = group.node.config.log_path();
-    let on_disk = || -> u64 {
-        let files = std::fs::read_dir(&log).unwrap();
-        files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
-    };
-    eventually(|| async { (on_disk() < 5 * LOG_BYTES as u64 / 2).then_some(()) }).await;
+    eventually(|| async { (log_bytes(&group.node.config) < 5 * LOG_BYTES / 2).then_some(()) }).await;
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_invalid_export_in_a_full_state_keeps_the_stored_one() {
-    let group = single(27).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = full_state(&west, api, &["shop/cart", "shop/gone"]).await;
@@ -454,9 +457,9 @@ async fn an_invalid_export_in_a_full_state_keeps_the_stored_one() {
     group.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn only_a_watcher_that_asks_gets_changes_and_a_new_stream_begins_with_the_whole_export() {
-    let group = single(175).await;
+    let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = full_state(&west, api, &[]).await;

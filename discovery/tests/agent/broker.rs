@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::stream::unfold;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -60,7 +60,9 @@ pub(crate) struct Core {
     next_root: Mutex<Option<Root>>,
     state: Mutex<State>,
     changed: watch::Sender<u64>,
-    /// When lease renewals arrived.
+    /// The runtime of the test, which has another clock than that of this broker.
+    test: Handle,
+    /// When lease renewals arrived, by the clock of the test.
     renewed_at: Mutex<Vec<Instant>>,
     /// Number of open publish streams.
     publishing: AtomicU64,
@@ -70,34 +72,43 @@ pub(crate) struct Core {
     grants: AtomicU64,
     /// Number of connections that the client closed during the TLS handshake.
     failed_handshakes: AtomicU64,
-    address: Mutex<Option<SocketAddr>>,
+    address: SocketAddr,
 }
 
 /// A fake broker. [`FakeBroker::stop`] closes its sockets and keeps its state.
 pub(crate) struct FakeBroker {
     pub(crate) core: Arc<Core>,
     runtime: Option<Runtime>,
+    /// Keeps other tests from getting the port while the broker is stopped.
+    _reserved: TcpSocket,
 }
 
 impl FakeBroker {
     pub(crate) fn start() -> Self {
+        // Some tests reach the broker by the name `localhost`.
+        let reserved = TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+
         let root = Root::create("demo", serial(), SystemTime::now()).unwrap();
         let core = Core {
             root,
             next_root: Mutex::new(None),
             state: Mutex::default(),
             changed: watch::Sender::new(0),
+            test: Handle::current(),
             renewed_at: Mutex::default(),
             publishing: AtomicU64::new(0),
             fresh: AtomicBool::new(true),
             confirms: AtomicBool::new(true),
             grants: AtomicU64::new(0),
             failed_handshakes: AtomicU64::new(0),
-            address: Mutex::new(None),
+            address: reserved.local_addr().unwrap(),
         };
         let mut broker = Self {
             core: Arc::new(core),
             runtime: None,
+            _reserved: reserved,
         };
         let trust = broker.core.trust();
         broker.core.apply("trust", Entry::Trust(trust));
@@ -114,8 +125,7 @@ impl FakeBroker {
         let core = Arc::clone(&self.core);
         let (sender, bound) = std::sync::mpsc::channel();
         runtime.spawn(serve(core, sender));
-        let address = bound.recv_timeout(2 * BIND_DEADLINE).unwrap();
-        *self.core.address.lock() = Some(address);
+        bound.recv_timeout(2 * BIND_DEADLINE).unwrap();
         self.runtime = Some(runtime);
     }
 
@@ -126,7 +136,7 @@ impl FakeBroker {
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.core.address.lock().unwrap()
+        self.core.address
     }
 
     pub(crate) fn token(&self, cluster: &str, number: u8) -> String {
@@ -144,7 +154,7 @@ impl Drop for FakeBroker {
 }
 
 /// Time to wait for the address: a stopped broker closes its socket a moment later, in the background.
-const BIND_DEADLINE: Duration = Duration::from_secs(10);
+const BIND_DEADLINE: Duration = Duration::from_secs(60);
 
 async fn listen(address: SocketAddr) -> TcpListener {
     let deadline = tokio::time::Instant::now() + BIND_DEADLINE;
@@ -160,7 +170,7 @@ async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-async fn serve(core: Arc<Core>, bound: std::sync::mpsc::Sender<SocketAddr>) {
+async fn serve(core: Arc<Core>, bound: std::sync::mpsc::Sender<()>) {
     let (key, csr) = new_key_and_csr().unwrap();
     let id = SpiffeId::broker(core.root.trust_domain().clone(), 1);
     let day = Duration::from_secs(24 * 3600);
@@ -174,12 +184,8 @@ async fn serve(core: Arc<Core>, bound: std::sync::mpsc::Sender<SocketAddr>) {
         TrustStore::new(TrustState::new(domain, vec![core.root.cert().clone()], BTreeSet::new(), 0).unwrap());
     let config = tombolo_trust::server_config_optional_client(trust, certs, Permit::AnyMember, &[b"h2"]);
     let acceptor = TlsAcceptor::from(config);
-    let address = core
-        .address
-        .lock()
-        .unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
-    let listener = listen(address).await;
-    bound.send(listener.local_addr().unwrap()).unwrap();
+    let listener = listen(core.address).await;
+    bound.send(()).unwrap();
     let shared = Arc::clone(&core);
     let connections = unfold((listener, acceptor), move |(listener, acceptor)| {
         let core = Arc::clone(&shared);
@@ -203,6 +209,11 @@ async fn serve(core: Arc<Core>, bound: std::sync::mpsc::Sender<SocketAddr>) {
 }
 
 impl Core {
+    fn record_renewal(&self) {
+        let _clock = self.test.enter();
+        self.renewed_at.lock().push(Instant::now());
+    }
+
     fn trust(&self) -> v1::TrustBundle {
         v1::TrustBundle {
             trust_domain: self.root.trust_domain().to_string(),

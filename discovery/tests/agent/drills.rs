@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn drill_is_announced_stops_lease_renewals_and_is_reported() {
     let mut broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -68,7 +68,7 @@ async fn drill_is_announced_stops_lease_renewals_and_is_reported() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn drill_ends_on_time_although_the_agent_has_stopped() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -88,7 +88,7 @@ async fn drill_ends_on_time_although_the_agent_has_stopped() {
     eventually("the drill ends on time", || drills.current().is_none()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn agent_started_during_a_drill_knows_its_age() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -126,7 +126,7 @@ fn http_fault(id: u64) -> v1::Drill {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_sidecars_get_http_faults_and_one_sends_the_requests() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -166,7 +166,7 @@ async fn only_sidecars_get_http_faults_and_one_sends_the_requests() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_http_fault_without_a_sidecar_is_reported_at_once() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;

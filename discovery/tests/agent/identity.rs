@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn leaf_certificates_are_issued_only_for_this_cluster() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -71,7 +71,7 @@ async fn leaf_certificates_are_issued_only_for_this_cluster() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn failed_join_explains_why_and_writes_nothing() {
     let broker = FakeBroker::start();
     let other = FakeBroker::start();
@@ -119,7 +119,7 @@ async fn failed_join_explains_why_and_writes_nothing() {
     assert!(!Path::new(&joined.identity).join("key.pem").exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn join_reports_a_duplicate_id_and_a_wrong_clock() {
     let broker = FakeBroker::start();
     let taken = Site::new("taken");
@@ -161,7 +161,7 @@ async fn join_reports_a_duplicate_id_and_a_wrong_clock() {
     assert!(matches!(&skewed, Err(JoinError::ClockSkew { .. })), "{skewed:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn root_rotation_waits_for_certificates_of_the_old_root() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn inspect_returns_conditions_and_manifest_errors() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -79,7 +79,7 @@ fn condition(reply: &v1::InspectReply, service: &str, kind: &str) -> Option<(Str
     ))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn random_bytes_on_the_socket_are_harmless() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -104,7 +104,7 @@ async fn random_bytes_on_the_socket_are_harmless() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_socket_of_a_role_issues_only_its_own_certificate() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -146,7 +146,7 @@ async fn the_socket_of_a_role_issues_only_its_own_certificate() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn of_the_roles_only_the_gateway_gets_the_addresses_of_pods() {
     use tombolo_wire::local::{AgentConnection, PodFeed};
     use tombolo_wire::v1::pod_addresses_client::PodAddressesClient;

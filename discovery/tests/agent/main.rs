@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_clusterset::{ClusterId, Label, Lease, Locality, ServiceKey, Snapshot};
 use tombolo_daemon::seam::Seams;
-use tombolo_daemon::seam::clock::ManualClock;
+use tombolo_daemon::seam::clock::{ManualClock, count_only_idle_time};
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_discovery::config::{DirectorySection, PlatformSection};
 use tombolo_discovery::{Config, Error, JoinArgs, JoinError, Section, Source, join};
@@ -37,4 +37,4 @@ use tombolo_wire::v1::entry::Entry;
 
 use crate::site::*;
 
-const WAIT: Duration = Duration::from_secs(20);
+const WAIT: Duration = Duration::from_secs(60);

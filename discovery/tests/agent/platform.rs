@@ -107,7 +107,7 @@ fn added(name: &str) -> Vec<Change> {
     services.chain(exports).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_the_leader_publishes_and_a_leader_change_loses_no_update() {
     let broker = FakeBroker::start();
     let site = Site::joined("west", &broker).await;
@@ -163,7 +163,7 @@ async fn only_the_leader_publishes_and_a_leader_change_loses_no_update() {
     has(&["export shop/a west", "export shop/b west", "export shop/c west"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn changed_gateway_addresses_are_published_on_the_same_stream() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -208,7 +208,7 @@ async fn changed_gateway_addresses_are_published_on_the_same_stream() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn platform_assigns_the_addresses_that_the_view_requests() {
     let broker = FakeBroker::start();
     let mut replica = Replica::start(Site::joined("west", &broker).await).await;
@@ -272,7 +272,7 @@ async fn platform_assigns_the_addresses_that_the_view_requests() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_the_leader_sends_drill_traffic() {
     let broker = FakeBroker::start();
     let site = Site::joined("west", &broker).await;
@@ -296,7 +296,7 @@ async fn only_the_leader_sends_drill_traffic() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_root_rotation_waits_for_certificates_that_another_replica_may_have_issued() {
     let broker = FakeBroker::start();
     let mut replica = Replica::start(Site::joined("west", &broker).await).await;

@@ -11,6 +11,8 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn new(cluster: &str) -> Self {
+        count_only_idle_time();
+
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("manifests")).unwrap();
         let config = Config {

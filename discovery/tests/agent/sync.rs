@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn agent_publishes_watches_and_works_without_brokers() {
     let mut broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -83,7 +83,7 @@ async fn agent_publishes_watches_and_works_without_brokers() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_moved_broker_is_found_by_its_name() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -109,7 +109,7 @@ async fn a_moved_broker_is_found_by_its_name() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_name_of_the_join_outlasts_the_list_of_the_brokers() {
     let broker = FakeBroker::start();
     let mut site = Site::new("west");
@@ -142,7 +142,7 @@ async fn the_name_of_the_join_outlasts_the_list_of_the_brokers() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn removed_broker_is_rejected() {
     let mut broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -181,7 +181,7 @@ async fn removed_broker_is_rejected() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn agent_restarted_without_a_broker_serves_a_newer_version() {
     let mut broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -235,7 +235,7 @@ async fn agent_restarted_without_a_broker_serves_a_newer_version() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn failed_writes_delay_only_what_needs_them() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -307,7 +307,7 @@ async fn failed_writes_delay_only_what_needs_them() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn agent_leaves_a_broker_without_leader_or_quorum() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -337,7 +337,7 @@ async fn agent_leaves_a_broker_without_leader_or_quorum() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn superseded_agent_keeps_watching_but_stops_publishing() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
@@ -381,7 +381,7 @@ async fn superseded_agent_keeps_watching_but_stops_publishing() {
 }
 
 /// The newer epoch may belong to a late connection attempt of the same agent.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn superseded_agent_publishes_again_when_the_cluster_has_no_publisher() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use hickory_proto::op::Message;
@@ -12,9 +11,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tombolo_clusterset::{Label, Locality, Snapshot};
 use tombolo_daemon::seam::Seams;
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_dns::{Config, Error, Feeds, Section, serve};
 use tombolo_wire::local::{
@@ -25,7 +26,7 @@ use crate::fixture::{HERE, id, shop};
 use crate::lookup::{Lookup, lookup};
 
 /// Timeout for everything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
@@ -39,14 +40,7 @@ pub(crate) struct Server {
 
 /// A loopback address that no other test uses, so that its ports are free.
 pub(crate) fn own_address() -> IpAddr {
-    static NEXT: AtomicU8 = AtomicU8::new(0);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    IpAddr::V4(Ipv4Addr::new(
-        127,
-        150 + NEXT.fetch_add(1, Ordering::Relaxed),
-        high,
-        low.max(1),
-    ))
+    TestAddresses::claim().ip(1).into()
 }
 
 /// Where clients reach a server that listens on all addresses.
@@ -54,6 +48,8 @@ pub(crate) const SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 53));
 
 impl Server {
     pub(crate) async fn start(initial: Option<Snapshot>, edit: impl FnOnce(&mut Section)) -> Server {
+        count_only_idle_time();
+
         let host = own_address();
         let address = SocketAddr::new(host, 5353);
         let admin = SocketAddr::new(host, 7432);
@@ -115,7 +111,7 @@ impl Server {
         let waiting = async {
             while !condition().await {
                 assert!(!self.task.is_finished(), "the server ended");
-                tokio::task::yield_now().await;
+                sleep(Duration::from_millis(5)).await;
             }
         };
         timeout(PATIENCE, waiting).await.expect("in time");

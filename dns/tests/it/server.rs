@@ -156,6 +156,11 @@ async fn random_input_on_both_sockets_is_harmless() {
             octets.splice(..0, valid[..rng.random_range(0..valid.len())].iter().copied());
         }
         socket.send(&octets).await.unwrap();
+
+        // The kernel would drop what does not fit into the server's buffer.
+        if n % 20 == 19 {
+            until_processed(&socket).await;
+        }
     }
     for _ in 0..100 {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
@@ -182,6 +187,15 @@ async fn random_input_on_both_sockets_is_harmless() {
     stream.write_all(&framed(&valid)).await.unwrap();
     assert_eq!(read_framed(&mut stream).await.answers.len(), 1);
     server.stop().await;
+}
+
+/// Waits until the server has processed all datagrams of `socket`, and discards their answers.
+async fn until_processed(socket: &UdpSocket) {
+    let mut last = query(CHECKOUT, RecordType::A);
+    last.metadata.id = 7;
+    socket.send(&last.to_vec().unwrap()).await.unwrap();
+
+    while receive(socket).await.metadata.id != last.metadata.id {}
 }
 
 #[tokio::test]
@@ -256,7 +270,8 @@ async fn flood_is_rate_limited() {
     .await;
     let socket = server.udp().await;
     let packet = query(CHECKOUT, RecordType::A).to_vec().unwrap();
-    let began = Instant::now();
+    // The threads for UDP have the real clock.
+    let began = std::time::Instant::now();
     for _ in 0..20 {
         socket.send(&packet).await.unwrap();
     }
@@ -352,52 +367,58 @@ async fn on_wildcard_address(any: &str) -> (Server, u16) {
     (server, listen.port())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn wildcard_server_answers_from_the_queried_address() {
-    for (any, asked) in [
-        ("0.0.0.0:0", vec!["127.66.1.1"]),
-        ("[::]:0", vec!["127.66.1.1", "::1"]),
-    ] {
-        let (server, port) = on_wildcard_address(any).await;
-        for asked in asked {
-            let asked = SocketAddr::new(asked.parse().unwrap(), port);
-            // A connected socket receives from no other address. Many queries at once are answered in one batch.
-            let client = UdpSocket::bind(match asked {
-                SocketAddr::V4(_) => "127.66.2.2:0",
-                SocketAddr::V6(_) => "[::1]:0",
-            })
-            .await
-            .unwrap();
-            client.connect(asked).await.unwrap();
-            for id in 0..40 {
-                let mut question = query(CHECKOUT, RecordType::A);
-                question.metadata.id = id;
-                client.send(&question.to_vec().unwrap()).await.unwrap();
-            }
-            let mut buffer = [0; 1_500];
-            for _ in 0..40 {
-                let length = timeout(PATIENCE, client.recv(&mut buffer))
-                    .await
-                    .expect(any)
-                    .unwrap();
-                let answer = Message::from_vec(&buffer[..length]).unwrap();
-                assert_eq!(answer.answers.len(), 1, "{any} {asked}");
-            }
-            let over_tcp = lookup(asked, CHECKOUT, RecordType::A).await;
-            assert_eq!(over_tcp.answers.len(), 1);
-        }
-        let own = SocketAddr::new("127.66.1.1".parse().unwrap(), port);
-        let name = lookup(own, "ns.dns.clusterset.local.", RecordType::A).await;
-        assert!(
-            matches!(&name.answers[..], [record] if record.contains(&SERVICE_IP.to_string())),
-            "{name:?}"
-        );
-        server.shutdown.begin(Instant::now());
-        server.task.await.unwrap().unwrap();
-    }
+    check_wildcard_server("0.0.0.0:0", &["127.20.1.1"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
+#[ignore = "needs IPv6; `make ci` runs it"]
+async fn wildcard_server_of_both_families_answers_from_the_queried_address() {
+    check_wildcard_server("[::]:0", &["127.20.1.1", "::1"]).await;
+}
+
+/// A server that listens on `any` must answer at each of the addresses `asked`.
+async fn check_wildcard_server(any: &str, asked: &[&str]) {
+    let (server, port) = on_wildcard_address(any).await;
+    for asked in asked {
+        let asked = SocketAddr::new(asked.parse().unwrap(), port);
+        // A connected socket receives from no other address. Many queries at once are answered in one batch.
+        let client = UdpSocket::bind(match asked {
+            SocketAddr::V4(_) => "127.20.2.2:0",
+            SocketAddr::V6(_) => "[::1]:0",
+        })
+        .await
+        .unwrap();
+        client.connect(asked).await.unwrap();
+        for id in 0..40 {
+            let mut question = query(CHECKOUT, RecordType::A);
+            question.metadata.id = id;
+            client.send(&question.to_vec().unwrap()).await.unwrap();
+        }
+        let mut buffer = [0; 1_500];
+        for _ in 0..40 {
+            let length = timeout(PATIENCE, client.recv(&mut buffer))
+                .await
+                .expect(any)
+                .unwrap();
+            let answer = Message::from_vec(&buffer[..length]).unwrap();
+            assert_eq!(answer.answers.len(), 1, "{any} {asked}");
+        }
+        let over_tcp = lookup(asked, CHECKOUT, RecordType::A).await;
+        assert_eq!(over_tcp.answers.len(), 1);
+    }
+    let own = SocketAddr::new("127.20.1.1".parse().unwrap(), port);
+    let name = lookup(own, "ns.dns.clusterset.local.", RecordType::A).await;
+    assert!(
+        matches!(&name.answers[..], [record] if record.contains(&SERVICE_IP.to_string())),
+        "{name:?}"
+    );
+    server.shutdown.begin(Instant::now());
+    server.task.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn server_still_answers_but_is_not_ready_during_lameduck() {
     let server = Server::ready(|section| section.lameduck_seconds = 2).await;
     let began = Instant::now();

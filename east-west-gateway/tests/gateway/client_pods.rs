@@ -100,7 +100,7 @@ fn report(proof: &str) -> Value {
     json!({ "cluster": "aks", "namespace": "jobs", "serviceAccount": "report", "proof": proof })
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_rules_that_opt_in_believe_the_address_of_a_client() {
     let clusters = Clusters::start().await;
     for (action, proof, expected) in [
@@ -116,7 +116,7 @@ async fn only_rules_that_opt_in_believe_the_address_of_a_client() {
     assert!(calls.contains(r#""by_address":"jobs/report""#), "{calls}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_reused_address_has_the_rights_of_its_new_pod() {
     let clusters = Clusters::start().await;
     clusters.set_rule("Allow", report("Address"));
@@ -126,7 +126,7 @@ async fn a_reused_address_has_the_rights_of_its_new_pod() {
     clusters.await_served([false, true]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_first_call_of_a_new_pod_waits_for_its_name() {
     let clusters = Clusters::start().await;
     clusters.set_rule("Allow", report("Address"));
@@ -150,7 +150,7 @@ async fn the_first_call_of_a_new_pod_waits_for_its_name() {
     assert_eq!(served, (true, true, ()));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_client_without_a_name_does_not_avoid_a_rule_that_denies() {
     let clusters = Clusters::start().await;
     clusters.set_rule("Deny", report("Address"));

@@ -112,17 +112,17 @@ async fn run_drill(kind: DrillKind) {
     sites[0].wait_state(PREFERRED, LinkState::Up).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_silent_loss_of_a_cluster_fails_no_request() {
     run_drill(DrillKind::ClusterDown).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_silently_cut_link_fails_no_request() {
     run_drill(DrillKind::LinkCut).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_agent_that_hangs_does_not_stop_later_drills() {
     let (_world, mut sites) = world_of_two_servers().await;
     for (id, tries) in [(UNANSWERED_DRILL, 2), (67, 1)] {
@@ -136,7 +136,7 @@ async fn an_agent_that_hangs_does_not_stop_later_drills() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_one_of_several_gateways_sends() {
     let (_world, mut sites) = world_of_two_servers().await;
     // If both gateways of a cluster sent requests, the first drill would be reported too.

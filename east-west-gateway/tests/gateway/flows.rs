@@ -60,17 +60,17 @@ async fn carries_both_ways(transport: Transport) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn tcp_flows_both_ways_over_quic() {
     carries_both_ways(Transport::Quic).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn tcp_flows_both_ways_over_http2() {
     carries_both_ways(Transport::H2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn endpoints_that_require_mtls_never_get_plain_connections() {
     let world = World::new(&BOTH);
     let in_aks = world.backend("aks", 0);
@@ -93,7 +93,7 @@ async fn endpoints_that_require_mtls_never_get_plain_connections() {
 }
 
 /// Pods may have no route to other clusters, and thousands of them would overload the gateways there.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn sidecars_reach_other_clusters_through_their_own_gateway() {
     let world = World::new(&BOTH);
     let at = world.backend("kind", 0);
@@ -146,7 +146,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
     assert!(refused.contains("only sidecars of this cluster"), "{refused}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_exporter_refuses_calls_without_an_export_or_grant() {
     let world = World::new(&BOTH);
     let at = world.backend("kind", 0);
@@ -179,7 +179,7 @@ async fn the_exporter_refuses_calls_without_an_export_or_grant() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_port_that_is_no_longer_exported_is_refused_with_a_reason() {
     let world = World::new(&BOTH);
     let at = world.backend("kind", 0);
@@ -214,7 +214,7 @@ async fn a_port_that_is_no_longer_exported_is_refused_with_a_reason() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_stand_in_address_reaches_only_its_endpoint() {
     let world = World::new(&BOTH);
     let backends = [world.backend("kind", 0), world.backend("kind", 1)];
@@ -234,7 +234,7 @@ async fn a_stand_in_address_reaches_only_its_endpoint() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn local_endpoints_come_first_and_remote_ones_are_the_fallback() {
     let world = World::new(&BOTH);
     let here = world.backend("aks", 0);
@@ -257,7 +257,7 @@ async fn local_endpoints_come_first_and_remote_ones_are_the_fallback() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_exporter_tries_the_next_endpoint_if_one_refuses() {
     let world = World::new(&BOTH);
     let backends = [world.backend("kind", 0), world.backend("kind", 1)];
@@ -315,17 +315,17 @@ async fn udp_flows_keep_their_endpoint(transport: Transport) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn udp_flows_keep_their_endpoint_over_quic() {
     udp_flows_keep_their_endpoint(Transport::Quic).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn udp_flows_keep_their_endpoint_over_http2() {
     udp_flows_keep_their_endpoint(Transport::H2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn only_udp_flows_take_quic_by_default() {
     for only_dials_out in [false, true] {
         let world = World::new(&[("aks", false), ("kind", only_dials_out)]);
@@ -368,7 +368,7 @@ async fn only_udp_flows_take_quic_by_default() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_cluster_that_only_dials_out_is_reached() {
     let world = World::new(&[("aks", false), ("kind", true)]);
     let in_aks = world.backend("aks", 0);

@@ -15,7 +15,7 @@ use crate::world::{Service, TIMEOUT, World, eventually, only};
 
 const BOTH: [(&str, bool); 2] = [("aks", false), ("kind", false)];
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_gateway_is_ready_without_any_peer() {
     let world = World::new(&BOTH);
     let site = world.start("aks", Transport::Auto).await;
@@ -23,7 +23,7 @@ async fn a_gateway_is_ready_without_any_peer() {
     assert_ne!(site.state_of("kind"), LinkState::Up);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);
@@ -86,7 +86,7 @@ async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
     aks.gateway.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_restarted_peer_is_found_again() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);
@@ -101,7 +101,7 @@ async fn a_restarted_peer_is_found_again() {
     assert_eq!(ask(world.vip("aks", 0), "2").await.unwrap(), "kind:2");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_new_snapshot_changes_listeners_grants_and_links() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);
@@ -148,7 +148,7 @@ async fn a_new_snapshot_changes_listeners_grants_and_links() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_address_in_use_is_bound_when_it_becomes_free() {
     let world = World::new(&BOTH);
     let backend = world.backend("aks", 0);
@@ -167,7 +167,7 @@ async fn an_address_in_use_is_bound_when_it_becomes_free() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_next_gateway_serves_while_the_old_one_drains() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);

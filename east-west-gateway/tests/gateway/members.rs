@@ -20,7 +20,7 @@ fn name_pods(slices: &mut [EndpointSlice], names: [&str; 2]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_exporter_finds_a_pod_whose_new_address_the_importer_does_not_know() {
     let world = World::new(&BOTH);
     let pods = [0, 1].map(|number| world.backend("kind", number));
@@ -46,7 +46,7 @@ async fn the_exporter_finds_a_pod_whose_new_address_the_importer_does_not_know()
     assert!(ask(b, "q").await.is_err(), "a has the address that b had");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn datagrams_follow_a_pod_whose_address_goes_to_another() {
     let world = World::new(&BOTH);
     let pods = [0, 1].map(|number| world.backend("kind", number));
@@ -73,7 +73,7 @@ async fn datagrams_follow_a_pod_whose_address_goes_to_another() {
             .send_to(b"q", (world.stand_in("aks", 0), pods[0].port()))
             .await
             .unwrap();
-        let received = tokio::time::timeout(TIMEOUT / 20, client.recv(&mut answer)).await;
+        let received = tokio::time::timeout(TIMEOUT / 60, client.recv(&mut answer)).await;
         received.is_ok() && answer.starts_with(expected)
     };
     let client = eventually("a new flow reaches the pod", async || {
@@ -89,7 +89,7 @@ async fn datagrams_follow_a_pod_whose_address_goes_to_another() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counted() {
     let world = World::new(&BOTH);
     let pod = world.backend("kind", 0);
@@ -145,7 +145,7 @@ async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counte
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_refused_client_gets_the_only_connection_of_its_server() {
     let world = World::new(&BOTH);
     let pod = world.backend("kind", 0);

@@ -22,7 +22,7 @@ fn change_import(site: &Site, name: &str, change: impl FnOnce(&mut Import)) {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_gateway_port_uses_local_endpoints_only_as_the_last_resort() {
     let world = World::new(&BOTH);
     let here = world.backend("aks", 0);
@@ -71,7 +71,7 @@ async fn a_gateway_port_uses_local_endpoints_only_as_the_last_resort() {
     sites[0].wait_bound(both, Some(false)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn each_remote_headless_endpoint_has_a_port() {
     let world = World::new(&BOTH);
     let backends = [world.backend("kind", 0), world.backend("kind", 1)];
@@ -113,7 +113,7 @@ async fn ask_udp(client: &UdpSocket, length: usize) -> String {
     name.to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn udp_works_and_a_port_that_returns_is_used_again() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);
@@ -144,7 +144,7 @@ async fn udp_works_and_a_port_that_returns_is_used_again() {
     assert_eq!(ask_udp(&running, 1).await, "kind");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_port_is_not_reused_for_another_service_at_once() {
     let world = World::new(&BOTH);
     let backends = [world.backend("kind", 0), world.backend("kind", 1)];
@@ -206,7 +206,7 @@ async fn a_port_is_not_reused_for_another_service_at_once() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_gateway_in_kubernetes_stays_ready_while_it_drains() {
     let world = World::new(&BOTH);
     let backend = world.backend("kind", 0);

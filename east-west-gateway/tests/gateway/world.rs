@@ -4,9 +4,8 @@ mod service;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use tombolo_clusterset::snapshot::{GatewayPort, LocalExport, SharedMap};
@@ -15,6 +14,8 @@ use tombolo_clusterset::{
     ClusterId, ClusterView, Import, ImportedCluster, Label, Lease, Locality, LossPolicy, ServiceKey,
     Snapshot, Version,
 };
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown, telemetry};
 use tombolo_gateway::{Config, Section, Transport};
 use tombolo_trust::issue::{INTERMEDIATE_TTL, LEAF_TTL};
@@ -29,10 +30,7 @@ pub(crate) use service::Service;
 pub(crate) use site::Site;
 
 /// Longest wait for a condition. The machine may be busy.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Number of the next address block. Tests run in parallel, each with its own block.
-static BLOCK: AtomicU8 = AtomicU8::new(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` holds.
 pub(crate) async fn eventually<T>(what: &str, condition: impl AsyncFnMut() -> Option<T>) -> T {
@@ -85,7 +83,7 @@ pub(crate) const PORT: u16 = 18_080;
 
 /// The clusters of one test and its address block.
 pub(crate) struct World {
-    block: u8,
+    block: TestAddresses,
     root: Root,
     members: Vec<(&'static str, bool)>,
     services: Vec<Service>,
@@ -97,7 +95,9 @@ impl World {
     /// `members`: the name of each cluster, and whether it only dials out.
     pub(crate) fn new(members: &[(&'static str, bool)]) -> Self {
         init_log();
-        let block = BLOCK.fetch_add(1, Ordering::Relaxed);
+        count_only_idle_time();
+
+        let block = TestAddresses::claim();
         let root = Root::create("demo", Serial::from_random([1; 16]), SystemTime::now()).unwrap();
         Self {
             block,
@@ -129,14 +129,9 @@ impl World {
         self
     }
 
-    /// An address of this test's block. One byte depends on the process id, so that two test runs do not
-    /// collide.
+    /// An address of this test's block.
     pub(crate) fn address(&self, host: u8, port: u16) -> SocketAddr {
-        let process = u8::try_from(std::process::id() % 100).unwrap();
-        SocketAddr::new(
-            IpAddr::V4(Ipv4Addr::new(127, 100 + process, self.block, host)),
-            port,
-        )
+        (self.block.ip(host), port).into()
     }
 
     /// Where clients of `cluster` reach service number `vip`.

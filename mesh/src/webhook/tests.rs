@@ -8,6 +8,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tombolo_daemon::seam::clock::count_only_idle_time;
 
 use super::*;
 
@@ -24,6 +25,8 @@ struct Stage {
 
 impl Stage {
     async fn set() -> Self {
+        count_only_idle_time();
+
         let directory = tempfile::tempdir().unwrap();
         let trusted = write_certificate(directory.path());
         let seams = Seams::host();

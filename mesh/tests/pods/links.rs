@@ -2,6 +2,7 @@
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
+use tombolo_daemon::seam::clock::count_only_idle_time;
 use tombolo_daemon::uds;
 use tombolo_wire::local::{GATEWAY_SOCKET, incoming_uds};
 use tombolo_wire::v1;
@@ -54,7 +55,9 @@ impl Gateway for TestGateway {
 
 #[tokio::test]
 async fn a_sidecar_knows_a_link_only_while_gateway_and_mesh_report_it() {
-    let mut cluster = Cluster::start(4).await;
+    count_only_idle_time();
+
+    let mut cluster = Cluster::start().await;
     let (gateway, states) = watch::channel(None);
     let socket = uds::listen(&cluster.folder.path().join(GATEWAY_SOCKET))
         .await

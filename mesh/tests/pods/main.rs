@@ -13,7 +13,8 @@ use std::time::{Duration, SystemTime};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::{Label, Locality, Snapshot};
-use tombolo_daemon::seam::clock::PausedClock;
+use tombolo_daemon::seam::clock::{PausedClock, count_only_idle_time};
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_mesh::{Config, Section};
 use tombolo_test_support::fixtures;
@@ -42,8 +43,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Each test has its own `number`.
-    async fn start(number: u8) -> Self {
+    async fn start() -> Self {
         let seams = Seams {
             clock: Arc::new(PausedClock::new(SystemTime::UNIX_EPOCH + 500_000 * HOUR)),
             ..Seams::host()
@@ -57,7 +57,7 @@ impl Cluster {
         let folder = tempfile::tempdir_in("/dev/shm").unwrap();
         let socket = folder.path().join("mesh.sock");
         let listening = agent.listen(&socket).await;
-        let address = SocketAddr::from(([127, 103, number, 1], 7450));
+        let address = SocketAddr::from((TestAddresses::claim().ip(1), 7450));
         let snapshot = agent.snapshot();
         let config = Config {
             site: ClusterSite {
@@ -127,7 +127,7 @@ async fn within<F: Future<Output = bool>>(limit: Duration, what: &str, holds: im
 
 #[tokio::test(start_paused = true)]
 async fn every_pod_follows_a_root_rotation() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start().await;
     let pods = cluster.pods(100).await;
     let old = &cluster.root;
     let new = old.successor(serial(), cluster.seams.clock.wall()).unwrap();
@@ -165,7 +165,7 @@ async fn every_pod_follows_a_root_rotation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_restarts_its_sidecar_six_hours_after_all_agents_have_gone() {
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::start().await;
     // The brokers went first, so no snapshot is confirmed by them.
     let mut snapshot = cluster.agent.snapshot();
     snapshot.fresh = false;
@@ -188,7 +188,9 @@ async fn a_pod_restarts_its_sidecar_six_hours_after_all_agents_have_gone() {
 /// Requests on a connection to a Service get 503 if the Service leaves the snapshot.
 #[tokio::test]
 async fn a_restarted_sidecar_keeps_the_services_of_its_stored_snapshot() {
-    let cluster = Cluster::start(4).await;
+    count_only_idle_time();
+
+    let cluster = Cluster::start().await;
     let stored = cluster.agent.snapshot();
     let mut pod = Pod::new(&cluster, 0);
     pod.store(&stored);
@@ -204,11 +206,11 @@ async fn a_restarted_sidecar_keeps_the_services_of_its_stored_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_stops_sends_its_sidecars_away() {
     // Its tasks notice the drain in a random order.
-    for number in 10..22 {
-        let mut cluster = Cluster::start(number).await;
+    for _ in 0..12 {
+        let mut cluster = Cluster::start().await;
         let mut pods = cluster.pods(1).await;
         cluster.shutdown.begin(cluster.seams.clock.now());
-        let stopped = timeout(Duration::from_secs(20), &mut cluster.tasks[0]).await;
+        let stopped = timeout(Duration::from_secs(60), &mut cluster.tasks[0]).await;
         stopped
             .expect("it does not wait for the end of its grace period")
             .unwrap();
@@ -218,7 +220,9 @@ async fn a_process_that_stops_sends_its_sidecars_away() {
 
 #[tokio::test]
 async fn a_tcp_probe_succeeds_only_while_the_application_listens() {
-    let cluster = Cluster::start(3).await;
+    count_only_idle_time();
+
+    let cluster = Cluster::start().await;
     let pods = cluster.pods(1).await;
     let pod = &pods[0];
     let port = pod::PROBED_PORT;

@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{Namespace, Snapshot};
-use tombolo_daemon::seam::net::FaultyNetwork;
+use tombolo_daemon::seam::net::{FaultyNetwork, TestAddresses};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_sidecar::pod::PodConfig;
 use tombolo_trust::shell::files::IdentityDir;
@@ -40,11 +40,7 @@ pub(crate) struct Pod {
 
 impl Pod {
     pub(crate) fn new(cluster: &Cluster, number: u8) -> Self {
-        let SocketAddr::V4(mesh) = cluster.address else {
-            panic!("not IPv4")
-        };
-        let [_, _, test, _] = mesh.ip().octets();
-        let ip = IpAddr::from([127, 104, test, number + 1]);
+        let ip = IpAddr::from(TestAddresses::claim().ip(1));
         let folder = cluster.folder.path().join(format!("pod-{number}"));
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("token"), "the test agent accepts any").unwrap();

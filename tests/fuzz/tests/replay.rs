@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
-use tombolo_fuzz::{TARGETS, check, corpus};
+use tombolo_fuzz::{Excess, TARGETS, check, corpus};
 
 /// The names of the files in a folder of this crate, without extensions.
 fn names(folder: &str) -> BTreeSet<String> {
@@ -28,9 +29,23 @@ fn every_target_has_a_corpus_and_a_libfuzzer_file() {
     assert_eq!(names("fuzz_targets"), targets);
 }
 
-/// A single test, because [`check`] measures the whole process.
 #[test]
 fn every_input_in_the_corpus_passes() {
+    replay(|excess| !matches!(excess, Excess::Cpu { .. }));
+}
+
+#[test]
+#[ignore = "asserts real times; `make timing` runs it"]
+fn no_input_in_the_corpus_takes_long() {
+    replay(|excess| matches!(excess, Excess::Cpu { .. }));
+}
+
+/// Fails if an input panics, or exceeds a limit that `counts`.
+fn replay(counts: fn(&Excess) -> bool) {
+    // `check` measures the whole process.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+
     let mut failures = Vec::new();
     for target in TARGETS {
         let inputs = corpus::inputs(target).expect("the corpus is readable");
@@ -45,8 +60,10 @@ fn every_input_in_the_corpus_passes() {
             );
             let fed = std::panic::catch_unwind(|| check(target, &input));
             match fed {
-                Ok(Ok(())) => {}
-                Ok(Err(excess)) => failures.push(format!("{}/{name}: {excess}", target.name)),
+                Ok(Err(excess)) if counts(&excess) => {
+                    failures.push(format!("{}/{name}: {excess}", target.name))
+                }
+                Ok(_) => {}
                 Err(_) => failures.push(format!("{}/{name} panicked, see above", target.name)),
             }
         }

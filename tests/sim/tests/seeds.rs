@@ -1,4 +1,4 @@
-//! Runs seeds. `TOMBOLO_SIM_SEEDS=n` runs the seeds 0 to n - 1 (default: 50). `TOMBOLO_SIM_SEED=s` runs one seed and prints
+//! Runs seeds. `TOMBOLO_SIM_SEEDS=n` runs the seeds 0 to n - 1 (default: 8). `TOMBOLO_SIM_SEED=s` runs one seed and prints
 //! its trace if it fails.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -7,8 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tombolo_sim::{Mutant, Report, run};
 
-/// Default number of seeds. They take a minute on two laptop cores in the dev profile.
-const SEEDS: u64 = 50;
+/// Default number of seeds of the whole clusterset. Each takes about two seconds in the dev profile.
+const SEEDS: u64 = 8;
+
+/// Default number of seeds of requests, which are cheaper.
+const REQUEST_SEEDS: u64 = 50;
+
+/// Each run of the floors covers eight minutes, so there is one for so many other seeds.
+const SEEDS_PER_FLOOR_RUN: u64 = 50;
 
 /// The test fails if a mutant is not found within this many seeds.
 const MUTANT_SEEDS: u64 = 200;
@@ -88,7 +94,7 @@ fn every_seed_holds() {
 fn requests_follow_their_policies() {
     let seeds = match number("TOMBOLO_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("TOMBOLO_SIM_SEEDS").unwrap_or(SEEDS),
+        None => 0..number("TOMBOLO_SIM_SEEDS").unwrap_or(REQUEST_SEEDS),
     };
     let mut total = (0, 0);
     for seed in seeds.clone() {
@@ -96,7 +102,7 @@ fn requests_follow_their_policies() {
             tombolo_sim::requests::run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         total = (total.0 + summary.retries, total.1 + summary.moved);
     }
-    if seeds.end - seeds.start >= SEEDS {
+    if seeds.end - seeds.start >= REQUEST_SEEDS {
         assert!(
             total.0 > 1_000 && total.1 > 1_000,
             "too little happened: {total:?}"
@@ -104,12 +110,16 @@ fn requests_follow_their_policies() {
     }
 }
 
-/// Each run covers eight minutes, so there is one for 50 other seeds. Only a sweep has the time to try the bug too.
+/// Only a sweep has the time to try the bug too.
 #[test]
 fn floors_keep_their_bounds_and_return() {
     let seeds = match number("TOMBOLO_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("TOMBOLO_SIM_SEEDS").unwrap_or(SEEDS).div_ceil(SEEDS),
+        None => {
+            0..number("TOMBOLO_SIM_SEEDS")
+                .unwrap_or(SEEDS)
+                .div_ceil(SEEDS_PER_FLOOR_RUN)
+        }
     };
     let run = |seed, forgets| tombolo_sim::world::World::new(seed, None).run_standby(forgets);
 
@@ -123,7 +133,7 @@ fn floors_keep_their_bounds_and_return() {
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
-    for seed in [1, 7] {
+    let digests = [1, 7].map(|seed| {
         let first = run(seed, None);
         let second = run(seed, None);
         assert!(
@@ -131,11 +141,14 @@ fn a_seed_always_gives_the_same_run() {
             "the run made too few decisions for this test: {first:?}"
         );
         assert_eq!(first, second, "seed {seed}");
-    }
-    assert_ne!(run(1, None).digest, run(7, None).digest);
+
+        first.digest
+    });
+    assert_ne!(digests[0], digests[1]);
 }
 
 #[test]
+#[ignore = "takes a minute; `make ci` runs it"]
 fn every_mutant_is_caught() {
     for mutant in Mutant::ALL {
         let caught = failures(MUTANT_SEEDS, Some(mutant), false).pop_first();

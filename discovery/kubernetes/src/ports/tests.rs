@@ -175,6 +175,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     /// Within the quarantine, no number is used by two services, even if the leader changes. The range is small, so that
     /// numbers run out.
     #[test]

@@ -1,3 +1,5 @@
+use tombolo_daemon::seam::clock::count_only_idle_time;
+
 use super::*;
 
 const EXPORT: &str = "apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\nmetadata: {name: NAME, namespace: shop}\n";
@@ -54,6 +56,8 @@ async fn wait_for(
 }
 
 fn start(directory: &Path) -> mpsc::Receiver<PlatformEvent> {
+    count_only_idle_time();
+
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(follow(
         directory.to_owned(),

@@ -8,7 +8,6 @@ use std::time::SystemTime;
 
 use futures_util::Stream;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::ClusterId;
 use tombolo_wire::refusal::{CLOCK, SUPERSEDED};
@@ -71,7 +70,7 @@ impl Membership for Services {
             .root
             .issue_intermediate(&request.csr, &cluster, serial(), SystemTime::now(), ttl);
         self.0.member(&request.cluster, v1::Lease::Alive);
-        let address = self.0.address.lock().unwrap().to_string();
+        let address = self.0.address.to_string();
         self.0.apply(
             "brokers",
             Entry::Brokers(v1::Brokers {
@@ -200,7 +199,7 @@ impl Sync for Services {
                         accepted(done.sequence, 1)
                     }
                     Publish::RenewLease(_) => {
-                        core.renewed_at.lock().push(Instant::now());
+                        core.record_renewal();
                         core.confirms.load(Ordering::Relaxed).then(|| {
                             PublishReply::LeaseRenewed(v1::PublishLeaseRenewed {
                                 broker_unix_ms: now_ms(),

@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
 
-use super::site::{Site, TEST_TIMEOUT, World, choice, run};
+use super::site::{Site, World, choice, run, until};
 use crate::Transport;
 use crate::limits::{DIAL_TIMEOUT, FlowControl, HANDSHAKE_TIMEOUT, Limits, UNVALIDATED_PER_SOURCE};
 use crate::shell::quic;
@@ -56,7 +56,7 @@ async fn a_new_connection_replaces_a_silent_one_when_all_places_are_taken() {
             .map(|stream| Box::pin(async { drop(stream.read(&mut [0]).await) }));
         timeout(HANDSHAKE_TIMEOUT / 2, select_all(ends)).await.unwrap();
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn silent_connections_of_one_host_do_not_block_others() {
             drop(stream.read_to_end(&mut Vec::new()).await);
         }
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 /// A socket that sends but drops everything it receives, so that no handshake completes.
@@ -163,9 +163,7 @@ async fn unfinished_quic_handshakes_of_a_forged_address_do_not_block_others() {
             handshakes.spawn(async move { quic::dial(&flooder, to, client_config(tls)).await.map(drop) });
         }
         let slots = || east.endpoint.handshakes_under_way();
-        while slots() < UNVALIDATED_PER_SOURCE {
-            tokio::task::yield_now().await;
-        }
+        until(|| slots() >= UNVALIDATED_PER_SOURCE).await;
         for site in [&west, &victim] {
             let began = Instant::now();
             site.endpoint
@@ -175,11 +173,9 @@ async fn unfinished_quic_handshakes_of_a_forged_address_do_not_block_others() {
             assert!(began.elapsed() < DIAL_TIMEOUT / 2, "{:?}", began.elapsed());
         }
         // Only the flood's handshakes remain, up to the limit.
-        while slots() != UNVALIDATED_PER_SOURCE {
-            tokio::task::yield_now().await;
-        }
+        until(|| slots() == UNVALIDATED_PER_SOURCE).await;
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 /// A socket that drops everything it should send while `muted` is set.
@@ -260,16 +256,12 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
                 muted.muted.store(false, Ordering::SeqCst);
             }
             // The other side receives only the close.
-            while east.endpoint.failed_handshakes() < dialled {
-                tokio::task::yield_now().await;
-            }
+            until(|| east.endpoint.failed_handshakes() >= dialled).await;
         }
         assert_eq!(slots(), 3, "quinn keeps each connection, and each counts");
-        while slots() > 0 {
-            tokio::task::yield_now().await;
-        }
+        until(|| slots() == 0).await;
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 fn client_config(tls: Arc<rustls::ClientConfig>) -> quinn::ClientConfig {

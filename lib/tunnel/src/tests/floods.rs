@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
@@ -39,8 +40,8 @@ async fn without_credit(transport: Transport, adjust: impl Fn(&mut EndpointConfi
 }
 
 /// A client that never reads, with small buffers.
-pub(super) async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &TcpListener) -> TcpStream {
-    let header = west.header("tcp", backend.local_addr().unwrap().port());
+pub(super) async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &EndlessBackend) -> TcpStream {
+    let header = west.header("tcp", backend.port);
     let flow = tunnel.open(&header).await.unwrap();
     let entry = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = TcpSocket::new_v4().unwrap();
@@ -55,18 +56,31 @@ pub(super) async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &TcpLi
 }
 
 /// A backend that sends without end to every client.
-pub(super) async fn endless_backend() -> Arc<TcpListener> {
-    let backend = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let source = Arc::clone(&backend);
+pub(super) struct EndlessBackend {
+    port: u16,
+    _turn: MutexGuard<'static, ()>,
+}
+
+/// Only one test has this backend at a time, because their stopped readers together would need more than 1,024 files.
+pub(super) async fn endless_backend() -> EndlessBackend {
+    static TURN: Mutex<()> = Mutex::new(());
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = source.accept().await {
+        while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let piece = vec![7; 256 * 1024];
                 while stream.write_all(&piece).await.is_ok() {}
             });
         }
     });
-    backend
+
+    // The clock of the test does not move while its thread is blocked.
+    EndlessBackend {
+        port,
+        _turn: TURN.lock(),
+    }
 }
 
 async fn stopped_readers_do_not_block_others(transport: Transport) {
@@ -233,7 +247,7 @@ async fn a_flood_of_datagrams_does_not_block_streams() {
         assert!(!flood.is_finished(), "the flood continued during the transfer");
         flood.abort();
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 /// On this path, a stream's window opens every three seconds.
@@ -244,7 +258,7 @@ async fn a_udp_flow_faster_than_its_path_loses_payloads_but_stays_open() {
         let ended = timeout(4 * CAPSULE_WAIT, narrow.flood().await).await;
         assert!(ended.is_err(), "the flow ended because of a full path");
     };
-    run(TEST_TIMEOUT, case).await;
+    run(case).await;
 }
 
 /// Many slow readers fill the window, but none is slow enough to be reset.

@@ -18,7 +18,6 @@ use crate::{OpenError, Refusal, Transport};
 
 on_both_transports!(
     echo,
-    ten_megabytes_both_ways,
     buffered_data_is_flushed,
     a_client_closes_first,
     a_flow_that_was_read_to_its_end_is_finished,
@@ -35,10 +34,15 @@ on_both_transports!(
     a_cancelled_open_reaches_the_peer,
     a_slow_reader_stops_only_its_sender,
     a_slow_reader_of_small_writes_does_not_block_others,
-    flows_from_the_listener,
-    many_concurrent_flows,
     a_tunnel_takes_more_than_its_first_flows,
     a_full_tunnel_refuses_flows,
+);
+
+on_both_transports!(
+    two_threads:
+    ten_megabytes_both_ways,
+    flows_from_the_listener,
+    many_concurrent_flows,
 );
 
 async fn echo(transport: Transport) {

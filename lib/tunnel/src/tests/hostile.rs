@@ -8,7 +8,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use tombolo_wire::{frame, v1};
 
 use super::on_both_transports;
-use super::site::{Pair, Site, World, choice, cluster_id, loopback, pattern, serial};
+use super::site::{
+    Pair, Site, World, choice, cluster_id, loopback, pattern, serial, until, until_able_to_close,
+};
 use crate::header::HEADER_MAX;
 use crate::limits::Limits;
 use crate::reply::Reply;
@@ -291,13 +293,11 @@ async fn too_many_tunnels_are_refused(transport: Transport) {
         third.closed().await;
     }
     pair.assert_carries().await;
+
+    until_able_to_close(&second).await;
     second.close("below the limit again");
-    let gone = async {
-        while pair.east.endpoint.tunnels().len() > 1 {
-            tokio::task::yield_now().await;
-        }
-    };
-    gone.await;
+    until(|| pair.east.endpoint.tunnels().len() <= 1).await;
+
     let again = dial().await.unwrap();
     again.open(&pair.west.header("echo", 1)).await.unwrap();
 }

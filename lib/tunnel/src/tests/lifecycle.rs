@@ -7,11 +7,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, timeout};
 use tombolo_clusterset::LinkProfile;
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_trust::TrustState;
 use tombolo_trust::cert::fingerprint;
 
 use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, loopback, next_pong, run, serial};
+use super::site::{Pair, Site, World, choice, loopback, next_pong, run, serial, until_able_to_close};
 use crate::limits::Limits;
 use crate::limits::{HEAD_START, TCP_HANDSHAKE_WAIT};
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
@@ -101,9 +103,9 @@ async fn dials_get_no_answer_while_everything_is_cut(transport: Transport) {
 }
 
 /// [`crate::liveness`] ends a silent tunnel long before. This is the last resort of QUIC.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_idle_quic_tunnel_is_closed() {
-    run(TEST_TIMEOUT, async {
+    run(async {
         let pair = Pair::adjusted(Transport::Quic, |config| {
             config.limits.idle_timeout = Duration::from_millis(500)
         })
@@ -236,12 +238,7 @@ async fn a_too_old_tunnel_is_closed(transport: Transport) {
 
 async fn a_dropped_endpoint_closes_its_tunnels(transport: Transport) {
     let pair = Pair::new(transport).await;
-    // quinn sends no close while its congestion window is full. The probes for the packet size fill it in the
-    // first round trips.
-    let mut events = pair.tunnel.events();
-    for _ in 0..5 {
-        next_pong(&mut events).await;
-    }
+    until_able_to_close(&pair.tunnel).await;
     drop(pair.west);
     pair.tunnel.closed().await;
     pair.inbound.closed().await;
@@ -263,10 +260,10 @@ fn tcp_relay(socket: TcpSocket, target: std::net::SocketAddr, count: usize) {
     });
 }
 
-/// A socket that refuses connections, and its address.
+/// A socket that refuses connections, and its address. The same UDP port is free.
 fn closed_port() -> (TcpSocket, std::net::SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(loopback()).unwrap();
+    socket.bind((TestAddresses::claim().ip(1), 0).into()).unwrap();
 
     let address = socket.local_addr().unwrap();
     (socket, address)
@@ -301,9 +298,9 @@ pub(super) async fn udp_relay(
     (address, tokio_util::task::AbortOnDropHandle::new(relay))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn auto_keeps_tcp_while_another_tunnel_shows_that_it_passes() {
-    run(TEST_TIMEOUT, async {
+    run(async {
         let world = World::new();
         let west = Site::start(&world, "west", |config| config.profile = LinkProfile::WAN).await;
         let east = Site::start(&world, "east", |_| ()).await;
@@ -328,9 +325,9 @@ async fn auto_keeps_tcp_while_another_tunnel_shows_that_it_passes() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn auto_falls_back_to_quic_and_returns_to_tcp() {
-    run(TEST_TIMEOUT, async {
+    run(async {
         let world = World::new();
         let west = Site::start(&world, "west", |_| ()).await;
         let east = Site::start(&world, "east", |_| ()).await;
@@ -353,8 +350,10 @@ async fn auto_falls_back_to_quic_and_returns_to_tcp() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_quic_tunnel_has_its_own_source_port() {
+    count_only_idle_time();
+
     let mut pair = Pair::new(Transport::Quic).await;
     let dialled =
         (pair.west.endpoint).dial(pair.east.addr(), &pair.east.member.cluster, TransportChoice::Quic);

@@ -13,20 +13,36 @@ mod site;
 mod udp;
 mod udp_share;
 
-/// Creates one test per function and transport, with a timeout.
+/// Creates one test per function and transport, with a timeout. With `two_threads`, the tasks run in parallel and on the real
+/// clock. That is for tests that depend on no short timer.
 macro_rules! on_both_transports {
-    ($($test:ident),+ $(,)?) => {$(
+    (two_threads: $($test:ident),+ $(,)?) => {$(
         mod $test {
-            use crate::tests::site::{run, TEST_TIMEOUT};
+            use crate::tests::site::in_time;
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn quic() {
-                run(TEST_TIMEOUT, super::$test(crate::Transport::Quic)).await;
+                in_time(super::$test(crate::Transport::Quic)).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn h2() {
-                run(TEST_TIMEOUT, super::$test(crate::Transport::H2)).await;
+                in_time(super::$test(crate::Transport::H2)).await;
+            }
+        }
+    )+};
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            use crate::tests::site::run;
+
+            #[tokio::test]
+            async fn quic() {
+                run(super::$test(crate::Transport::Quic)).await;
+            }
+
+            #[tokio::test]
+            async fn h2() {
+                run(super::$test(crate::Transport::H2)).await;
             }
         }
     )+};

@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
+use tombolo_daemon::seam::net::TestAddresses;
 
 use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, choice, connected, run};
+use super::site::{Pair, Site, choice, connected, run};
 use crate::{Flow, ResetReason, Transport, forward};
 
 const RESET_AFTER: Duration = Duration::from_secs(1);
@@ -96,11 +97,11 @@ async fn an_old_tunnel_keeps_its_flows(transport: Transport) {
     pair.inbound.closed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_peer_whose_port_is_closed_is_gone() {
-    run(TEST_TIMEOUT, async {
+    run(async {
         let mut pair = Pair::new(Transport::H2).await;
-        let address = super::site::loopback();
+        let address = (TestAddresses::claim().ip(1), 0).into();
         let (address, relay) = super::lifecycle::udp_relay(address, pair.east.addr()).await;
         let dialled = (pair.west.endpoint).dial(address, &pair.east.member.cluster, choice(Transport::Quic));
         let tunnel = dialled.await.unwrap();
@@ -118,9 +119,9 @@ async fn a_peer_whose_port_is_closed_is_gone() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_peer_that_only_sends_is_silent() {
-    run(TEST_TIMEOUT, async {
+    run(async {
         let pair = Pair::new(Transport::H2).await;
         let socket = UdpSocket::bind(super::site::loopback()).await.unwrap();
         let is_lost = Cell::new(false);

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_daemon::seam::Seams;
+use tombolo_daemon::seam::clock::count_only_idle_time;
 use tombolo_trust::issue::LEAF_TTL;
 use tombolo_trust::{
     CertStore, CertificateDer, Fingerprint, Identity, Intermediate, Root, Serial, SpiffeId, TrustState,
@@ -28,8 +29,21 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub(crate) async fn run(timeout: Duration, test: impl Future<Output = ()>) {
-    tokio::time::timeout(timeout, test)
+/// Runs `test` on a clock that does not depend on the machine's speed.
+pub(crate) async fn run(test: impl Future<Output = ()>) {
+    count_only_idle_time();
+    in_time(test).await;
+}
+
+/// Waits until `holds` returns true. The caller limits the time.
+pub(crate) async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+pub(crate) async fn in_time(test: impl Future<Output = ()>) {
+    tokio::time::timeout(TEST_TIMEOUT, test)
         .await
         .expect("the test timed out");
 }
@@ -362,5 +376,13 @@ pub(crate) async fn next_pong(events: &mut tokio::sync::broadcast::Receiver<Tunn
             TunnelEvent::HealthChanged => {}
             other => panic!("{other:?}"),
         }
+    }
+}
+
+/// quinn sends no close while its congestion window is full. The probes for the packet size fill it in the first round trips.
+pub(crate) async fn until_able_to_close(tunnel: &Tunnel) {
+    let mut events = tunnel.events();
+    for _ in 0..5 {
+        next_pong(&mut events).await;
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_daemon::seam::clock::count_only_idle_time;
 
 use super::on_both_transports;
 use super::site::{Pair, pattern};
@@ -36,9 +37,11 @@ async fn payloads_of_all_sizes(transport: Transport) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn quic_drops_payloads_instead_of_queueing_them() {
     const SENT: u64 = 20_000;
+    count_only_idle_time();
+
     let pair = Pair::new(Transport::Quic).await;
     let mut flow = pair.tunnel.open_udp(&header(&pair.west)).await.unwrap();
     let payload = Bytes::from(pattern(1_000));

@@ -10,16 +10,17 @@ use tokio_rustls::client::TlsStream as ClientStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_stream::StreamExt;
 use tombolo_clusterset::ClusterId;
-use tombolo_daemon::seam::clock::HostClock;
+use tombolo_daemon::Seams;
+use tombolo_daemon::seam::clock::{PausedClock, count_only_idle_time};
 use tombolo_daemon::seam::net::{HostNetwork, Network};
 use tombolo_trust::{
     CertStore, Identity, Intermediate, OperatorName, Permit, Role, Root, Serial, TrustState, TrustStore,
-    client_config, new_key_and_csr, pinned_client_config, server_config_optional_client,
+    WallClock, client_config, new_key_and_csr, pinned_client_config, server_config_optional_client,
 };
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Low limits.
@@ -40,6 +41,7 @@ fn low_limits() -> Limits {
 
 /// A listener, and the callers that it admitted.
 struct Bench {
+    seams: Seams,
     root: Root,
     trust: Arc<TrustStore>,
     address: SocketAddr,
@@ -50,10 +52,16 @@ struct Bench {
 
 impl Bench {
     async fn new(limits: Limits) -> Self {
-        let root = Root::create("demo", serial(), SystemTime::now()).unwrap();
+        count_only_idle_time();
+        let seams = Seams {
+            clock: Arc::new(PausedClock::new(SystemTime::now())),
+            ..Seams::host()
+        };
+
+        let root = Root::create("demo", serial(), seams.clock.wall()).unwrap();
         let roots = vec![root.cert().clone()];
         let state = TrustState::new(root.trust_domain().clone(), roots, BTreeSet::new(), 1);
-        let trust = TrustStore::new(state.unwrap());
+        let trust = TrustStore::with_clock(state.unwrap(), WallClock::new(seams.wall()));
         let certs = CertStore::new(identity(&root, SpiffeId::broker(root.trust_domain().clone(), 1)));
         let tls =
             server_config_optional_client(Arc::clone(&trust), certs, Permit::agent_or_operator(), &[b"h2"]);
@@ -61,7 +69,7 @@ impl Bench {
         let address = listener.local_addr().unwrap();
         let counters = Counters::default();
         let shutdown = Shutdown::new(Duration::from_secs(1));
-        let clock = Arc::new(HostClock);
+        let clock = Arc::clone(&seams.clock);
         let (mut connections, accept) = incoming(listener, tls, limits, counters.clone(), clock, shutdown);
         let (sender, admitted) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
@@ -75,6 +83,7 @@ impl Bench {
             }
         });
         Self {
+            seams,
             root,
             trust,
             address,
@@ -206,7 +215,7 @@ async fn a_connection_ends_when_its_intermediate_expires() {
     let mut bench = Bench::new(low_limits()).await;
     let cluster = ClusterId::parse("west").unwrap();
     let life = Duration::from_secs(3);
-    let now = SystemTime::now();
+    let now = bench.seams.clock.wall();
     let (key, csr) = new_key_and_csr().unwrap();
     let signer = bench
         .root

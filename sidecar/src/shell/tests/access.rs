@@ -55,7 +55,7 @@ pub(super) async fn listening(site: &Site) {
     drop(in_time(retry(|| TcpStream::connect(site.inbound()))).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_request_is_checked_against_the_newest_rules() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
@@ -116,7 +116,7 @@ async fn each_request_is_checked_against_the_newest_rules() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn other_connections_need_a_rule_for_their_caller() {
     let world = World::new();
     let mut site = Site::start_with(&world, Some((backend("application").await, Mode::Permissive)));
@@ -144,7 +144,7 @@ async fn other_connections_need_a_rule_for_their_caller() {
     site.wait_for_admin("/metrics", denied).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_client_that_closes_its_side_needs_the_authorizer_and_mtls_too() {
     let unreachable = json!({ "action": "Ask", "authorizer": { "address": "127.0.0.1:1" }, "rules": [{}] });
     for (spec, expected) in [
@@ -163,7 +163,7 @@ async fn a_client_that_closes_its_side_needs_the_authorizer_and_mtls_too() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_client_that_hesitates_may_send_the_requests_that_rules_allow() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
@@ -184,7 +184,7 @@ async fn a_client_that_hesitates_may_send_the_requests_that_rules_allow() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_dry_run_logs_what_it_would_deny() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
@@ -225,7 +225,7 @@ async fn for_other(
     Ok(stream)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
@@ -259,7 +259,7 @@ async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
     assert_eq!(in_time(answer).await, None);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_rule_can_accept_the_pod_that_a_gateway_has_found_by_its_address() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
@@ -284,7 +284,7 @@ async fn a_rule_can_accept_the_pod_that_a_gateway_has_found_by_its_address() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn tokens_are_checked_and_rules_may_need_them() {
     let world = World::new();
     let (application, _) = server("application", 0).await;

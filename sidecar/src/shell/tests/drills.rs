@@ -53,7 +53,7 @@ async fn site() -> Site {
     site
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn errors_end_when_their_budget_is_used_up() {
     let site = site().await;
     let get = |last| ask(site.listener(last), "GET / HTTP/1.1", "");
@@ -71,7 +71,7 @@ async fn errors_end_when_their_budget_is_used_up() {
     assert_eq!(statuses, [[503; 3].as_slice(), &[200; 7]].concat());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_caller_that_does_not_wait_for_a_delayed_response_uses_the_budget() {
     let site = site().await;
     let delay = Duration::from_millis(300);

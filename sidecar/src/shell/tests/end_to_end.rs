@@ -272,7 +272,7 @@ fn share_network(caller: &mut Site, version: &str) {
     Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), version.to_owned());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_gateway_cannot_read_calls_between_sidecars() {
     let rules = json!({ "rules": [{ "from": [{ "cluster": "home", "namespace": "shop", "serviceAccount": "client" }] }] });
     let pair = Pair::start(|_, server| server.policy(Kind::AccessPolicy, "callers", rules)).await;
@@ -288,7 +288,7 @@ async fn a_gateway_cannot_read_calls_between_sidecars() {
     assert!(pair.gateway_saw_the_marker());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn after_the_tls_of_the_gateway_only_the_announced_workload_is_accepted() {
     let pair = Pair::start(|_, _| ()).await;
 
@@ -297,14 +297,14 @@ async fn after_the_tls_of_the_gateway_only_the_announced_workload_is_accepted() 
     assert!(!pair.gateway_saw_the_marker());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_handshake_between_sidecars_outlasts_a_gap() {
     let pair = Pair::start(|_, _| ()).await;
 
     assert!(pair.answers(Behaviour::NestsWithGap).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_strict_server_refuses_callers_that_a_gateway_speaks_for() {
     let strict = json!({ "mtls": "EndToEnd" });
     let pair = Pair::start(|_, server| server.policy(Kind::AccessPolicy, "strict", strict)).await;
@@ -313,7 +313,7 @@ async fn a_strict_server_refuses_callers_that_a_gateway_speaks_for() {
     assert!(!pair.answers(Behaviour::HidesCaller).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_strict_caller_sends_nothing_that_a_gateway_can_read() {
     let pair = Pair::start(|caller, _| require_end_to_end(caller)).await;
     let other = Site::start_with(&pair.world, Some((backend("ledger").await, Mode::Strict)));
@@ -329,7 +329,7 @@ async fn a_strict_caller_sends_nothing_that_a_gateway_can_read() {
     assert!(!pair.gateway_saw_the_marker());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_caller_that_becomes_strict_leaves_its_readable_flows() {
     let mut pair = Pair::serving(http_backend().await, |_, _| ()).await;
     *pair.gateway.behaviour.lock() = Behaviour::NamesCaller;
@@ -346,7 +346,7 @@ async fn a_caller_that_becomes_strict_leaves_its_readable_flows() {
     in_time(async { while is_served().await {} }).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_sidecar_checks_the_grant_of_other_clusters() {
     let pair = Pair::start(|_, server| grant_only(server, "eks")).await;
     assert!(!pair.answers(Behaviour::Nests).await);
@@ -363,7 +363,7 @@ async fn a_sidecar_checks_the_grant_of_other_clusters() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn sidecars_on_one_network_connect_directly() {
     for (version, is_direct) in [("0.3.0", true), ("0.2.0", false)] {
         let pair = Pair::start(|caller, _| share_network(caller, version)).await;
@@ -372,7 +372,7 @@ async fn sidecars_on_one_network_connect_directly() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let pair = Pair::start(|caller, _| {
@@ -389,7 +389,7 @@ async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
     assert!(!pair.gateway_saw_the_marker());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
     let pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
     let open = pair.open_directly().await;
@@ -402,7 +402,7 @@ async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
     assert_eq!(exchange(open, b"hello").await.unwrap(), b"hello");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_direct_connection_is_reset_when_its_link_is_down_and_another_cluster_serves() {
     let mut pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
     let mut open = pair.open_directly().await;

@@ -1,7 +1,7 @@
 //! Requests of a pod to hosts outside the clusterset, which ServiceEntries describe.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use tokio::sync::watch;
 use tombolo_clusterset::mesh::OUTBOUND_PORT;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, Locality, Snapshot};
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::outbound::Destination;
 use tombolo_proxy::upstream::OwnConnections;
@@ -27,7 +29,7 @@ use tombolo_traffic_api::Object;
 use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
 use super::requests::{ask_host, server};
-use super::site::{World, ask_admin, backend, in_time, name_of, unused_address};
+use super::site::{World, ask_admin, backend, in_time, name_of, pause, unused_address};
 use crate::shell::pod::outbound::Destinations;
 
 pub(super) const HOST: &str = "api.payments.example";
@@ -75,8 +77,7 @@ pub(super) struct Process {
 impl Process {
     pub(super) async fn start(snapshot: Snapshot, namespace: &str, account: &str, seams: Seams) -> Self {
         static WORLD: LazyLock<World> = LazyLock::new(World::new);
-        static PODS: AtomicU8 = AtomicU8::new(1);
-        let number = PODS.fetch_add(1, Ordering::Relaxed);
+
         let (snapshots, newest) = watch::channel(Some(Arc::new(snapshot)));
         let (links, links_feed) = watch::channel(Arc::default());
         let (drills, drills_feed) = watch::channel(None);
@@ -88,7 +89,7 @@ impl Process {
         let subject = format!("ns/{namespace}/sa/{account}");
         let feed = feeds.snapshots.clone();
         let identity = WORLD.identity("home", &subject);
-        let admin = SocketAddr::from(([127, 103, number, 1], 7442));
+        let admin = SocketAddr::from((TestAddresses::claim().ip(1), 7442));
         let setup = Setup {
             workload: tombolo_observability::workload::Workload::of_account(account),
             labels: [("app".to_owned(), account.to_owned())].into(),
@@ -109,7 +110,7 @@ impl Process {
             gateways: None,
         };
         let shutdown = Shutdown::new(Duration::from_millis(500));
-        let core = Core::start(setup, feeds, async { Ok(identity) }, seams, shutdown);
+        let core = Core::start(setup, feeds, Box::pin(async { Ok(identity) }), seams, shutdown);
         let (core, has_snapshot) = core.await.unwrap().unwrap();
         has_snapshot.mark_ready();
         Self {
@@ -124,6 +125,8 @@ impl Process {
 
 impl Pod {
     pub(super) async fn start(called: SocketAddr, policies: &[(Kind, Value)]) -> Self {
+        count_only_idle_time();
+
         let policies: Vec<_> = policies
             .iter()
             .map(|(kind, spec)| ("shop", *kind, spec.clone()))
@@ -183,7 +186,7 @@ impl Pod {
     async fn wait_for_metric(&self, text: &str) {
         let wait = async {
             while !ask_admin(self.admin, "/metrics").await.contains(text) {
-                tokio::task::yield_now().await;
+                pause().await;
             }
         };
         in_time(wait).await;
@@ -200,7 +203,7 @@ pub(super) fn entry(port: u16, more: Value) -> (Kind, Value) {
     (Kind::ServiceEntry, spec)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn policies_apply_to_the_host_and_to_no_other_one() {
     let (api, seen) = server("api", 1).await;
     let to_host = json!([{ "destination": { "host": HOST } }]);
@@ -227,7 +230,7 @@ async fn policies_apply_to_the_host_and_to_no_other_one() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_request_of_an_http_2_connection_is_for_its_own_host() {
     let (api, _) = server("api", 0).await;
     let routes = json!({ "hosts": [HOST], "http": [
@@ -256,7 +259,7 @@ async fn each_request_of_an_http_2_connection_is_for_its_own_host() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_rule_can_send_requests_to_another_host() {
     let (server, _) = server("other", 0).await;
     let called = unused_address();
@@ -280,7 +283,7 @@ async fn a_rule_can_send_requests_to_another_host() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn connections_to_other_hosts_pass_unchanged() {
     // The server speaks first, and then returns what it gets.
     let echo = backend("echo").await;
@@ -302,7 +305,7 @@ async fn connections_to_other_hosts_pass_unchanged() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn endpoints_of_the_entry_get_the_requests() {
     let (server, _) = server("endpoint", 0).await;
     // Nobody listens at the address that the application calls.
@@ -321,7 +324,7 @@ async fn endpoints_of_the_entry_get_the_requests() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_endpoint_that_fails_is_ejected() {
     let (server, _) = server("good", 0).await;
     let bad = unused_address();
@@ -345,7 +348,7 @@ async fn an_endpoint_that_fails_is_ejected() {
     in_time(ejected).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_rule_can_begin_tls_and_never_falls_back_to_plain_text() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
@@ -382,7 +385,7 @@ pub(super) async fn whole_response(pod: &Pod, head: &str) -> String {
     response.to_lowercase()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_virtual_service_changes_requests_and_its_own_answers() {
     let (api, _) = server("api", 0).await;
     let route = json!([{ "destination": { "host": HOST } }]);
@@ -430,7 +433,7 @@ async fn a_virtual_service_changes_requests_and_its_own_answers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nothing_is_sent_if_a_rule_asks_for_tls_that_cannot_be_given() {
     let (api, seen) = server("api", 0).await;
     let rule = json!({ "host": HOST, "trafficPolicy": { "tls": { "mode": "MUTUAL" } } });
@@ -444,7 +447,7 @@ async fn nothing_is_sent_if_a_rule_asks_for_tls_that_cannot_be_given() {
     assert_eq!(seen.load(Ordering::SeqCst), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nothing_is_sent_in_plain_text_because_of_a_mistake() {
     let (api, seen) = server("api", 0).await;
     let rule = |pool: Value| {
@@ -487,7 +490,7 @@ async fn nothing_is_sent_in_plain_text_because_of_a_mistake() {
     assert_eq!(seen.load(Ordering::SeqCst), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nothing_is_sent_in_plain_text_because_of_a_mistake_in_the_route_to_tls() {
     let (api, seen) = server("api", 0).await;
     let ports = json!([

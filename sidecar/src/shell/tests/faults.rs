@@ -14,7 +14,7 @@ use super::log;
 use super::site::{Remote, Site, World, backend, in_time, reached};
 use tombolo_test_support::fixtures::{self, service_port};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn silent_endpoints_do_not_delay_the_failover_to_another_cluster() {
     let world = World::new();
     let silent: Vec<SocketAddr> = (1..=8).map(|last| ([10, 0, 1, last], 8080).into()).collect();
@@ -41,7 +41,7 @@ async fn silent_endpoints_do_not_delay_the_failover_to_another_cluster() {
     assert!(!metrics.contains(given_up), "an attempt timed out: {metrics}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn running_out_of_local_sockets_does_not_eject_endpoints() {
     const EMFILE: i32 = 24;
     let unreachable = SocketAddr::from(([10, 0, 1, 9], 8080));
@@ -68,7 +68,7 @@ async fn running_out_of_local_sockets_does_not_eject_endpoints() {
     in_time(tried).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_port_in_use_on_all_addresses_is_logged_with_a_solution() {
     let taken = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = service_port(taken.local_addr().unwrap().port(), Protocol::Tcp);

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
-use tombolo_clusterset::dispatch::HEDGE_DELAY;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_daemon::Seams;
@@ -20,7 +19,7 @@ use tombolo_tunnel::{
 use super::site::{Remote, Site, World, in_time, name_of, reached};
 use tombolo_test_support::fixtures::{cluster, key};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn flows_avoid_a_gateway_that_is_draining() {
     let world = World::new();
     let mut draining = Remote::start(&world, "gke", Some(Refusal::Draining)).await;
@@ -40,13 +39,8 @@ async fn flows_avoid_a_gateway_that_is_draining() {
         );
         site.link(&[("gke", LinkState::Up, 1), ("eks", LinkState::Up, 30)]);
         site.publish().await;
-        let clock = Seams::host().clock;
         for _ in 0..5 {
-            let began = clock.now();
-            let name = reached(site.listener(1)).await;
-            // On a busy machine, the next cluster is tried beside a slow gateway.
-            let is_slow = clock.now() - began >= HEDGE_DELAY && name.as_deref() == Some("eks");
-            assert!(is_slow || name.as_deref() == Some("gke"), "{name:?}");
+            assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
         }
     }
 }
@@ -133,7 +127,7 @@ impl Caller {
 
 const CALLER: &str = "ns/shop/sa/client";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_flow_uses_the_new_tunnel_if_its_tunnel_is_replaced_first() {
     let caller = Caller::new().await;
     let tries = AtomicUsize::new(0);
@@ -154,7 +148,7 @@ async fn a_flow_uses_the_new_tunnel_if_its_tunnel_is_replaced_first() {
     assert!((2..=3).contains(&tries.into_inner()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_old_tunnel_is_used_until_its_replacement_answers() {
     let caller = Caller::new().await;
     let header = caller.header();
@@ -180,7 +174,7 @@ async fn an_old_tunnel_is_used_until_its_replacement_answers() {
     assert!(first.is_usable() && open().await.is_outdated());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_flow_waits_for_a_new_tunnel_if_its_tunnel_is_lost_first() {
     let caller = Caller::new().await;
     let tries = AtomicUsize::new(0);
@@ -199,7 +193,7 @@ async fn a_flow_waits_for_a_new_tunnel_if_its_tunnel_is_lost_first() {
     assert_eq!(tries.into_inner(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_flow_to_a_gateway_that_stays_down_fails() {
     let caller = Caller::new().await;
     let tries = AtomicUsize::new(0);
@@ -220,7 +214,7 @@ async fn a_flow_to_a_gateway_that_stays_down_fails() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost_and_it_has_another_place() {
     let caller = Caller::new().await;
     let open = async || {
@@ -242,7 +236,7 @@ async fn a_flow_in_a_replaced_tunnel_is_reset_if_its_gateway_is_lost_and_it_has_
     assert!(reset.expect("a reset within the timeout").is_err());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel() {
     use tokio::io::AsyncReadExt;
 
@@ -260,7 +254,7 @@ async fn clients_that_stop_reading_do_not_stop_the_other_flows_of_their_tunnel()
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_full_tunnel_causes_another_dial() {
     let caller = Caller::new().await;
     let header = &caller.header();

@@ -42,7 +42,7 @@ pub(super) async fn offering(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn strict_mode_accepts_only_mtls() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));
@@ -79,7 +79,7 @@ async fn strict_mode_accepts_only_mtls() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn only_gateways_may_name_another_caller() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));
@@ -106,7 +106,7 @@ async fn only_gateways_may_name_another_caller() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn permissive_mode_accepts_mtls_and_plain_connections() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Permissive)));
@@ -134,7 +134,7 @@ async fn permissive_mode_accepts_mtls_and_plain_connections() {
     assert!(stranger.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn random_bytes_do_not_disturb_other_callers() {
     let world = World::new();
     let mut rng = StdRng::seed_from_u64(7);
@@ -162,7 +162,7 @@ async fn random_bytes_do_not_disturb_other_callers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn callers_are_reset_if_the_application_is_down() {
     let world = World::new();
     let application = unused_address();
@@ -178,7 +178,7 @@ async fn callers_are_reset_if_the_application_is_down() {
     log::wait_for(&["flow not connected", &application.to_string()]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn connections_of_an_evicted_caller_are_closed() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));
@@ -205,7 +205,7 @@ async fn connections_of_an_evicted_caller_are_closed() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn silent_connections_of_one_host_do_not_block_others() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));

@@ -11,7 +11,7 @@ use super::requests::server;
 use super::site::{Site, World, backend, in_time, name_of};
 use crate::config::Mode;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_sidecar_is_live_at_once_and_ready_with_its_first_snapshot() {
     let site = Site::start(&World::new());
     assert!(site.admin("/livez").await.ends_with("alive\n"));
@@ -25,7 +25,7 @@ async fn a_sidecar_is_live_at_once_and_ready_with_its_first_snapshot() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_drain_lets_flows_end_and_resets_the_rest() {
     let world = World::new();
     let local = backend("home").await;
@@ -57,7 +57,7 @@ async fn a_drain_lets_flows_end_and_resets_the_rest() {
     in_time(site.running).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_retired_proxy_closes_an_idle_connection_only_with_a_response() {
     const REQUEST: &[u8] = b"HEAD / HTTP/1.1\r\nhost: checkout\r\n\r\n";
     let (local, _) = server("home", 0).await;
@@ -87,7 +87,7 @@ async fn a_retired_proxy_closes_an_idle_connection_only_with_a_response() {
     in_time(site.running).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_admin_address_in_use_is_an_error() {
     let site = Site::start(&World::new());
     assert!(site.admin("/livez").await.contains("alive"));

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use super::site::in_time;
+use super::site::{in_time, pause};
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -23,7 +23,7 @@ pub(super) async fn wait_for(words: &[&str]) {
     let matches = |line: &String| words.iter().all(|word| line.contains(word));
     let found = async {
         while !LINES.lock().iter().any(matches) {
-            tokio::task::yield_now().await;
+            pause().await;
         }
     };
     in_time(found).await;

@@ -22,7 +22,7 @@ use super::site::{
 };
 use tombolo_test_support::fixtures::{self, cluster, key};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_local_endpoint_is_reached_directly() {
     let mut site = Site::start(&World::new());
     let local = backend("home").await;
@@ -42,7 +42,7 @@ async fn a_local_endpoint_is_reached_directly() {
     assert!(site.admin("/readyz").await.ends_with("ready\n"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_remote_cluster_is_reached_through_a_tunnel() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -86,7 +86,7 @@ async fn a_remote_cluster_is_reached_through_a_tunnel() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_flow_uses_the_next_backend_if_the_first_one_refuses() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -101,7 +101,7 @@ async fn a_flow_uses_the_next_backend_if_the_first_one_refuses() {
     assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn flows_avoid_a_cluster_that_refuses_and_a_dead_gateway() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -125,7 +125,7 @@ async fn flows_avoid_a_cluster_that_refuses_and_a_dead_gateway() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn flows_to_an_import_without_endpoints_are_reset() {
     let mut site = Site::start(&World::new());
     site.import("shop/unserved", 1, Protocol::Tcp, &[]);
@@ -141,7 +141,7 @@ async fn flows_to_an_import_without_endpoints_are_reset() {
     log::wait_for(&["flow not connected", "shop/unserved"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_udp_flow_without_endpoints_is_logged() {
     let mut site = Site::start(&World::new());
     site.import("shop/silent", 1, Protocol::Udp, &[]);
@@ -152,7 +152,7 @@ async fn a_udp_flow_without_endpoints_is_logged() {
     log::wait_for(&["flow not connected", "shop/silent"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn new_flows_fail_over_after_a_silent_cut() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -201,7 +201,7 @@ async fn new_flows_fail_over_after_a_silent_cut() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn other_clusters_are_reached_through_the_own_gateway_and_directly_without_it() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -241,7 +241,7 @@ async fn other_clusters_are_reached_through_the_own_gateway_and_directly_without
     assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_failing_endpoint_is_ejected() {
     let mut site = Site::start(&World::new());
     let dead = unused_address();
@@ -257,7 +257,7 @@ async fn a_failing_endpoint_is_ejected() {
     in_time(ejected).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn listeners_follow_the_snapshot() {
     let mut site = Site::start(&World::new());
     let one = backend("one").await;
@@ -277,7 +277,7 @@ async fn listeners_follow_the_snapshot() {
     in_time(moved).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_endpoint_that_requires_mtls_never_gets_plain_connections() {
     let world = World::new();
     let application = backend("application").await;
@@ -311,7 +311,7 @@ async fn an_endpoint_that_requires_mtls_never_gets_plain_connections() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn udp_flows_keep_their_backend_and_fail_over_if_it_refuses() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -362,7 +362,7 @@ async fn ask(client: &UdpSocket, payload: &[u8]) -> Vec<u8> {
     buffer
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_headless_endpoint_is_reached_at_its_stand_in_address() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -385,7 +385,7 @@ async fn a_headless_endpoint_is_reached_at_its_stand_in_address() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_direct_connection_to_the_capture_listener_is_reset() {
     let mut site = Site::start(&World::new());
     // An import with the address of the capture listener: only the missing redirect identifies the connection.
@@ -419,7 +419,7 @@ impl Accept for PanickingListener {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_failed_listener_is_bound_again() {
     let has_failed = Arc::new(AtomicBool::new(false));
     let dies = Arc::clone(&has_failed);

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
+use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_test_support::Running;
 use tombolo_traffic::Kind;
 
@@ -37,7 +38,10 @@ fn issue(folder: &Path, authority: &str, names: &[&str]) {
 /// A server for [`HOST`] that requires a client certificate, and shows it in its response.
 async fn server(folder: &Path) -> (SocketAddr, Running) {
     // No other test uses this address, so the port stays free.
-    let address = TcpListener::bind("127.103.0.1:0").unwrap().local_addr().unwrap();
+    let address = TcpListener::bind((TestAddresses::claim().ip(1), 0))
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let arguments = format!(
         "s_server -www -accept {address} -cert {HOST}.pem -key {HOST}.key -CAfile own.pem -Verify 1 -verify_return_error"
     );
@@ -51,7 +55,8 @@ async fn server(folder: &Path) -> (SocketAddr, Running) {
     (address, running)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
+#[ignore = "needs openssl; `make ci` runs it"]
 async fn a_request_succeeds_only_with_all_the_trust_of_its_rule() {
     let folder = tempfile::tempdir().unwrap();
     issue(folder.path(), "own", &[HOST, "client"]);

@@ -20,7 +20,7 @@ use crate::config::Mode;
 const PROBE: &str = "GET /probe?full=1 HTTP/1.1";
 const OF_KUBELET: &str = "GET /probe?full=1 HTTP/1.1\r\nUser-Agent: kube-probe/1.37";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_request_that_passes_only_as_a_probe_gets_only_the_status() {
     for mode in [Mode::Strict, Mode::Permissive] {
         let (application, _) = server("secret", 1).await;
@@ -43,7 +43,7 @@ async fn a_request_that_passes_only_as_a_probe_gets_only_the_status() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_allowed_caller_gets_the_whole_response_at_the_path_of_a_probe() {
     let (application, _) = server("page", 0).await;
     let mut site = start(application, Mode::Permissive).await;
@@ -56,7 +56,7 @@ async fn an_allowed_caller_gets_the_whole_response_at_the_path_of_a_probe() {
     assert!(ask(site.inbound(), PROBE, "").await.1.contains("page"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_grpc_probe_keeps_its_answer() {
     let (application, _) = server("serving", 0).await;
     let site = start(application, Mode::Strict).await;
@@ -75,7 +75,7 @@ async fn a_grpc_probe_keeps_its_answer() {
     assert!(body.starts_with(b"serving"), "{body:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_sidecar_follows_the_redirects_of_a_probe_and_hides_all_headers() {
     const REDIRECT: &str = "302 Found\r\nLocation: /secret";
     let application = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -108,7 +108,7 @@ async fn the_sidecar_follows_the_redirects_of_a_probe_and_hides_all_headers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_probe_ends_when_the_kubelet_gives_up() {
     let application = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let site = start(application.local_addr().unwrap(), Mode::Strict).await;
@@ -121,7 +121,8 @@ async fn a_probe_ends_when_the_kubelet_gives_up() {
     in_time(stream.read_u8()).await.unwrap_err();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
+#[ignore = "needs curl; `make ci` runs it"]
 async fn an_https_probe_gets_only_the_status_and_opens_nothing_else() {
     for mode in [Mode::Strict, Mode::Permissive] {
         let site = start_closed(https_server().await, mode).await;

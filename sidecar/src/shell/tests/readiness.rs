@@ -21,7 +21,7 @@ fn import(site: &mut Site, service: &str, last: u8, ready: SocketAddr, starting:
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn flows_leave_the_cluster_after_an_outage_but_not_during_a_scale_up() {
     let world = World::new();
     let mut site = Site::start(&world);

@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 use super::site::{Site, World, backend, in_time, name_of, retry};
 use crate::config::Mode;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_plain_connection_that_strict_mode_refuses_is_counted_but_a_port_check_is_not() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));

@@ -94,7 +94,7 @@ pub(super) fn route(rules: Value) -> Value {
     json!({ "parentRefs": [{ "group": "", "kind": "Service", "name": "checkout" }], "rules": rules })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn routes_choose_the_service_and_change_the_request() {
     let mut site = Site::start(&World::new());
     let (stable, _) = server("stable", 0).await;
@@ -132,7 +132,7 @@ async fn routes_choose_the_service_and_change_the_request() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn only_a_policy_sends_an_answered_request_again() {
     let mut site = Site::start(&World::new());
     let (plain, seen) = server("plain", 1).await;
@@ -152,7 +152,7 @@ async fn only_a_policy_sends_an_answered_request_again() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn http_2_keeps_its_trailers() {
     let mut site = Site::start(&World::new());
     let (address, _) = server("grpc", 0).await;
@@ -176,7 +176,7 @@ async fn http_2_keeps_its_trailers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn requests_reach_another_cluster_through_a_tunnel() {
     let world = World::new();
     let mut site = Site::start(&world);
@@ -210,7 +210,7 @@ async fn requests_reach_another_cluster_through_a_tunnel() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_limit_of_a_service_holds_at_its_application() {
     let (application, _) = server("application", 0).await;
     let mut site = Site::start_with(&World::new(), Some((application, Mode::Permissive)));
@@ -232,7 +232,7 @@ async fn the_limit_of_a_service_holds_at_its_application() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_server_that_speaks_first_waits_for_a_moment_only() {
     let site = Site::start_with(
         &World::new(),
@@ -285,7 +285,7 @@ async fn busy_server() -> (SocketAddr, Arc<AtomicU32>) {
     (address, most)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn requests_share_a_limited_number_of_connections() {
     let mut site = Site::start(&World::new());
     let (address, most) = busy_server().await;
@@ -308,7 +308,7 @@ async fn requests_share_a_limited_number_of_connections() {
     assert_eq!(most.load(Ordering::SeqCst), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_route_for_a_named_port_of_an_import_reaches_a_service_that_is_not_exported() {
     let mut site = Site::start(&World::new());
     let (stable, _) = server("stable", 0).await;

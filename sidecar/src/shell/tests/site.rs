@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,7 +13,8 @@ use tokio::task::JoinHandle;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, LinkState, Locality, Snapshot};
-use tombolo_daemon::seam::net::Network;
+use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_daemon::seam::net::{Network, TestAddresses};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::inbound::Probe;
 use tombolo_sidecar_core::shell::core::Feeds;
@@ -35,7 +35,7 @@ use crate::config::{Config, Inbound, Mode, Section};
 use crate::shell::run::{Error, serve};
 
 /// Longest time of a test step on a loaded machine.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -45,8 +45,36 @@ pub(super) async fn in_time<T>(step: impl Future<Output = T>) -> T {
         .expect("the test step timed out")
 }
 
-/// Number of the next site. Each site has its own addresses.
-static SITES: AtomicU8 = AtomicU8::new(1);
+/// The addresses of one site.
+#[derive(Clone, Copy)]
+struct Addresses {
+    vips: TestAddresses,
+    /// Where the sidecar listens for imports.
+    listeners: TestAddresses,
+    others: TestAddresses,
+}
+
+impl Addresses {
+    fn claim() -> Self {
+        Self {
+            vips: TestAddresses::claim(),
+            listeners: TestAddresses::claim(),
+            others: TestAddresses::claim(),
+        }
+    }
+
+    fn inbound(self) -> SocketAddr {
+        (self.others.ip(1), 7445).into()
+    }
+
+    fn admin(self) -> SocketAddr {
+        (self.others.ip(2), 7442).into()
+    }
+
+    fn capture(self) -> SocketAddr {
+        (self.others.ip(3), 15001).into()
+    }
+}
 
 /// A clusterset's root.
 pub(super) struct World(Root);
@@ -89,7 +117,7 @@ fn serial() -> Serial {
 
 /// A running sidecar with its inputs.
 pub(super) struct Site {
-    number: u8,
+    addresses: Addresses,
     pub(super) snapshot: Snapshot,
     snapshots: watch::Sender<Option<Arc<Snapshot>>>,
     links: watch::Sender<Arc<LinkTable>>,
@@ -118,8 +146,7 @@ impl Site {
         inbound: Option<(SocketAddr, Mode)>,
         probes: &[&str],
     ) -> Self {
-        let number = SITES.fetch_add(1, Ordering::Relaxed);
-        let site = Self::start_at("home", number, world, inbound, probes, Seams::host());
+        let site = Self::start_at("home", Addresses::claim(), world, inbound, probes, Seams::host());
         if inbound.is_some() {
             // The sidecar accepts callers once it knows the access rules.
             site.snapshots.send_replace(Some(Arc::new(site.snapshot.clone())));
@@ -131,7 +158,7 @@ impl Site {
     pub(super) fn start_in(id: &str, world: &World, application: SocketAddr, mode: Mode) -> Self {
         Self::start_at(
             id,
-            SITES.fetch_add(1, Ordering::Relaxed),
+            Addresses::claim(),
             world,
             Some((application, mode)),
             &[],
@@ -145,32 +172,27 @@ impl Site {
             network,
             ..Seams::host()
         };
-        Self::start_at(
-            "home",
-            SITES.fetch_add(1, Ordering::Relaxed),
-            world,
-            None,
-            &[],
-            seams,
-        )
+        Self::start_at("home", Addresses::claim(), world, None, &[], seams)
     }
 
     /// Runs a second sidecar on the same addresses.
     pub(super) async fn again(&self, world: &World) -> Result<(), Error> {
-        in_time(Self::start_at("home", self.number, world, None, &[], Seams::host()).running)
+        in_time(Self::start_at("home", self.addresses, world, None, &[], Seams::host()).running)
             .await
             .unwrap()
     }
 
     fn start_at(
         id: &str,
-        number: u8,
+        addresses: Addresses,
         world: &World,
         inbound: Option<(SocketAddr, Mode)>,
         probes: &[&str],
         seams: Seams,
     ) -> Self {
+        count_only_idle_time();
         log::capture();
+
         let mut snapshot = Snapshot::empty(cluster(id));
         snapshot.fresh = true;
         snapshot.clusters.insert(cluster(id), fixtures::view(id, &[]));
@@ -185,20 +207,20 @@ impl Site {
                 labels: Default::default(),
                 namespace: "shop".parse().unwrap(),
                 service_account: "client".to_owned().try_into().unwrap(),
-                range: format!("127.101.{number}.0/24").parse().unwrap(),
-                admin: admin(number),
+                range: format!("{}/24", addresses.listeners.ip(0)).parse().unwrap(),
+                admin: addresses.admin(),
                 inbound: inbound
                     .map(|(target, mode)| Inbound {
-                        listen: inbound_address(number),
+                        listen: addresses.inbound(),
                         target,
                         mode,
                     })
                     .into_iter()
                     .collect(),
                 interest: crate::config::InterestSection::default(),
-                capture: Some(SocketAddr::from(([127, 102, number, 3], 15001))),
+                capture: Some(addresses.capture()),
             },
-            vip_range: format!("127.100.{number}.0/24").parse().unwrap(),
+            vip_range: format!("{}/24", addresses.vips.ip(0)).parse().unwrap(),
             profile: LinkProfile::LAN,
             probes: probes.iter().copied().filter_map(Probe::parse).collect(),
         };
@@ -216,7 +238,7 @@ impl Site {
         let role = serve(config, feeds, async { Ok(identity) }, seams, shutdown.clone());
         let running = tokio::spawn(role);
         Self {
-            number,
+            addresses,
             snapshot,
             snapshots,
             links,
@@ -228,19 +250,19 @@ impl Site {
     }
 
     pub(super) fn vip(&self, last: u8) -> SocketAddr {
-        SocketAddr::from(([127, 100, self.number, last], PORT))
+        (self.addresses.vips.ip(last), PORT).into()
     }
 
     pub(super) fn listener(&self, last: u8) -> SocketAddr {
-        SocketAddr::from(([127, 101, self.number, last], PORT))
+        (self.addresses.listeners.ip(last), PORT).into()
     }
 
     pub(super) fn inbound(&self) -> SocketAddr {
-        inbound_address(self.number)
+        self.addresses.inbound()
     }
 
     pub(super) fn capture(&self) -> SocketAddr {
-        SocketAddr::from(([127, 102, self.number, 3], 15001))
+        self.addresses.capture()
     }
 
     /// A member with gateways.
@@ -331,7 +353,7 @@ impl Site {
 
     /// The admin server's response.
     pub(super) async fn admin(&self, path: &str) -> String {
-        ask_admin(admin(self.number), path).await
+        ask_admin(self.addresses.admin(), path).await
     }
 
     /// Waits until the admin server's response contains `text`.
@@ -339,6 +361,7 @@ impl Site {
         let mut response = String::new();
         let wait = async {
             while !response.contains(text) {
+                pause().await;
                 response = self.admin(path).await;
             }
         };
@@ -358,12 +381,9 @@ pub(super) async fn ask_admin(address: SocketAddr, path: &str) -> String {
     answer
 }
 
-fn admin(number: u8) -> SocketAddr {
-    SocketAddr::from(([127, 102, number, 2], 7442))
-}
-
-fn inbound_address(number: u8) -> SocketAddr {
-    SocketAddr::from(([127, 102, number, 1], 7445))
+/// Waits between two checks of a condition. The clock of the test hardly moves during a busy loop.
+pub(super) async fn pause() {
+    tokio::time::sleep(Duration::from_millis(2)).await;
 }
 
 /// Repeats `attempt` until it succeeds. The caller limits the time.
@@ -371,7 +391,7 @@ pub(super) async fn retry<T, E, F: Future<Output = Result<T, E>>>(attempt: impl 
     loop {
         match attempt().await {
             Ok(value) => return value,
-            Err(_) => tokio::task::yield_now().await,
+            Err(_) => pause().await,
         }
     }
 }
@@ -500,6 +520,8 @@ impl Accept for Backend {
 
 impl Remote {
     pub(super) async fn start(world: &World, name: &'static str, refusal: Option<Refusal>) -> Self {
+        count_only_idle_time();
+
         let (sender, headers) = mpsc::unbounded_channel();
         let handler = Arc::new(Backend {
             name,

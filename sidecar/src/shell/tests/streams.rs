@@ -25,7 +25,7 @@ async fn next_kind(connection: &mut (impl AsyncRead + Unpin)) -> u8 {
     header[4]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_drain_serves_the_request_that_is_on_its_way() {
     let world = World::new();
     let site = Site::start_with(&world, Some((http_backend().await, Mode::Strict)));

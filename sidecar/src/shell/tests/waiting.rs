@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{advance, pause, resume, timeout};
+use tokio::time::{advance, timeout};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::seam::clock::{Clock, HostClock};
 use tombolo_traffic::Kind;
@@ -15,7 +15,7 @@ use super::site::{Remote, Site, World, in_time};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Real time in which the sidecar can react to a step of the clock.
+/// Time in which the sidecar can react to a step of the clock.
 const REACTION: Duration = Duration::from_millis(50);
 
 /// A connection to a service that has a route, after its first request.
@@ -43,18 +43,12 @@ async fn request(stream: &mut TcpStream) {
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 }
 
-async fn skip(time: Duration) {
-    pause();
-    advance(time).await;
-    resume();
-}
-
 /// Moves the clock in steps until the sidecar ends the connection. Returns what it sent, and after which time.
 async fn await_end(stream: &mut TcpStream, step: Duration, limit: Duration) -> (String, Duration) {
     let began = HostClock.now();
     while timeout(REACTION, stream.peek(&mut [0])).await.is_err() {
         assert!(HostClock.now() < began + limit, "the connection is still open");
-        skip(step).await;
+        advance(step).await;
     }
     let took = HostClock.now() - began;
     let mut sent = String::new();
@@ -66,7 +60,7 @@ async fn await_end(stream: &mut TcpStream, step: Duration, limit: Duration) -> (
 async fn a_connection_ends_an_hour_after_its_last_request() {
     let (_site, mut stream) = used_connection().await;
     for _ in 0..2 {
-        skip(50 * MINUTE).await;
+        advance(50 * MINUTE).await;
         request(&mut stream).await;
     }
     let (sent, took) = await_end(&mut stream, 3 * MINUTE, 68 * MINUTE).await;
@@ -84,7 +78,7 @@ async fn an_unfinished_head_is_refused_after_a_minute() {
 }
 
 /// The pause is the input here: it tells a client that gives up from one that only ends its side.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_request_is_cancelled_if_its_client_gives_up_before_there_is_a_connection() {
     let world = World::new();
     let mut gke = Remote::start(&world, "gke", None).await;

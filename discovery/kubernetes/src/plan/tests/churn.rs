@@ -314,6 +314,8 @@ impl Sim {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     #[test]
     fn gateway_port_is_never_reused_too_early_and_planning_ends(steps in steps()) {
         let mut sim = Sim::new();

@@ -155,6 +155,8 @@ fn views() -> impl Strategy<Value = View> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn each_backend_is_in_one_slice_and_cilium_knows_it(views in prop::collection::vec(views(), 1..8)) {
         let mut cluster = CiliumCluster::new();

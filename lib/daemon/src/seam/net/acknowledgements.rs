@@ -157,14 +157,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_stopped_reader_is_not_overdue() {
-        for address in ["127.0.0.1:0", "[::1]:0"] {
-            let listener = TcpListener::bind(address).await.unwrap();
-            let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            assert!(!Acknowledgements::of(&stream).unwrap().unwrap().is_sending);
+        check_stopped_reader("127.0.0.1:0").await;
+    }
 
-            while stream.try_write(&[0; 65_536]).is_ok() {}
-            let full = Acknowledgements::of(&stream).unwrap().unwrap();
-            assert!(full.is_sending && !full.is_overdue, "{full:?}");
-        }
+    #[tokio::test]
+    #[ignore = "needs IPv6; `make ci` runs it"]
+    async fn a_stopped_reader_is_not_overdue_with_ipv6() {
+        check_stopped_reader("[::1]:0").await;
+    }
+
+    async fn check_stopped_reader(address: &str) {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        assert!(!Acknowledgements::of(&stream).unwrap().unwrap().is_sending);
+
+        while stream.try_write(&[0; 65_536]).is_ok() {}
+        let full = Acknowledgements::of(&stream).unwrap().unwrap();
+        assert!(full.is_sending && !full.is_overdue, "{full:?}");
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::ready::Blocker;
-use crate::seam::clock::HostClock;
+use crate::seam::clock::{HostClock, count_only_idle_time};
 use crate::seam::net::{HostNetwork, Network};
 
 struct TestServer {
@@ -19,6 +19,8 @@ struct TestServer {
 }
 
 async fn start() -> TestServer {
+    count_only_idle_time();
+
     let readiness = Readiness::new();
     let blocker = readiness.block("broker-watch");
     let shutdown = Shutdown::new(Duration::from_secs(1));

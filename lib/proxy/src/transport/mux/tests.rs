@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tombolo_daemon::seam::clock::count_only_idle_time;
 
 use super::frame::{Decoder, FRAME_MAX, Frame};
 use super::state::OPENED_MAX;
@@ -159,6 +160,8 @@ async fn the_first_stream_is_served_although_the_callee_goes_away() {
 
 /// The bytes that a stream takes for a reader that has stopped, after it has read `before` bytes quickly.
 async fn window_after(growth: Growth, before: usize) -> usize {
+    count_only_idle_time();
+
     let mut pair = Pair::with(growth).await;
     let (mut caller, mut callee) = pair.streams().await;
     let body = vec![1; before];
@@ -189,6 +192,8 @@ async fn only_a_window_to_another_cluster_grows_with_its_reader() {
 
 #[tokio::test]
 async fn an_idle_stream_returns_its_grown_window_and_still_works() {
+    count_only_idle_time();
+
     let budget = Budget::new(GROWTH_BUDGET);
     let mut pair = Pair::with(Growth {
         budget: Arc::clone(&budget),

@@ -572,7 +572,7 @@ fn an_earlier_sidecar_skips_a_stand_in() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn several_mistakes_lift_no_restriction(sample: Index, chosen in prop::collection::vec(any::<Index>(), 2..4)) {

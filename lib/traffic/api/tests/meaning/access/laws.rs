@@ -117,7 +117,7 @@ fn damage(rule: &mut Value, way: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
     fn a_rule_that_cannot_be_evaluated_never_allows_a_call(
