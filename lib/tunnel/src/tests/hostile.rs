@@ -8,9 +8,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tombolo_wire::{frame, v1};
 
 use super::on_both_transports;
-use super::site::{
-    Pair, Site, World, choice, cluster_id, loopback, pattern, serial, until, until_able_to_close,
-};
+use super::site::{Pair, Site, World, choice, cluster_id, loopback, pattern, serial, until};
 use crate::header::HEADER_MAX;
 use crate::limits::Limits;
 use crate::reply::Reply;
@@ -294,7 +292,12 @@ async fn too_many_tunnels_are_refused(transport: Transport) {
     }
     pair.assert_carries().await;
 
-    until_able_to_close(&second).await;
+    // quinn sends no close while the probes for the packet size fill its congestion window, in the first round trips.
+    let mut flow = second.open(&pair.west.header("echo", 1)).await.unwrap();
+    for _ in 0..30 {
+        flow.write_u8(7).await.unwrap();
+        flow.read_u8().await.unwrap();
+    }
     second.close("below the limit again");
     until(|| pair.east.endpoint.tunnels().len() <= 1).await;
 

@@ -13,7 +13,7 @@ use tombolo_trust::TrustState;
 use tombolo_trust::cert::fingerprint;
 
 use super::on_both_transports;
-use super::site::{Pair, Site, World, choice, loopback, next_pong, run, serial, until_able_to_close};
+use super::site::{Pair, Site, World, choice, loopback, next_pong, run, serial};
 use crate::limits::Limits;
 use crate::limits::{HEAD_START, TCP_HANDSHAKE_WAIT};
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
@@ -238,7 +238,12 @@ async fn a_too_old_tunnel_is_closed(transport: Transport) {
 
 async fn a_dropped_endpoint_closes_its_tunnels(transport: Transport) {
     let pair = Pair::new(transport).await;
-    until_able_to_close(&pair.tunnel).await;
+    // quinn sends no close while its congestion window is full. The probes for the packet size fill it in the
+    // first round trips.
+    let mut events = pair.tunnel.events();
+    for _ in 0..5 {
+        next_pong(&mut events).await;
+    }
     drop(pair.west);
     pair.tunnel.closed().await;
     pair.inbound.closed().await;

@@ -378,11 +378,3 @@ pub(crate) async fn next_pong(events: &mut tokio::sync::broadcast::Receiver<Tunn
         }
     }
 }
-
-/// quinn sends no close while its congestion window is full. The probes for the packet size fill it in the first round trips.
-pub(crate) async fn until_able_to_close(tunnel: &Tunnel) {
-    let mut events = tunnel.events();
-    for _ in 0..5 {
-        next_pong(&mut events).await;
-    }
-}
