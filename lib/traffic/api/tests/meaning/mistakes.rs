@@ -437,8 +437,10 @@ fn each_sample_is_valid_and_restricts() {
 fn a_mistake_lifts_no_restriction() {
     let mut found = Vec::new();
     for sample in SAMPLES {
+        let before = liberties(&sample.objects(&[]));
         for mistake in sample.mistakes() {
-            let gain = sample.gains(&[&mistake]).into_iter().next();
+            let after = liberties(&sample.objects(&[&mistake]));
+            let gain = after.difference(&before).next();
             found.extend(gain.map(|gain| format!("{:?} with {mistake:?}: {gain}", sample.kind)));
         }
     }
