@@ -1,14 +1,16 @@
 //! Paths and addresses of a clusterset started by `up`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::address::HostPort;
 
-/// Broker n listens on 127.10.0.n.
+/// Where broker 1 listens in a new data directory.
+const FIRST_BROKER: Ipv4Addr = Ipv4Addr::new(127, 10, 0, 1);
+
 const BROKER_API_PORT: u16 = 7400;
 const BROKER_PEER_PORT: u16 = 7401;
 const BROKER_ADMIN_PORT: u16 = 7402;
@@ -59,16 +61,16 @@ impl Layout {
         self.broker(1).join("data/kek")
     }
 
-    pub(crate) fn api(id: u64) -> SocketAddr {
-        broker_address(id, BROKER_API_PORT)
+    pub(crate) fn api(&self, id: u64) -> SocketAddr {
+        self.broker_address(id, BROKER_API_PORT)
     }
 
-    pub(crate) fn peer(id: u64) -> SocketAddr {
-        broker_address(id, BROKER_PEER_PORT)
+    pub(crate) fn peer(&self, id: u64) -> SocketAddr {
+        self.broker_address(id, BROKER_PEER_PORT)
     }
 
-    pub(crate) fn admin(id: u64) -> SocketAddr {
-        broker_address(id, BROKER_ADMIN_PORT)
+    pub(crate) fn admin(&self, id: u64) -> SocketAddr {
+        self.broker_address(id, BROKER_ADMIN_PORT)
     }
 
     /// Marker file for a broker that was removed from the group. It is not started again, and its id is not
@@ -81,7 +83,7 @@ impl Layout {
     pub(crate) fn broker_apis(&self) -> Vec<HostPort> {
         (1..=5)
             .filter(|id| self.broker(*id).is_dir() && !self.removed(*id).exists())
-            .map(|id| Self::api(id).into())
+            .map(|id| self.api(id).into())
             .collect()
     }
 
@@ -102,14 +104,27 @@ impl Layout {
     pub(crate) fn cluster_root(&self) -> PathBuf {
         self.root.join("clusters")
     }
-}
 
-fn broker_address(id: u64, port: u16) -> SocketAddr {
-    // Ids are between 1 and 5.
-    SocketAddr::new(
-        IpAddr::V4(Ipv4Addr::new(127, 10, 0, u8::try_from(id).unwrap_or(u8::MAX))),
-        port,
-    )
+    /// The brokers have the address of broker 1, with their id as the last byte. By default, broker n has 127.10.0.n.
+    fn broker_address(&self, id: u64, port: u16) -> SocketAddr {
+        let [a, b, c, _] = self.first_broker().unwrap_or(FIRST_BROKER).octets();
+        let last = u8::try_from(id).expect("ids are between 1 and 5");
+
+        SocketAddr::from(([a, b, c, last], port))
+    }
+
+    /// The address in the configuration of broker 1. None before the first start. The broker itself reports an invalid file.
+    fn first_broker(&self) -> Option<Ipv4Addr> {
+        #[derive(Deserialize)]
+        struct Listener {
+            api: SocketAddrV4,
+        }
+
+        let text = std::fs::read_to_string(self.broker(1).join("broker.toml")).ok()?;
+        let listener: Listener = toml::from_str(&text).ok()?;
+
+        Some(*listener.api.ip()).filter(Ipv4Addr::is_loopback)
+    }
 }
 
 /// File in a cluster's data directory with the addresses of its processes.

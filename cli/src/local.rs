@@ -7,6 +7,7 @@ pub(crate) mod demo;
 pub(crate) mod directory;
 pub(crate) mod plan;
 mod process;
+pub(crate) mod progress;
 pub(crate) mod requests;
 pub(crate) mod supervisor;
 

@@ -8,7 +8,7 @@ mod traffic;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,10 +24,12 @@ use super::{broker_add, dashboard};
 use crate::args::{Target, Up};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::local::directory::{check_addresses, check_settings, lock};
+use crate::local::progress::{Progress, STALL_LIMIT};
 use crate::local::requests::{answer_stopping, answer_while_starting, run_until_shutdown};
 use crate::local::supervisor::{POLL_INTERVAL, Supervisor};
 use crate::local::{control, demo, plan};
 use crate::operator::counting::{self, ClusterAccess};
+use crate::operator::local::ObservedCluster;
 use crate::operator::{BrokerConnector, members, status_error};
 use crate::output::print_line;
 use crate::sample;
@@ -37,12 +39,8 @@ use traffic::Traffic;
 
 pub(crate) use background::down;
 
-/// How long a process may take to become ready.
-const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// The token is used immediately.
 const TOKEN_TTL_MS: u64 = 5 * 60 * 1000;
-/// How long links and imports may take after all processes are ready.
-const LINK_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Last line of a start in the foreground.
 const FOREGROUND_HINT: &str = "Ctrl-C stops everything.";
@@ -65,7 +63,7 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     let _lock = lock(&layout)?;
     let clusters = demo::clusters(args.clusters.as_deref(), Path::new(""), &layout)?;
     let sites = Site::load_all(&clusters, &layout.cluster_root())?;
-    check_addresses(&sites, u64::from(args.brokers))?;
+    check_addresses(&layout, &sites, u64::from(args.brokers))?;
     check_settings(&layout, &sites, u64::from(args.brokers))?;
     let mut requests = control::serve(&layout.root).await?;
     let mut supervisor = Supervisor::new(layout.logs());
@@ -109,7 +107,7 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the brokers, then joins and starts each cluster, then waits until all clusters are connected. Returns the dashboard, and
+/// Starts the brokers, joins the clusters, starts them, then waits until all clusters are connected. Returns the dashboard, and
 /// the traffic to send.
 async fn start(
     layout: &Layout,
@@ -134,25 +132,25 @@ async fn start(
         supervisor.start(plan::broker(layout, *id))?;
     }
     if !missing.is_empty() {
-        supervisor.wait_ready(READY_DEADLINE).await?;
+        supervisor.wait_ready().await?;
     }
     let connector = BrokerConnector {
-        brokers: vec![Layout::api(1).into()],
+        brokers: vec![layout.api(1).into()],
         identity: layout.operator(),
     };
     for id in missing {
         let request = broker_add::Request {
             id,
-            api: Layout::api(id),
-            peer: Layout::peer(id),
-            admin: Layout::admin(id),
+            api: layout.api(id),
+            peer: layout.peer(id),
+            admin: layout.admin(id),
             kek: layout.kek(),
             out: layout.broker(id),
         };
         broker_add::add(&connector, &request).await?;
         supervisor.start(plan::broker(layout, id))?;
     }
-    supervisor.wait_ready(READY_DEADLINE).await?;
+    supervisor.wait_ready().await?;
 
     let connector = BrokerConnector {
         brokers: layout.broker_apis(),
@@ -160,19 +158,22 @@ async fn start(
     };
     wait_for_operator(&layout.operator()).await?;
     let members = members(&connector).await?;
+    // All clusters join before any of them starts. On a slow machine, starting processes would keep the brokers from answering.
     let mut running = Vec::new();
     for site in sites {
-        if !join(&connector, site, &members).await? {
-            continue;
+        if join(&connector, site, &members).await? {
+            site.addresses().save(&site.site.data_dir)?;
+            running.push(site.clone());
         }
-        site.addresses().save(&site.site.data_dir)?;
+    }
+
+    for site in &running {
         if let Some(served_by_others) = sample::served_by_others(site) {
             announce(&warning(&served_by_others));
         }
         for spec in plan::cluster(site) {
             supervisor.start(spec)?;
         }
-        running.push(site.clone());
     }
     let sites = &running[..];
     if sites.is_empty() {
@@ -181,10 +182,10 @@ async fn start(
             layout.root.display()
         );
     }
-    supervisor.wait_ready(READY_DEADLINE).await?;
-    wait_for_links(sites, supervisor).await?;
+    supervisor.wait_ready().await?;
+    let observed = wait_for_clusters(sites, supervisor).await?;
 
-    print_line(&overview::text(sites, began.elapsed()).await?)?;
+    print_line(&overview::text(&observed, began.elapsed()))?;
 
     let is_running = |cluster: &ClusterAccess| {
         sites
@@ -261,7 +262,7 @@ fn is_valid(identity: &IdentityDir) -> bool {
 /// Waits until the operator's certificate is valid. If it has expired, the first broker renews it at its start.
 async fn wait_for_operator(folder: &Path) -> Result<()> {
     let identity = IdentityDir::new(folder);
-    let until = Instant::now() + READY_DEADLINE;
+    let until = Instant::now() + STALL_LIMIT;
     while !is_valid(&identity) {
         if Instant::now() >= until {
             bail!(
@@ -274,19 +275,26 @@ async fn wait_for_operator(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the links between all clusters are up.
-async fn wait_for_links(sites: &[Site], supervisor: &mut Supervisor) -> Result<()> {
-    let until = Instant::now() + LINK_DEADLINE;
+/// Waits until the links between all clusters are up, and the exports have arrived. Returns what the clusters have reported then.
+async fn wait_for_clusters(sites: &[Site], supervisor: &mut Supervisor) -> Result<Vec<ObservedCluster>> {
+    let mut progress = Progress::new(Instant::now());
     loop {
         supervisor.fail_if_any_exited()?;
-        let missing = overview::missing_links(sites).await;
-        if missing.is_empty() {
-            return Ok(());
+
+        let observed = overview::observe_sites(sites).await;
+        let missing = overview::missing_links(sites, &observed);
+        let observed: Vec<_> = observed.into_iter().flatten().collect();
+        let awaited = missing.len() + overview::exports_on_their_way(&observed);
+        let has_stalled = progress.has_stalled(awaited, Instant::now());
+
+        // An export that stays pending gets only a warning.
+        if awaited == 0 || (has_stalled && missing.is_empty()) {
+            return Ok(observed);
         }
-        if Instant::now() >= until {
+        if has_stalled {
             bail!(
-                "these links did not come up within {} s:\n  {}",
-                LINK_DEADLINE.as_secs(),
+                "no further link has come up for {} s; these are missing:\n  {}",
+                STALL_LIMIT.as_secs(),
                 missing.join("\n  ")
             );
         }
@@ -303,9 +311,9 @@ fn write_bootstrap_config(layout: &Layout) -> Result<()> {
     std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let text = broker_add::config_text(
         1,
-        Layout::api(1),
-        Layout::peer(1),
-        Layout::admin(1),
+        layout.api(1),
+        layout.peer(1),
+        layout.admin(1),
         true,
         tombolo_broker::Profile::Lan,
     );

@@ -79,9 +79,9 @@ pub(crate) fn check_settings(layout: &Layout, sites: &[Site], brokers: u64) -> R
 }
 
 /// Fails with a list of all required addresses that cannot be used.
-pub(crate) fn check_addresses(sites: &[Site], brokers: u64) -> Result<()> {
+pub(crate) fn check_addresses(layout: &Layout, sites: &[Site], brokers: u64) -> Result<()> {
     let mut unusable = BTreeMap::new();
-    for (address, udp, owner) in plan::addresses(sites, brokers) {
+    for (address, udp, owner) in plan::addresses(layout, sites, brokers) {
         let tcp = TcpListener::bind(address).err();
         let error = tcp.or_else(|| udp.then(|| UdpSocket::bind(address).err()).flatten());
         if let Some(error) = error {

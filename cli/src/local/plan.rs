@@ -15,7 +15,7 @@ pub(crate) fn broker(layout: &Layout, id: u64) -> ProcessSpec {
         cluster: format!("broker-{id}"),
         args: role_args("broker", &config),
         data_dir: None,
-        admin: Some(Layout::admin(id)),
+        admin: Some(layout.admin(id)),
     }
 }
 
@@ -56,10 +56,10 @@ fn role_args(command: &str, config: &Path) -> Vec<String> {
 }
 
 /// Addresses that must be free before the start: the address, whether UDP is needed too, and the owner.
-pub(crate) fn addresses(sites: &[Site], brokers: u64) -> Vec<(SocketAddr, bool, String)> {
+pub(crate) fn addresses(layout: &Layout, sites: &[Site], brokers: u64) -> Vec<(SocketAddr, bool, String)> {
     let mut addresses = Vec::new();
     for id in 1..=brokers {
-        for address in [Layout::api(id), Layout::peer(id), Layout::admin(id)] {
+        for address in [layout.api(id), layout.peer(id), layout.admin(id)] {
             addresses.push((address, false, format!("broker {id}")));
         }
     }
@@ -69,7 +69,8 @@ pub(crate) fn addresses(sites: &[Site], brokers: u64) -> Vec<(SocketAddr, bool, 
         addresses.push((site.gateway.admin, false, format!("gateway of {cluster}")));
         addresses.push((site.gateway.listen, true, format!("gateway of {cluster}")));
         addresses.push((site.dns.admin, false, format!("dns of {cluster}")));
-        addresses.push((site.dns.listen, true, format!("dns of {cluster}")));
+        // The DNS server can share its UDP port, so it checks that itself.
+        addresses.push((site.dns.listen, false, format!("dns of {cluster}")));
         addresses.extend(
             site.edge
                 .as_ref()

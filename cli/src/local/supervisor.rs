@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::control::ProcessInfo;
 use super::process::{Process, ProcessSpec};
+use super::progress::{Progress, STALL_LIMIT};
 use crate::operator::admin::is_ready;
 use crate::output::warn;
 
@@ -76,31 +77,33 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Waits until every process with an admin address is ready. The error lists those that are not, with the
-    /// reason.
-    pub(crate) async fn wait_ready(&mut self, deadline: Duration) -> Result<()> {
-        let until = Instant::now() + deadline;
+    /// Waits until every process with an admin address has been ready, for as long as further ones become ready. The error lists
+    /// the others, with the reason.
+    pub(crate) async fn wait_ready(&mut self) -> Result<()> {
+        let with_admin = |spec: &ProcessSpec| Some((spec.name(), spec.admin?));
+        let mut waiting: Vec<_> = self.specs.values().filter_map(with_admin).collect();
+        let mut progress = Progress::new(Instant::now());
+
         loop {
             self.fail_if_any_exited()?;
-            let admin_addresses: Vec<(String, std::net::SocketAddr)> = self
-                .specs
-                .values()
-                .filter_map(|spec| Some((spec.name(), spec.admin?)))
-                .collect();
-            let answers = join_all(admin_addresses.iter().map(|(_, admin)| is_ready(*admin))).await;
-            let waiting: Vec<String> = admin_addresses
-                .iter()
-                .zip(answers)
-                .filter_map(|((name, _), answer)| answer.err().map(|reason| format!("  {name}: {reason}")))
-                .collect();
+
+            let answers = join_all(waiting.iter().map(|(_, admin)| is_ready(*admin))).await;
+            let mut reasons = Vec::new();
+            for ((name, admin), answer) in std::mem::take(&mut waiting).into_iter().zip(answers) {
+                if let Err(reason) = answer {
+                    reasons.push(format!("  {name}: {reason}"));
+                    waiting.push((name, admin));
+                }
+            }
+
             if waiting.is_empty() {
                 return Ok(());
             }
-            if Instant::now() >= until {
+            if progress.has_stalled(waiting.len(), Instant::now()) {
                 bail!(
-                    "not ready after {} s:\n{}\nlogs: {}",
-                    deadline.as_secs(),
-                    waiting.join("\n"),
+                    "no further process has become ready for {} s:\n{}\nlogs: {}",
+                    STALL_LIMIT.as_secs(),
+                    reasons.join("\n"),
                     self.logs.display()
                 );
             }

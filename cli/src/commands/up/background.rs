@@ -11,12 +11,13 @@ use nix::unistd::Pid;
 use rustix::fs::{FlockOperation, flock};
 use tokio::time::timeout;
 
-use super::{FOREGROUND_HINT, READY_DEADLINE};
+use super::FOREGROUND_HINT;
 use crate::args::{Format, Target, Up};
 use crate::interrupt::interrupted;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, Request};
 use crate::local::directory::lock;
+use crate::local::progress::STALL_LIMIT;
 use crate::local::supervisor::POLL_INTERVAL;
 use crate::output::print_line;
 
@@ -111,7 +112,7 @@ pub(crate) async fn down(target: &Target) -> Result<ExitCode> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(READY_DEADLINE, ended)
+    timeout(STALL_LIMIT, ended)
         .await
         .with_context(|| format!("`tombolo up` has not exited; it still locks {}", path.display()))??;
     if target.output == Format::Table && std::io::stdout().is_terminal() {

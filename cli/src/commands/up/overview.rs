@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::reachability::LinkState;
 
 use crate::commands::get::{Clusters, Exports, Imports};
+use crate::operator::BrokerRecords;
 use crate::operator::local::{ObservedCluster, query_cluster};
 use crate::output::{Tone, paint};
 use crate::site::Site;
@@ -15,11 +17,8 @@ use crate::site::Site;
 const ERRORS_SHOWN: usize = 20;
 
 /// The warnings, the time that the start took, and the table of clusters.
-pub(super) async fn text(sites: &[Site], elapsed: Duration) -> Result<String> {
-    let observed = observe_sites(sites).await;
-    let observed = observed.into_iter().collect::<Result<Vec<_>>>()?;
-
-    let errors = manifest_errors(&observed);
+pub(super) fn text(observed: &[ObservedCluster], elapsed: Duration) -> String {
+    let errors = manifest_errors(observed);
     let ready = format!("Ready after {:.1} s", elapsed.as_secs_f64());
     let ready = match errors.is_empty() {
         true => paint(Tone::Good, &ready),
@@ -31,13 +30,13 @@ pub(super) async fn text(sites: &[Site], elapsed: Duration) -> Result<String> {
 
     let notes = [
         errors,
-        Exports::of(&observed).notes(),
-        Imports::of(&observed).notes(),
+        Exports::of(observed).notes(),
+        Imports::of(observed).notes(),
     ];
     let mut lines: Vec<String> = notes.iter().flatten().map(|note| warning(note)).collect();
-    lines.extend([ready, String::new(), Clusters::of(&observed).table()]);
+    lines.extend([ready, String::new(), Clusters::of(observed).table()]);
 
-    Ok(lines.join("\n"))
+    lines.join("\n")
 }
 
 /// A line of warning for standard output.
@@ -46,9 +45,9 @@ pub(super) fn warning(text: &str) -> String {
 }
 
 /// The links that are not up yet, with the reason, one per line.
-pub(super) async fn missing_links(sites: &[Site]) -> Vec<String> {
+pub(super) fn missing_links(sites: &[Site], observed: &[Result<ObservedCluster>]) -> Vec<String> {
     let mut missing = Vec::new();
-    for (site, observed) in sites.iter().zip(observe_sites(sites).await) {
+    for (site, observed) in sites.iter().zip(observed) {
         let here = &site.site.cluster;
         let observed = match observed {
             Ok(observed) => observed,
@@ -74,6 +73,34 @@ pub(super) async fn missing_links(sites: &[Site]) -> Vec<String> {
     missing
 }
 
+/// How many exports are pending, or published but not yet known to every cluster.
+pub(super) fn exports_on_their_way(observed: &[ObservedCluster]) -> usize {
+    let known: Vec<_> = observed
+        .iter()
+        .map(|one| BrokerRecords::from_agent(&one.snapshot, &one.inspect.records).exports)
+        .collect();
+
+    let mut count = 0;
+    for exporter in observed {
+        for status in &exporter.inspect.exports {
+            let Some(Ok(service)) = status.key.as_ref().map(ServiceKey::try_from) else {
+                continue;
+            };
+            let export = (service, exporter.cluster.clone());
+            let has_reason = |reason| {
+                status
+                    .conditions
+                    .iter()
+                    .any(|condition| condition.reason == reason)
+            };
+
+            let is_everywhere = known.iter().all(|exports| exports.contains_key(&export));
+            count += usize::from(has_reason("Pending") || (has_reason("Exported") && !is_everywhere));
+        }
+    }
+    count
+}
+
 /// The errors in the manifests, each with its cluster and file.
 fn manifest_errors(observed: &[ObservedCluster]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -94,7 +121,8 @@ fn manifest_errors(observed: &[ObservedCluster]) -> Vec<String> {
     lines
 }
 
-async fn observe_sites(sites: &[Site]) -> Vec<Result<ObservedCluster>> {
+/// What each of `sites` reports, in their order.
+pub(super) async fn observe_sites(sites: &[Site]) -> Vec<Result<ObservedCluster>> {
     join_all(
         sites
             .iter()
