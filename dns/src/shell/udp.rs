@@ -36,9 +36,22 @@ const SOCKET_BUFFER: usize = 1024 * 1024;
 
 /// Binds `threads` sockets to `address`. Before that, it binds one without `SO_REUSEPORT`, which fails if another server uses the
 /// address. A socket on `[::]` also receives IPv4, and each answer is sent from the address that received the query.
+///
+/// On desktops, a server for multicast DNS such as Avahi has port 5353 of all addresses, and allows others to share it (RFC 6762
+/// §15.1). A loopback address does that. It asks only after a conflict, because any user can then take its queries.
 pub(crate) fn bind(address: SocketAddr, threads: usize) -> io::Result<Vec<UdpSocket>> {
+    match bind_sockets(address, threads, false) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse && address.ip().is_loopback() => {
+            bind_sockets(address, threads, true)
+        }
+        bound => bound,
+    }
+}
+
+fn bind_sockets(address: SocketAddr, threads: usize, reuses_address: bool) -> io::Result<Vec<UdpSocket>> {
     let open = |shared: bool| -> io::Result<UdpSocket> {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+        socket.set_reuse_address(reuses_address)?;
         socket.set_reuse_port(shared)?;
         socket.set_recv_buffer_size(SOCKET_BUFFER)?;
         socket.set_send_buffer_size(SOCKET_BUFFER)?;
@@ -196,4 +209,25 @@ struct Query<'a> {
     client: SocketAddr,
     /// The local address that received the query, if the socket has several.
     local_address: Option<IpAddr>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_address_shares_its_port_only_with_a_server_that_allows_it() {
+        for allows_sharing in [true, false] {
+            let of_all_addresses = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+            of_all_addresses
+                .bind(&SocketAddr::from(([0; 4], 0)).into())
+                .unwrap();
+            of_all_addresses.set_reuse_address(allows_sharing).unwrap();
+            let port = of_all_addresses.local_addr().unwrap().as_socket().unwrap().port();
+
+            let bound = bind(SocketAddr::from(([127, 0, 0, 1], port)), 2);
+
+            assert_eq!(bound.is_ok(), allows_sharing, "{bound:?}");
+        }
+    }
 }
