@@ -87,7 +87,7 @@ async fn serve(config: Config, documents: Documents, seams: Seams, shutdown: Shu
         gateways: Some(reported),
     };
     let Some((mut core, is_serving)) =
-        Core::start(setup, feeds, identity, seams.clone(), shutdown.clone()).await?
+        Core::start(setup, feeds, Box::pin(identity), seams.clone(), shutdown.clone()).await?
     else {
         return Ok(());
     };

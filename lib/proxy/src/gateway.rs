@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
@@ -93,8 +94,10 @@ impl Gateway {
     }
 
     /// Keeps everything up to date for as long as the process runs.
-    pub async fn run(self: Arc<Self>) {
-        self.upstream.run().await;
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.upstream.run().await;
+        })
     }
 
     /// Resolves when the flows that clients have begun by now are connected, or have failed.

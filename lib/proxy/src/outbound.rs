@@ -389,8 +389,10 @@ impl Outbound {
     }
 
     /// Keeps everything up to date, and exports spans, for as long as the process runs.
-    pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.upstream.run(), spans::run(&self));
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(self.upstream.run(), spans::run(&self));
+        })
     }
 
     /// Closes the idle connections, and writes and exports what remains at the end of the process.

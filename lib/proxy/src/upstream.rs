@@ -33,6 +33,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tombolo_clusterset::pods::PodTable;
 use tombolo_clusterset::{ClusterId, Link, Locality};
@@ -171,8 +172,10 @@ impl Upstream {
 
     /// Sends `agent` the calls that have moved, and those that drains and drills concern, for as long as the
     /// process runs.
-    pub async fn report_drains(self: Arc<Self>, agent: AgentConnection) {
-        tokio::join!(self.telemetry.report_calls(&agent), self.moves.report(&agent));
+    pub fn report_drains(self: Arc<Self>, agent: AgentConnection) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(self.telemetry.report_calls(&agent), self.moves.report(&agent));
+        })
     }
 
     /// Counts the real calls of `running`, and takes its service down. Call it when a drill or its failure
@@ -191,8 +194,10 @@ impl Upstream {
     }
 
     /// Asks `agent` for newer keys when tokens name unknown ones, for as long as the process runs.
-    pub async fn report_outdated_keys(self: Arc<Self>, agent: AgentConnection) {
-        self.process.outdated_keys.report(&agent).await;
+    pub fn report_outdated_keys(self: Arc<Self>, agent: AgentConnection) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.process.outdated_keys.report(&agent).await;
+        })
     }
 
     /// The ejected endpoints of all service ports.

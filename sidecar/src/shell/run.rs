@@ -72,7 +72,7 @@ async fn start(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
 pub(super) async fn serve(
     config: Config,
     feeds: Feeds,
-    identity: impl Future<Output = Result<LocalIdentity, LocalIdentityError>>,
+    identity: impl Future<Output = Result<LocalIdentity, LocalIdentityError>> + Send,
     seams: Seams,
     shutdown: Shutdown,
 ) -> Result<(), Error> {
@@ -96,7 +96,7 @@ pub(super) async fn serve(
     let snapshots = feeds.snapshots.clone();
     let drills = feeds.drills.clone();
     let agent = config.site.agent(&seams);
-    let started = Core::start(setup, feeds, identity, seams.clone(), shutdown.clone()).await?;
+    let started = Core::start(setup, feeds, Box::pin(identity), seams.clone(), shutdown.clone()).await?;
     let Some((mut core, has_snapshot)) = started else {
         return Ok(());
     };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -99,7 +100,11 @@ impl Listeners {
 
     /// Binds what is wanted and closes the rest. Returns whether every wanted listener is bound. If not, call
     /// again after [`REBIND_AFTER`].
-    pub async fn set(&mut self, wanted: &BTreeMap<ListenAddress, Target>) -> bool {
+    pub fn set<'a>(&'a mut self, wanted: &'a BTreeMap<ListenAddress, Target>) -> BoxFuture<'a, bool> {
+        Box::pin(self.bind_and_unbind(wanted))
+    }
+
+    async fn bind_and_unbind(&mut self, wanted: &BTreeMap<ListenAddress, Target>) -> bool {
         let bound = self
             .bound()
             .map(|(place, target)| (*place, target.as_ref().clone()))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use rand::Rng;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -89,10 +90,20 @@ pub struct Core {
 impl Core {
     /// Starts the common parts. The blocker stands for the first snapshot, which the caller serves. None if the process was stopped
     /// before it had an identity.
-    pub async fn start(
+    pub fn start(
         setup: Setup,
         feeds: Feeds,
-        identity: impl Future<Output = Result<LocalIdentity, LocalIdentityError>>,
+        identity: BoxFuture<'_, Result<LocalIdentity, LocalIdentityError>>,
+        seams: Seams,
+        shutdown: Shutdown,
+    ) -> BoxFuture<'_, Result<Option<(Self, Blocker)>, Error>> {
+        Box::pin(Self::start_parts(setup, feeds, identity, seams, shutdown))
+    }
+
+    async fn start_parts(
+        setup: Setup,
+        feeds: Feeds,
+        identity: BoxFuture<'_, Result<LocalIdentity, LocalIdentityError>>,
         seams: Seams,
         shutdown: Shutdown,
     ) -> Result<Option<(Self, Blocker)>, Error> {
@@ -262,7 +273,11 @@ impl Core {
     }
 
     /// Runs until the shutdown has drained.
-    pub async fn run(self) -> Result<(), Error> {
+    pub fn run(self) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(self.run_and_drain())
+    }
+
+    async fn run_and_drain(self) -> Result<(), Error> {
         let drained = self.supervisor.run_until_shutdown().await;
         self.proxy.flush().await;
         // All flows have ended or were reset. Wait until the gateways confirm that they have no flows left, so that the

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::snapshot::Interest;
@@ -51,7 +52,16 @@ pub struct Member {
 
 impl Member {
     /// The caller releases the returned blocker after the first snapshot. Returns None if the process was stopped before it had an identity.
-    pub async fn start(
+    pub fn start<'a>(
+        config: &'a PodConfig,
+        kind: Kind,
+        seams: &'a Seams,
+        shutdown: &'a Shutdown,
+    ) -> BoxFuture<'a, Result<Option<(Self, Blocker)>, Error>> {
+        Box::pin(Self::start_parts(config, kind, seams, shutdown))
+    }
+
+    async fn start_parts(
         config: &PodConfig,
         kind: Kind,
         seams: &Seams,
@@ -147,7 +157,7 @@ impl Member {
         };
         let snapshots = feeds.snapshots.clone();
         let drills = feeds.drills.clone();
-        let started = Core::start(setup, feeds, identity, seams.clone(), shutdown.clone()).await?;
+        let started = Core::start(setup, feeds, Box::pin(identity), seams.clone(), shutdown.clone()).await?;
         let Some((mut core, has_snapshot)) = started else {
             return Ok(None);
         };

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tombolo_daemon::Seams;
 use tombolo_daemon::admin::{OpenLines, serve_lines};
@@ -27,7 +28,11 @@ pub(super) fn lines(observer: Arc<Observer>) -> OpenLines {
 }
 
 /// Serves taps at `socket`. The sidecar works without them.
-pub async fn serve(socket: PathBuf, observer: Arc<Observer>, seams: Seams) -> TaskResult {
+pub fn serve(socket: PathBuf, observer: Arc<Observer>, seams: Seams) -> BoxFuture<'static, TaskResult> {
+    Box::pin(serve_taps(socket, observer, seams))
+}
+
+async fn serve_taps(socket: PathBuf, observer: Arc<Observer>, seams: Seams) -> TaskResult {
     match seams.network.listen_local(socket).await {
         Ok(socket) => serve_lines(socket, tap::PATH, lines(observer)).await,
         Err(error) => {
