@@ -4,14 +4,15 @@
 //! `clusters/local`, and a backup of its brokers. Its certificates have expired, so the tests run with the clock of the
 //! recording. The first release has a grant for `shop/invoices`. The second has had a drill with HTTP faults, and has
 //! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA. The
-//! fourth has had a drill of the kind `service-down`, and a drain that closed connections.
+//! fourth has had a drill of the kind `service-down`, and a drain that closed connections. The fifth has ingress gateways, a drain that
+//! judged moved calls, and addresses for the names of pods.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Clusterset, within};
+use tombolo_test_support::{Clusterset, lookup, within};
 
 use crate::client::{listener, wait_for};
 use crate::{AKS, EKS, GKE};
@@ -21,6 +22,7 @@ const RELEASE: (&str, u64) = ("38f2513", 1_797_982_745);
 const RELEASE_WITH_MESH: (&str, u64) = ("51573a5", 1_798_307_027);
 const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
 const RELEASE_WITH_CLOSING_DRAINS: (&str, u64) = ("0db1b19a", 1_798_789_118);
+const RELEASE_WITH_POD_NAMES: (&str, u64) = ("ac700b3a", 1_798_920_887);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -30,6 +32,7 @@ const ADDRESSES: [(&str, &str); 3] = [
 ];
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn the_data_directory_of_an_earlier_release_can_be_used() {
     let mut clusterset = Clusterset::stored_by(RELEASE.0, RELEASE.1);
     clusterset.up();
@@ -55,6 +58,7 @@ fn the_data_directory_of_an_earlier_release_can_be_used() {
 }
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn the_keys_that_an_earlier_release_has_fetched_stay_valid() {
     let mut clusterset = Clusterset::stored_by(RELEASE_WITH_MESH.0, RELEASE_WITH_MESH.1);
     clusterset.up();
@@ -71,6 +75,7 @@ fn the_keys_that_an_earlier_release_has_fetched_stay_valid() {
 }
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn operators_settings_and_chains_of_an_earlier_release_stay() {
     let mut clusterset = Clusterset::stored_by(RELEASE_WITH_EDGE.0, RELEASE_WITH_EDGE.1);
     clusterset.up();
@@ -85,26 +90,49 @@ fn operators_settings_and_chains_of_an_earlier_release_stay() {
 }
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn a_drain_of_an_earlier_release_stays_and_can_be_ended() {
-    let (release, time) = RELEASE_WITH_CLOSING_DRAINS;
-    let mut clusterset = Clusterset::stored_by(release, time);
-    clusterset.up();
+    for ((release, time), cluster, row) in [
+        (RELEASE_WITH_CLOSING_DRAINS, AKS, 0),
+        (RELEASE_WITH_POD_NAMES, GKE, 2),
+    ] {
+        let mut clusterset = Clusterset::stored_by(release, time);
+        clusterset.up();
 
-    let accepted = || clusterset.json(&["get", "clusters"])["items"][0]["accepted_percent"].clone();
-    assert_eq!(accepted(), 0);
-    assert_eq!(clusterset.json(&["status"])["findings"], json!([]));
+        let accepted = || clusterset.json(&["get", "clusters"])["items"][row]["accepted_percent"].clone();
+        assert_eq!(accepted(), 0);
+        assert_eq!(clusterset.json(&["status"])["findings"], json!([]));
 
-    let ended = clusterset.tombolo(&["undrain", AKS, "--steps", "100", "--step-duration", "5s"]);
-    assert_eq!(accepted(), 100, "{ended:?}");
+        let ended = clusterset.tombolo(&["undrain", cluster, "--steps", "100", "--step-duration", "5s"]);
+        assert_eq!(accepted(), 100, "{ended:?}");
+    }
 }
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
+fn a_pod_keeps_the_address_that_an_earlier_release_has_given_to_its_name() {
+    let (release, time) = RELEASE_WITH_POD_NAMES;
+    let mut clusterset = Clusterset::stored_by(release, time);
+
+    // Addresses follow from a hash, so only another address shows that the file was read.
+    let file = clusterset.data_dir().join("clusters").join(AKS).join("vips.json");
+    let stored = fs::read_to_string(&file).expect("readable");
+    fs::write(file, stored.replace("127.11.67.52", "127.11.67.99")).expect("written");
+    clusterset.up();
+
+    let name = format!("ledger-0.{GKE}.ledger.shop.svc.clusterset.local");
+    assert_eq!(lookup(clusterset.dns(AKS), &name, "A").records, ["127.11.67.99"]);
+}
+
+#[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn a_backup_of_an_earlier_release_can_be_restored() {
     for (release, time) in [
         RELEASE,
         RELEASE_WITH_MESH,
         RELEASE_WITH_EDGE,
         RELEASE_WITH_CLOSING_DRAINS,
+        RELEASE_WITH_POD_NAMES,
     ] {
         restore(&Clusterset::stored_by(release, time));
     }
@@ -167,6 +195,7 @@ fn restore(clusterset: &Clusterset) {
 
 /// Certificates of clusters are valid for 30 days, that of the operator for 90.
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn a_clusterset_can_be_started_after_its_certificates_have_expired() {
     for days in [40, 400] {
         let mut clusterset = Clusterset::stored_by(RELEASE.0, RELEASE.1 + days * 24 * 3600);
@@ -184,6 +213,7 @@ fn a_clusterset_can_be_started_after_its_certificates_have_expired() {
 }
 
 #[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn an_agent_with_an_expired_certificate_says_what_to_do() {
     let clusterset = Clusterset::stored_by(RELEASE.0, RELEASE.1 + 40 * 24 * 3600);
     let cluster = clusterset.clusters().join(AKS);

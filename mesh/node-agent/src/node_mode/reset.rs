@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs root; `make ci` runs it"]
+    #[ignore = "needs root; `make system` runs it"]
     fn a_connection_is_reset_and_its_listener_never() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let listener = TcpListener::bind(address).unwrap();

@@ -120,3 +120,23 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     fs::set_permissions(&unfinished, Permissions::from_mode(0o644))?;
     fs::rename(unfinished, path)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_release_0_5_can_be_read() {
+        let stored = include_str!("../../../../tests/e2e/stored/ac700b3a-record.json");
+        let folder = tempfile::tempdir().expect("a folder");
+        fs::write(folder.path().join("record.json"), stored).expect("written");
+
+        let record = PodFolder(folder.path().to_owned())
+            .load()
+            .expect("a valid record");
+
+        // A renamed field would silently get its default, and the pod would lose its proxy.
+        let stored: serde_json::Value = stored.parse().expect("JSON");
+        assert_eq!(serde_json::json!(record), stored);
+    }
+}

@@ -55,3 +55,14 @@ async fn a_starting_agent_waits_for_its_capacities_while_the_api_server_is_busy(
         );
     }
 }
+
+#[test]
+fn the_floors_of_release_0_5_can_be_read() {
+    let path = tombolo_test_support::repository().join("tests/e2e/stored/ac700b3a-floors.json");
+    let stored = std::fs::read_to_string(path).unwrap();
+
+    let records: crate::scaling::Records = serde_json::from_str(&stored).unwrap();
+
+    // The next agent needs all of it to return the user's own minimum.
+    assert_eq!(json!(records), stored.parse::<serde_json::Value>().unwrap());
+}
