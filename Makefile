@@ -18,13 +18,11 @@ RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
 IDLE := nice chrt --idle 0
 CHAOS := $(TARGET)/debug/tombolo-chaos run
 NETWORK_TEST := $(TARGET)/debug/tombolo-chaos network
-NETWORK_SEEDS ?= 0 1 2
 DISCOVERY_TEST := $(TARGET)/debug/tombolo-chaos discovery
-DISCOVERY_SEEDS ?= 0 1 2
 VERDICTS_TEST := $(TARGET)/debug/tombolo-chaos verdicts
-VERDICTS_SEEDS ?= 0 1 2 3 4
 GOODPUT_TEST := $(TARGET)/debug/tombolo-chaos goodput
-GOODPUT_SEEDS ?= 0 3
+# Runs the ignored tests whose reason names the current target.
+OWN_TESTS = tests/run-part $@
 BENCH := $(RELEASED) $(RELEASE)/tombolo-bench
 ORACLE_ENV := $(CACHE)/istio-oracle
 ORACLE_PYTHON := $(ORACLE_ENV)/bin/python
@@ -51,7 +49,7 @@ list = awk -F ':.*\#\# ' '/^[a-z0-9-]+:.*\#\# / { printf "  %-$(2)s %s\n", $$1, 
 .PHONY: help
 help:
 	@$(call list,Makefile,12)
-	@echo 'Parts of `make test`:'
+	@echo 'Parts of `make ci`:'
 	@$(call list,tests/ci.mk,12)
 
 .PHONY: check
@@ -87,16 +85,28 @@ fix: $(ORACLE_PYTHON) ## Correct what a formatter or a linter can correct
 	gofmt -w $(call sources,*.go)
 
 .PHONY: test
-test: ## Everything that CI runs; needs root
-	$(call timed,tools go-modules check build local+control-planes api-servers+programs clusters,exit 1)
+test: ## The tests that need only Rust and a C compiler
+	@env -u TOMBOLO_BIN tests/run-quick $(CI_PARTS)
 
-.PHONY: nightly
-nightly: tools ## The slow tests; continues after the parts that have passed
-	$(call timed,$(filter-out $(notdir $(wildcard $(PASSED)/*)),$(NIGHTLY)),failed=1,$(PASSED))
+.PHONY: ci
+ci: ## `make test`, the lints, and the tests that need root, other programs or real clusters
+	$(call timed,tools build+go-modules check local+programs api-servers clusters,exit 1)
+
+# Runs the parts $(1) of the nightly, except those that have passed with the same code.
+nightly = $(call timed,$(filter-out $(notdir $(wildcard $(PASSED)/*)),$(1)),failed=1,$(PASSED))
+
+.PHONY: nightly $(addprefix nightly-,$(GROUPS))
+nightly: tools ## All other tests; `make nightly-GROUP` runs one group
+	$(call nightly,$(foreach group,$(GROUPS),$(GROUP.$(group))))
+
+$(addprefix nightly-,$(GROUPS)): nightly-%: tools
+	$(call nightly,$(GROUP.$*))
 
 .PHONY: parts
-parts: ## List the parts of `make nightly`, and other slow tests
-	@$(call list,tests/nightly.mk,16)
+parts: ## List the groups and parts of `make nightly`
+	@printf '%-22s %s\n' $(foreach group,$(GROUPS),nightly-$(group) '$(GROUP.$(group))')
+	@echo
+	@$(call list,tests/nightly.mk,22)
 
 # The binaries as users run them.
 .PHONY: release
@@ -133,5 +143,5 @@ bench-tools: release
 
 .PHONY: screenshot
 screenshot: build browser ## The README's picture of the dashboard
-	cargo test --workspace --locked --test e2e -- --ignored the_demo_shows_a_failover
+	ONLY=the_demo_shows_a_failover tests/run-part integrations
 	cp target/screenshots/demo-light.png docs/dashboard.png

@@ -1,13 +1,16 @@
-# The parts of `make test`, and what they need.
+# The parts of `make ci`, and what they need.
 
-# `a+b` runs both targets at the same time. While the tests of `a` wait, `b` uses the idle processors.
-.PHONY: local+control-planes unit+sim api-servers+programs
-local+control-planes unit+sim api-servers+programs:
+# The parts that have ignored tests.
+CI_PARTS := system e2e api-servers clusters
+
+# `a+b` runs both targets at the same time. While `a` waits, `b` uses the idle processors.
+.PHONY: build+go-modules local+programs
+build+go-modules local+programs:
 	@$(MAKE) --no-print-directory --jobs $(subst +, ,$@)
 
 .PHONY: local
-local: ## All of these but the last two, which need Kubernetes
-	$(call timed,unit+sim e2e istio-replay chaos network discovery verdicts goodput,exit 1)
+local: ## `make test`, and all of these but the last two, which need Kubernetes
+	$(call timed,test system e2e istio-replay chaos,exit 1)
 
 # Install what the tests need, from Debian.
 .PHONY: tools
@@ -36,39 +39,32 @@ tools:
 	    $(SUDO) apt-get update -qq && $(SUDO) apt-get install -y -qq "$${missing[@]}"; \
 	fi
 
-# The Go modules of `make test`. Builds at idle priority get too little time for a TLS handshake, so they must download nothing.
-GO_MODULES := lib/traffic/api/tests/definitions lib/traffic/tests/tokens tests/conformance/gateway-api tests/conformance/suite \
+# The Go modules of `make ci`. Builds at idle priority get too little time for a TLS handshake, so they must download nothing.
+GO_MODULES := lib/traffic/api/tests/definitions lib/traffic/tests/tokens tests/conformance/suite \
     tests/e2e/programs tests/e2e/spiffe tests/kubernetes/go/newest tests/kubernetes/go/pools
 
 .PHONY: go-modules
 go-modules:
 	for module in $(GO_MODULES); do go -C $$module mod download; done
 
-# Everything that the tests run.
-# Everything in one command: with other packages selected, cargo would build many crates again with other features. For the same
-# reason the tests below select the whole workspace and then name what runs.
+# Everything that the tests run, in one command: with other packages selected, cargo would build many crates again with other
+# features.
 .PHONY: build
 build:
-	cargo build --workspace --all-targets --locked
+	cargo build --workspace --bins --tests --locked
 
-.PHONY: unit
-unit: ## The tests of each crate
-	cargo test --workspace --locked --no-fail-fast --lib --bins
-	cargo test --workspace --locked --no-fail-fast --test '*' $(addprefix --exclude tombolo-,e2e sim install kubernetes kubernetes-bed conformance)
+.PHONY: system
+system: build ## The tests of crates that need root or other programs
+	JOBS=4 $(OWN_TESTS)
 
-.PHONY: sim
-sim: ## The simulation; SEEDS=50
-	TOMBOLO_SIM_SEEDS=$(SEEDS) $(IDLE) cargo test --workspace --locked --profile $(SIM_PROFILE) --test seeds
-
-# Tests that measure a failover need a processor for their clusterset.
+# Each clusterset needs a processor.
 E2E_JOBS ?= $(shell nproc)
 
 .PHONY: e2e
-e2e: build ## A clusterset of real processes on loopback; ONLY=drills::
+e2e: build ## Real processes with real clients and servers; ONLY=drills::
 	@# The tests build these Go programs, and reach no network.
 	for module in programs spiffe; do go -C tests/e2e/$$module mod download; done
-	cargo test --workspace --locked --test e2e \
-	    --config 'target."cfg(unix)".runner = ["$(CURDIR)/tests/e2e/in-namespaces", "$(E2E_JOBS)"]' -- $(ONLY)
+	NAMESPACES=1 JOBS=$(E2E_JOBS) $(OWN_TESTS) --test e2e
 
 .PHONY: istio-replay
 istio-replay: build $(ORACLE_PYTHON) ## Sidecars give the stored answers of Istio
@@ -85,29 +81,12 @@ chaos: build ## Failures under traffic
 	@# With the whole traffic, the debug binary needs both processors of a small machine, and its calls wait for them.
 	$(CHAOS) --share every --traffic-percent 30
 
-.PHONY: network
-network: build ## Bad links, beside plain TCP; NETWORK_SEEDS="0 1 2"
-	$(NETWORK_TEST) $(NETWORK_SEEDS)
-
-.PHONY: discovery
-discovery: build ## Brokers and agents on bad links; DISCOVERY_SEEDS="0 1 2"
-	$(DISCOVERY_TEST) $(DISCOVERY_SEEDS) restart
-
-.PHONY: verdicts
-verdicts: build ## Drains and drills, beside real counts; VERDICTS_SEEDS="0 1"
-	@# With the whole traffic, the handshakes of the debug binary can need more than two processors.
-	$(VERDICTS_TEST) --traffic-percent 50 $(VERDICTS_SEEDS)
-
-.PHONY: goodput
-goodput: build ## A failover serves more calls; GOODPUT_SEEDS="0 1"
-	$(GOODPUT_TEST) simulated-200 $(GOODPUT_SEEDS)
-
 # The programs that the tests against API servers need.
 .PHONY: control-planes
 control-planes: build go-modules
 	$(IDLE) $(TARGET)/debug/bed build etcd kube-apiserver kubectl kube-controller-manager helm
 
-# Kubernetes, etcd, CoreDNS, Helm and the conformance suites from their pinned modules; minutes when nothing is cached.
+# Kubernetes, etcd, CoreDNS, Helm and the MCS suite from their pinned modules; minutes when nothing is cached.
 .PHONY: programs
 programs: control-planes
 	$(IDLE) $(TARGET)/debug/bed build
@@ -115,8 +94,8 @@ programs: control-planes
 
 .PHONY: api-servers
 api-servers: control-planes ## The installation and the agent, with real API servers
-	cargo test --workspace --locked --no-fail-fast --test install --test api -- --test-threads=4 # They wait half of the time.
+	JOBS=4 $(OWN_TESTS) # They wait half of the time.
 
 .PHONY: clusters
 clusters: programs ## Joins, sidecars and the suite of the MCS API in real clusters
-	cargo test --workspace --locked --test flat --test mesh -- --test-threads=1 --nocapture
+	$(OWN_TESTS)

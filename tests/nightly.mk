@@ -24,21 +24,27 @@ EARLIER_SIDECARS := $(CACHE)/earlier-564efce/tombolo
 EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
 # The last release whose flows have no credit.
 EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
+# The last release whose stand-in Services belong to addresses, and not to pods.
+EARLIER_STAND_INS := $(CACHE)/earlier-0db1b19a/tombolo
 # The release before this version.
-PREVIOUS := $(CACHE)/earlier-0db1b19a/tombolo
-RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(PREVIOUS)
+PREVIOUS := $(CACHE)/earlier-ac700b3a/tombolo
+RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(PREVIOUS)
 FUZZ_SECONDS ?= 3
 NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 
-# What CI has no time for. Each part takes at most 20 minutes and runs on its own.
-NIGHTLY := licences vet-large sweep transparency egress-seeds stories $(NETWORK_SEED_PARTS) discovery-seeds-0 \
-    discovery-seeds-50 verdicts-seeds-0 verdicts-seeds-100 goodput-seeds crowd capacity liveness soak search integrations authorities kubernetes flat \
-    gateways conformance mesh-conformance edge-conformance edge egress edge-scale applications sidecars node-agent outage \
-    scale drains spot-nodes real-verdicts platforms policies cilium balancers own-dns recovery production rollouts upgrades access shared-network flagger istio earlier \
-    standby-drain standby-loss standby-price walkthrough \
-    node-mode node-mode-failures node-mode-clusters node-mode-servers node-mode-conformance \
-    node-mode-installation \
-    earlier-brokers databases macos dist-test bench-smoke
+# What CI has no time for. Each part takes at most 20 minutes and runs on its own. CONTRIBUTING.md says what each group guards.
+GROUPS := dependencies search failover standby links control-plane mesh node-mode ingress installation releases
+GROUP.dependencies := licences vet-large macos bench-smoke
+GROUP.search := sweep properties search
+GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts drains spot-nodes shared-network
+GROUP.standby := standby-drain standby-loss standby-price databases
+GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways
+GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
+GROUP.mesh := transparency egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
+GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
+GROUP.ingress := edge edge-conformance edge-scale
+GROUP.installation := platforms policies balancers own-dns rollouts walkthrough dist-test
+GROUP.releases := earlier earlier-brokers upgrades
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; git ls-files --others --exclude-standard | git hash-object --stdin-paths; } | sha256sum | cut -c1-16)
@@ -76,54 +82,65 @@ $(ZIG)/bin/cargo-zigbuild:
 .PHONY: dist-test
 dist-test: programs dist ## These files work in an empty folder, with Helm and skopeo, and in a real cluster; needs root
 	@command -v skopeo >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends skopeo; }
-	TOMBOLO_DIST=$(abspath $(TARGET)/dist) cargo test --workspace --locked --test mesh -- --ignored --nocapture dist::
-
-.PHONY: walkthrough
-walkthrough: programs release ## The commands of the manual's first five tasks, as they are written, in real clusters; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture walkthrough::
+	TOMBOLO_DIST=$(abspath $(TARGET)/dist) $(OWN_TESTS)
 
 # The page names the folder `target`. After a failure, the clusters stay for inspection.
 .PHONY: walkthrough-kind
 walkthrough-kind: ## The same in Kind, with the files of `make dist`; needs Docker, kind and kubectl
 	env --unset=CARGO_TARGET_DIR timeout 90m tests/kubernetes/walkthrough kind
 
+.PHONY: timing
+timing: build release ## The tests that assert real times, and the end-to-end tests with their time limits; needs an idle machine and root
+	$(OWN_TESTS)
+	TOMBOLO_TIMING=1 $(RELEASED) cargo test --workspace --locked --test e2e -- --test-threads=1
+	TOMBOLO_TIMING=1 $(RELEASED) $(MAKE) e2e
+
+.PHONY: sim
+sim: ## The simulation alone; SEEDS=50
+	TOMBOLO_SIM_SEEDS=$(SEEDS) cargo test --workspace --locked --profile $(SIM_PROFILE) --test seeds
+
 .PHONY: sweep
 sweep: ## 5,000 seeds of the simulation
 	$(MAKE) sim SEEDS=5000 SIM_PROFILE=checked
 
+.PHONY: properties
+properties: ## The property tests with 256 cases each, and the laws of access rules with 2,000
+	PROPTEST_CASES=256 cargo test --workspace --locked --tests
+	PROPTEST_CASES=2000 cargo test --workspace --locked --test meaning laws::
+
 .PHONY: transparency
 transparency: build release ## 2,000 generated scripts of clients and a server, with and without sidecars; dead hosts; needs root
-	TOMBOLO_SEEDS=0..2000 $(RELEASED) cargo test --workspace --locked --test e2e -- --test-threads=1 transparency::client_and_server
-	$(RELEASED) cargo test --workspace --locked --test e2e -- --ignored dead_hosts::
+	TOMBOLO_SEEDS=0..2000 $(RELEASED) NAMESPACES=1 ONLY=transparency::client_and_server tests/run-part e2e
+	$(RELEASED) $(OWN_TESTS)
 
 .PHONY: egress-seeds
 egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, with a sidecar and an egress gateway; needs root
 	printf '%s\n' 0..50 50..100 100..150 150..200 | xargs -P 4 -I {} \
-	    env TOMBOLO_EGRESS_SEEDS={} cargo test --workspace --locked --lib generated_egress
+	    env TOMBOLO_EGRESS_SEEDS={} ONLY=generated_egress tests/run-part system
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak
 	$(RELEASED) $(CHAOS) --share nightly
 
 .PHONY: network-seeds $(NETWORK_SEED_PARTS)
-network-seeds: $(NETWORK_SEED_PARTS) ## 100 seeds of the same test as `network`
+network-seeds: $(NETWORK_SEED_PARTS) ## 100 generated links, beside plain TCP
 $(NETWORK_SEED_PARTS): network-seeds-%: build release
 	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 19)))
 
 .PHONY: discovery-seeds discovery-seeds-0 discovery-seeds-50
-discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## 100 seeds of the same test as `discovery`, and a new broker for a full clusterset
+discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## Brokers and agents on 100 generated links, a rolling restart, and a new broker for a full clusterset
 discovery-seeds-0 discovery-seeds-50: discovery-seeds-%: build release
 	seq $* $$(($* + 49)) | $(RELEASED) xargs -P 2 -n 25 $(DISCOVERY_TEST)
-	$(if $(filter 0,$*),$(RELEASED) $(DISCOVERY_TEST) new-broker)
+	$(if $(filter 0,$*),$(RELEASED) $(DISCOVERY_TEST) restart new-broker)
 
 .PHONY: verdicts-seeds verdicts-seeds-0 verdicts-seeds-100
-verdicts-seeds: verdicts-seeds-0 verdicts-seeds-100 ## 200 seeds of the same test as `verdicts`, and 50 drains with background errors
+verdicts-seeds: verdicts-seeds-0 verdicts-seeds-100 ## 200 generated drains and drills beside real counts, and 50 drains with background errors
 verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
 	seq $* $$(($* + 99)) | $(RELEASED) xargs -P 2 -n 50 $(VERDICTS_TEST)
 	$(if $(filter 0,$*),$(RELEASED) $(VERDICTS_TEST) healthy)
 
 .PHONY: goodput-seeds
-goodput-seeds: build release ## 2,000 simulated and 60 real seeds of the same test as `goodput`
+goodput-seeds: build release ## A failover serves more calls, in 2,000 simulated and 60 real cases
 	$(RELEASED) $(GOODPUT_TEST) simulated-2000
 	seq 0 59 | $(RELEASED) xargs -P 4 -n 15 $(GOODPUT_TEST)
 
@@ -164,11 +181,11 @@ browser:
 .PHONY: integrations
 integrations: build browser $(OAUTH2_PROXY) ## With Chromium, Prometheus, the OpenTelemetry collector, OPA and oauth2-proxy; needs micromamba; pictures of the dashboard are in target/screenshots
 	@command -v prometheus >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends prometheus; }
-	OAUTH2_PROXY=$(OAUTH2_PROXY) cargo test --workspace --locked --test e2e -- --ignored --test-threads=1 access:: edge:: observability::
+	OAUTH2_PROXY=$(OAUTH2_PROXY) $(OWN_TESTS)
 
 .PHONY: authorities
 authorities: control-planes $(VAULT) ## Vault, a Secret in Istio's form and a stand-in for cert-manager sign the root; needs micromamba
-	VAULT=$(VAULT) cargo test --workspace --locked --test e2e -- --ignored --test-threads=1 ca::sources::
+	VAULT=$(VAULT) $(OWN_TESTS)
 
 # Installs the package $(1) in the version $(2).
 define conda
@@ -182,56 +199,67 @@ $(VAULT):
 $(OAUTH2_PROXY):
 	$(call conda,oauth2-proxy,$(OAUTH2_PROXY_VERSION))
 
+# These parts only run their tests, with the release program in real clusters. They need root.
+IN_CLUSTERS := walkthrough gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
+    node-mode-clusters node-mode-installation node-mode-servers node-mode-conformance node-agent outage drains spot-nodes \
+    real-verdicts policies balancers own-dns recovery production rollouts shared-network standby-drain standby-loss standby-price
+
+.PHONY: $(IN_CLUSTERS)
+$(IN_CLUSTERS): programs release
+	$(RELEASED) $(OWN_TESTS)
+
+walkthrough: ## The commands of the manual's first five tasks, as they are written, in real clusters
+gateways: ## Real clusters with equal address ranges, and brokers in a cluster: founded, upgraded, replaced
+mesh-conformance: ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6
+edge-conformance: ## Gateway API's own suite for Gateways: all five profiles
+edge: ## The edge in two real clusters under traffic: its rollout, a lost controller, failover, Istio's Gateway
+edge-scale: ## The edge with 5,000 routes: the time until a new one serves, changes under load, memory
+applications: ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes
+node-mode: ipset ## Running pods join node mode, get three new proxies and leave, without a lost call
+node-mode-failures: ipset ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods
+node-mode-clusters: ## Node mode between two clusters: a drain, `verify` and `leave`
+node-mode-installation: ## Adding and removing node mode, with commands and with Helm
+node-mode-servers: ipset ## The tests of sidecars, with the servers in node mode
+node-mode-conformance: ipset ## Gateway API's suite for service meshes in node mode
+node-agent: ## Pods of a restricted namespace get their rules from the node agent: before it runs, and after a reboot
+outage: ## Pods with sidecars work for ten minutes without agents and brokers
+drains: ## A drain, a failback, and the failover of a Service's own name, under traffic in real clusters
+spot-nodes: ## Calls leave a spot node before its end, in real clusters
+real-verdicts: ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters
+policies: ipset ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names
+balancers: ## An upgrade under traffic, behind load balancers that behave like those of AKS, GKE and EKS
+own-dns: ## `verify` where pods ask Tombolo's DNS themselves, privileged namespaces are forbidden, and a cluster is drained
+recovery: ## A lost hub is restored by the runbook, and a restored copy of a member takes no calls
+production: ## `leave` under traffic, lost brokers and agents, and the commands that find causes
+rollouts: ## Ten rollouts of Tombolo fail no request
+shared-network: ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain
+
+.PHONY: standby
+standby: standby-drain standby-loss standby-price ## Pods and public traffic follow drains, losses and prices, in real clusters
+
 .PHONY: kubernetes
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root
-	cargo test --workspace --locked --test testbed --test control_plane -- --test-threads=1
-	cargo test --workspace --locked --test '*' -- --ignored --test-threads=1 oldest
+	$(OWN_TESTS)
 
 .PHONY: flat
 flat: programs ## Real clusters of one network under traffic: outages of agents, API servers and etcd, an upgrade, leaving; needs root
-	cargo test --workspace --locked --test flat -- --ignored --nocapture
-
-.PHONY: gateways
-gateways: programs release ## Real clusters with equal address ranges, and brokers in a cluster: founded, upgraded, replaced; needs root
-	$(RELEASED) cargo test --workspace --locked --test gateways --test brokers -- --test-threads=1 --nocapture
+	$(OWN_TESTS)
 
 .PHONY: conformance
 conformance: programs release ## The MCS API's own suite alone, in clusters of any kind; FAMILIES=single|dual PROXY_MODE=iptables|nftables NETWORK=flat|gateway; needs root
 	$(RELEASED) $(TARGET)/debug/conformance
 
-.PHONY: mesh-conformance
-mesh-conformance: programs release ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --include-ignored --skip node_mode --test-threads=1 --nocapture
-
-.PHONY: edge-conformance
-edge-conformance: programs release ## Gateway API's own suite for Gateways: all five profiles; needs root
-	$(RELEASED) cargo test --workspace --locked --test edge_api -- --include-ignored --test-threads=1 --nocapture
-
-.PHONY: edge
-edge: programs release ## The edge in two real clusters under traffic: its rollout, a lost controller, failover, Istio's Gateway; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge::
-
 .PHONY: egress
 egress: programs ## An egress gateway in a real cluster: source address, client certificate, its rollout under traffic; needs root
-	cargo test --workspace --locked --test mesh -- --ignored --nocapture egress::
-
-.PHONY: edge-scale
-edge-scale: programs release ## The edge with 5,000 routes: the time until a new one serves, changes under load, memory; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture edge_scale::
+	$(OWN_TESTS)
 
 .PHONY: sidecars
 sidecars: programs release $(EARLIER_SIDECARS) ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
-	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) \
-	    $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture sidecars::
-
-.PHONY: applications
-applications: programs release ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture applications::
+	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) $(RELEASED) $(OWN_TESTS)
 
 .PHONY: databases
-databases: programs release $(PREVIOUS) $(DATABASES)/bin/mongod ## PostgreSQL, MongoDB and etcd over two real clusters: an upgrade, a restart, a dead primary; needs root and micromamba
-	DATABASES=$(DATABASES) TOMBOLO_EARLIER_BIN=$(PREVIOUS) \
-	    $(RELEASED) cargo test --workspace --locked --test databases -- --ignored --nocapture
+databases: programs release $(EARLIER_STAND_INS) $(DATABASES)/bin/mongod ## PostgreSQL, MongoDB and etcd over two real clusters: an upgrade, a restart, a dead primary; needs root and micromamba
+	DATABASES=$(DATABASES) TOMBOLO_EARLIER_BIN=$(EARLIER_STAND_INS) $(RELEASED) $(OWN_TESTS)
 
 $(DATABASES)/bin/mongod:
 	micromamba create --yes --quiet --prefix $(DATABASES) --channel conda-forge $(DATABASE_PACKAGES)
@@ -241,106 +269,28 @@ $(DATABASES)/bin/mongod:
 ipset:
 	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
 
-.PHONY: node-mode
-node-mode: ipset programs release ## Running pods join node mode, get three new proxies and leave, without a lost call; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::connections::
-
-.PHONY: node-mode-failures
-node-mode-failures: ipset programs release ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::failures::
-
-.PHONY: node-mode-clusters
-node-mode-clusters: programs release ## Node mode between two clusters: a drain, `verify` and `leave`; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::clusters::
-
-.PHONY: node-mode-installation
-node-mode-installation: programs release ## Adding and removing node mode, with commands and with Helm; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::installation::
-
-.PHONY: node-mode-servers
-node-mode-servers: ipset programs release ## The tests of sidecars, with the servers in node mode; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture node_mode::servers_
-
-.PHONY: node-mode-conformance
-node-mode-conformance: ipset programs release ## Gateway API's suite for service meshes in node mode; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh_api -- --ignored --test-threads=1 --nocapture node_mode
-
-.PHONY: node-agent
-node-agent: programs release ## Pods of a restricted namespace get their rules from the node agent: before it runs, and after a reboot; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture node_agent::
-
-.PHONY: outage
-outage: programs release ## Pods with sidecars work for ten minutes without agents and brokers; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture outage::
-
-.PHONY: drains
-drains: programs release ## A drain, a failback, and the failover of a Service's own name, under traffic in real clusters; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains:: --skip calls_leave_a_node
-
-.PHONY: spot-nodes
-spot-nodes: programs release ## Calls leave a spot node before its end, in real clusters; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture drains::calls_leave_a_node
-
-.PHONY: real-verdicts
-real-verdicts: programs release ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture verdicts::
-
-.PHONY: standby standby-drain standby-loss standby-price
-standby: standby-drain standby-loss standby-price ## Pods and public traffic follow drains, losses and prices, in real clusters; needs root
-standby-drain standby-loss standby-price: standby-%: tools programs release
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture standby::$*::
-
 .PHONY: platforms
 platforms: control-planes ## The installation against API servers that imitate AKS, EKS, GKE, Kind and k3s, and as GitOps tools apply it
-	cargo test --workspace --locked --test install -- --ignored --test-threads=4 platforms:: gitops::manifests_with_the_policy
-
-.PHONY: policies
-policies: ipset programs release ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::policies::
+	JOBS=4 $(OWN_TESTS)
 
 .PHONY: cilium
 cilium: control-planes ## Cilium's own service logic keeps the gateway when an exporting cluster goes
-	cargo test --workspace --locked --test api -- --ignored cilium::
-
-.PHONY: balancers
-balancers: programs release ## An upgrade under traffic, behind load balancers that behave like those of AKS, GKE and EKS; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture cloud::balancers::
-
-.PHONY: own-dns
-own-dns: programs release ## `verify` where pods ask Tombolo's DNS themselves, privileged namespaces are forbidden, and a cluster is drained; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::own_dns::
-
-.PHONY: recovery
-recovery: programs release ## A lost hub is restored by the runbook, and a restored copy of a member takes no calls; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture cloud::recovery::
-
-.PHONY: production
-production: programs release ## `leave` under traffic, lost brokers and agents, and the commands that find causes; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture production:: --skip rollouts:: --skip upgrade::
-
-.PHONY: rollouts
-rollouts: programs release ## Ten rollouts of Tombolo fail no request; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::rollouts::
+	$(OWN_TESTS)
 
 .PHONY: upgrades
-upgrades: programs release $(EARLIER_MESH) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
-	for earlier in $(EARLIER_MESH) $(PREVIOUS); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier \
-	        $(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture production::upgrade::; \
+upgrades: programs release $(EARLIER_MESH) $(EARLIER_STAND_INS) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
+	for earlier in $(EARLIER_MESH) $(EARLIER_STAND_INS) $(PREVIOUS); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) $(OWN_TESTS); \
 	done
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the dashboard in two real clusters; needs root
-	cargo test --workspace --locked --test mesh -- --ignored --test-threads=1 --nocapture access::
-
-.PHONY: shared-network
-shared-network: programs release ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain; needs root
-	$(RELEASED) cargo test --workspace --locked --test mesh -- --ignored --nocapture end_to_end::
+	$(OWN_TESTS)
 
 .PHONY: flagger
 flagger: programs ## Flagger promotes a good canary and rolls back a bad one in a real cluster, by the metrics in Prometheus; needs root
 	@command -v prometheus >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends prometheus; }
-	cargo test --workspace --locked --test mesh -- --ignored --nocapture flagger::
+	$(OWN_TESTS)
 
 .PHONY: istio
 istio: build istio-tools ## Sidecars agree with Istio's generator and Envoy on 100 cases for each of ISTIO_SEEDS, by default ten new ones; needs root
@@ -366,12 +316,10 @@ earlier: build release $(RELEASES) ## Clusters of this version and of each relea
 	            $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
 	    done; \
 	done
-	for earlier in $(EARLIER_TUNNELS) $(PREVIOUS); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier \
-	        $(RELEASED) cargo test --workspace --locked --test e2e -- --ignored earlier::earlier_sidecars_and_new_ones; \
+	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(PREVIOUS); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
 	done
-	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) \
-	    $(RELEASED) cargo test --workspace --locked --test e2e -- --ignored --test-threads=1 earlier::
+	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) $(RELEASED) $(OWN_TESTS)
 
 .PHONY: earlier-brokers
 earlier-brokers: build release $(RELEASES) ## Groups of each release are upgraded broker by broker, under writes; needs root
@@ -391,7 +339,7 @@ $(CACHE)/earlier-%/tombolo:
 
 .PHONY: scale
 scale: programs ## The agent at real API servers: an export's way in three clusters, thousands of services, lost gateways
-	cargo test --workspace --locked --profile checked --test api -- --ignored --nocapture --test-threads 1 propagation:: scale::
+	$(OWN_TESTS) --profile checked --test api
 
 .PHONY: bench-smoke
 bench-smoke: bench-tools ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures

@@ -1,9 +1,9 @@
 //! Commands that need no cluster, with manifests from a pipe, as Kustomize and Helm write them.
+//!
+//! Because this crate has an integration test, `cargo test --workspace` also builds the program for the tests in `tests/`.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
-
-use tombolo_test_support::binary;
 
 const LINKERD: &str = "\
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}
@@ -54,7 +54,7 @@ fn commands_read_standard_input() {
         ),
         ("version", "", 0, env!("CARGO_PKG_VERSION")),
     ] {
-        let mut command = Command::new(binary());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tombolo"));
         command
             .args(words.split(' '))
             .stdin(Stdio::piped())

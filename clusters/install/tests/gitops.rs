@@ -32,12 +32,13 @@ struct Repository {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn manifests_with_the_webhook_can_be_applied_again() {
     check_webhook(Version::Newest, &[CLIENT_SIDE, TAKEOVER, SERVER_SIDE]);
 }
 
 #[test]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 fn manifests_can_be_applied_again_on_the_oldest_kubernetes() {
     check_protocols(&check_webhook(
         Version::Oldest,
@@ -47,7 +48,7 @@ fn manifests_can_be_applied_again_on_the_oldest_kubernetes() {
 }
 
 #[test]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 fn manifests_with_the_policy_can_be_applied_again_and_change_their_protocols() {
     let repository = Repository::new(Version::Newest, "1.37.0", CLIENT_SIDE);
     let settings = format!("create configmap tombolo-sidecars --from-literal=settings.json={SETTINGS}");

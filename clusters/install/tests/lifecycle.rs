@@ -294,18 +294,20 @@ async fn from_join_to_leave(version: Version) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 async fn join_update_and_leave_on_the_newest_kubernetes() {
     from_join_to_leave(Version::Newest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 async fn join_update_and_leave_on_the_oldest_kubernetes() {
     from_join_to_leave(Version::Oldest).await;
 }
 
 /// All failed checks are reported together, and nothing is changed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 async fn failed_checks_are_reported_and_nothing_changes() {
     let test_cluster = TestCluster::start(Version::Newest, false).await;
     let progress = RecordedProgress::default();
@@ -406,6 +408,7 @@ async fn failed_checks_are_reported_and_nothing_changes() {
 
 /// The namespace and its contents are kept. A new `join` also cancels an interrupted `leave`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 async fn existing_namespace_is_neither_labelled_nor_deleted() {
     const OWN: &str = "get namespace tombolo-system -o jsonpath={.metadata}";
     let test_cluster = TestCluster::start(Version::Newest, true).await;
@@ -443,6 +446,7 @@ async fn existing_namespace_is_neither_labelled_nor_deleted() {
 
 /// Objects managed by Helm are not changed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 async fn helm_installation_is_joined_but_not_changed() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let cluster = test_cluster.installer().await;

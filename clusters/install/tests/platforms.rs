@@ -69,7 +69,7 @@ async fn create_advised_class(cluster: &TestCluster, user: &User, refusal: &Outc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn aks_works_at_once() {
     let platform = imitations::aks().start().await;
     let cluster = &platform.cluster;
@@ -85,7 +85,7 @@ async fn aks_works_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn existing_installation_on_aks_keeps_both_protocols() {
     let platform = imitations::aks().start().await;
     let cluster = &platform.cluster;
@@ -102,7 +102,7 @@ async fn existing_installation_on_aks_keeps_both_protocols() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn eks_needs_a_driver_for_disks() {
     let platform = imitations::eks().start().await;
     let cluster = &platform.cluster;
@@ -121,7 +121,7 @@ async fn eks_needs_a_driver_for_disks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn eks_with_the_controller_needs_the_name_of_a_class() {
     let platform = imitations::eks_with_controller().start().await;
     let cluster = &platform.cluster;
@@ -155,7 +155,7 @@ async fn eks_with_the_controller_needs_the_name_of_a_class() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn eks_auto_mode_needs_a_class_and_the_dns_settings_of_pods() {
     let platform = imitations::eks_auto_mode().start().await;
     let cluster = &platform.cluster;
@@ -183,7 +183,7 @@ async fn eks_auto_mode_needs_a_class_and_the_dns_settings_of_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn load_balancer_that_nobody_serves_is_refused_or_replaced() {
     let platform = imitations::eks().start().await;
     let cluster = &platform.cluster;
@@ -229,7 +229,7 @@ async fn load_balancer_that_nobody_serves_is_refused_or_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn classes_of_brokers_can_change_while_no_claim_has_a_volume() {
     let platform = imitations::gke().start().await;
     let cluster = &platform.cluster;
@@ -252,7 +252,7 @@ async fn classes_of_brokers_can_change_while_no_claim_has_a_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn gke_works_at_once() {
     let platform = imitations::gke().start().await;
     let cluster = &platform.cluster;
@@ -272,7 +272,7 @@ async fn gke_works_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn gke_with_cloud_dns_needs_internal_load_balancers_and_no_zone() {
     let platform = imitations::gke_with_cloud_dns().start().await;
     let cluster = &platform.cluster;
@@ -295,7 +295,7 @@ async fn gke_with_cloud_dns_needs_internal_load_balancers_and_no_zone() {
 
 /// Autopilot denies all writes of ConfigMaps and Roles in `kube-system`: terraform-google-kubernetes-engine#2348, cert-manager#3713.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn gke_autopilot_joins_without_permissions_in_kube_system() {
     let platform = imitations::gke_autopilot().start().await;
     let cluster = &platform.cluster;
@@ -323,7 +323,7 @@ async fn gke_autopilot_joins_without_permissions_in_kube_system() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn user_who_may_not_change_the_dns_gets_the_commands() {
     let platform = imitations::kind().start().await;
     let cluster = &platform.cluster;
@@ -351,7 +351,7 @@ async fn user_who_may_not_change_the_dns_gets_the_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn kind_works_at_once() {
     let platform = imitations::kind().start().await;
     let cluster = &platform.cluster;
@@ -367,7 +367,7 @@ async fn kind_works_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn k3s_has_room_for_one_broker() {
     let platform = imitations::k3s().start().await;
     let cluster = &platform.cluster;
@@ -382,7 +382,7 @@ async fn k3s_has_room_for_one_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "`make platforms` runs it"]
+#[ignore = "needs an API server; `make platforms` runs it"]
 async fn unsupported_platforms_are_refused_by_the_first_check() {
     let table = [
         (imitations::aks_automatic(), "AKS Automatic"),

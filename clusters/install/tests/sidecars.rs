@@ -180,6 +180,7 @@ fn sidecar_of(pod: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     let [by_policy, by_webhook] = [None, Some(certificate)].map(|certificate| {
@@ -216,6 +217,7 @@ fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn policy_and_webhook_add_the_same_sidecar() {
     let by_policy = check(&Stage::set(Version::Newest, None));
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
@@ -225,7 +227,7 @@ fn policy_and_webhook_add_the_same_sidecar() {
 }
 
 #[test]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 fn the_webhook_adds_sidecars_on_the_oldest_kubernetes() {
     let stage = Stage::set(Version::Oldest, Some(certificate_of_the_chart()));
     check(&stage);

@@ -373,7 +373,7 @@ async fn wildcard_server_answers_from_the_queried_address() {
 }
 
 #[tokio::test]
-#[ignore = "needs IPv6; `make ci` runs it"]
+#[ignore = "needs IPv6; `make system` runs it"]
 async fn wildcard_server_of_both_families_answers_from_the_queried_address() {
     check_wildcard_server("[::]:0", &["127.20.1.1", "::1"]).await;
 }

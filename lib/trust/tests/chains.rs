@@ -55,7 +55,7 @@ fn length(limit: u8) -> String {
 }
 
 #[test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 fn a_chain_is_accepted_only_if_openssl_verifies_a_workload_with_it() {
     let clusterset = Clusterset::new();
     let domain = clusterset.root.trust_domain();
@@ -215,7 +215,7 @@ fn a_chain_is_accepted_only_if_openssl_verifies_a_workload_with_it() {
 }
 
 #[test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 fn a_chain_must_be_whole_current_and_for_this_key() {
     let clusterset = Clusterset::new();
     let now = SystemTime::now();
@@ -261,7 +261,7 @@ fn a_chain_must_be_whole_current_and_for_this_key() {
 }
 
 #[test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 fn the_key_of_a_ca_certifies_the_root_without_a_link() {
     let clusterset = Clusterset::new();
     let root = Authority::new("root", RSA, AUTHORITY, None);
@@ -294,7 +294,7 @@ fn the_key_of_a_ca_certifies_the_root_without_a_link() {
 }
 
 #[test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 fn an_issuer_with_the_subject_of_its_root_does_not_end_the_chain() {
     let clusterset = Clusterset::new();
     let root = Authority::new("company", P384, AUTHORITY, None);

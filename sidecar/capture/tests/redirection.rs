@@ -130,7 +130,7 @@ fn pod_and_node() -> (Namespace, Namespace) {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn outgoing_connections_reach_the_sidecar_with_their_destination() {
     let (pod, _node) = pod_and_node();
     let exclusions = Exclusions {
@@ -180,7 +180,7 @@ fn outgoing_connections_reach_the_sidecar_with_their_destination() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn incoming_connections_reach_the_sidecar_if_the_application_listens() {
     let (pod, node) = pod_and_node();
     pod.serve("own", "[::]:7448");
@@ -212,7 +212,7 @@ fn read(mut stream: TcpStream) -> String {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn the_application_sees_its_caller_and_no_source_port_passes_the_sidecar_by() {
     let (pod, node) = pod_and_node();
     let application = pod.within(|| TcpListener::bind("[::]:5432").unwrap());
@@ -249,7 +249,7 @@ fn the_application_sees_its_caller_and_no_source_port_passes_the_sidecar_by() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn loading_again_replaces_the_rules_unless_they_load_once() {
     let pod = Namespace::new();
     let longest = vec!["1-2"; 64].join(",");
@@ -275,7 +275,7 @@ fn loading_again_replaces_the_rules_unless_they_load_once() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn the_sidecar_lets_the_rules_refuse_one_destination() {
     let (pod, _node) = pod_and_node();
     pod.within(|| load(&Exclusions::default())).unwrap();
@@ -317,7 +317,7 @@ fn exchange_a_byte(ends: &[TcpStream; 2]) {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn a_running_pod_keeps_its_connections_when_it_joins_and_leaves() {
     let (pod, node) = pod_and_node();
     let open =
@@ -359,7 +359,7 @@ fn a_running_pod_keeps_its_connections_when_it_joins_and_leaves() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 #[expect(clippy::disallowed_methods, reason = "it waits for the real kernel")]
 fn a_new_connection_cannot_use_the_ports_of_an_earlier_one_to_pass_the_sidecar_by() {
     let (pod, node) = pod_and_node();

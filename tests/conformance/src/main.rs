@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed};
-use tombolo_conformance::{ExpectedFailure, GatewayApiSuite, Suite, Verdict};
+use tombolo_conformance::{ExpectedFailure, Suite, Verdict};
 use tombolo_test_support::repository;
 
 /// Starts two clusters and runs the MCS conformance suite in them.
@@ -31,7 +31,7 @@ struct Args {
     /// Folder for report.yaml and report.html.
     #[arg(long, default_value = "target/conformance")]
     report: PathBuf,
-    /// Only build this suite and that of Gateway API.
+    /// Only build the suite.
     #[arg(long)]
     build: bool,
 }
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<ExitCode> {
     let suite = Suite::get()?;
     if args.build {
-        return GatewayApiSuite::get().map(|_| ExitCode::SUCCESS);
+        return Ok(ExitCode::SUCCESS);
     }
     let tombolo = repository().join(&args.tombolo);
     let folder = repository().join(&args.report);

@@ -22,12 +22,13 @@ spec:
 ";
 
 #[test]
+#[ignore = "needs real clusters; `make edge-conformance` runs it"]
 fn the_edge_passes_the_core_for_http() {
     pass(Part::HttpCore, "http-core");
 }
 
 #[test]
-#[ignore = "`make edge-conformance` runs it"]
+#[ignore = "needs real clusters; `make edge-conformance` runs it"]
 fn the_edge_passes_the_suite_of_gateway_api() {
     pass(Part::Gateways, "gateways");
 }

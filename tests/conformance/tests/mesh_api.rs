@@ -9,12 +9,13 @@ use tombolo_conformance::GatewayApiSuite;
 use tombolo_test_support::{binary, repository};
 
 #[test]
+#[ignore = "needs real clusters; `make mesh-conformance` runs it"]
 fn sidecars_pass_the_suite_of_gateway_api() {
     pass_the_suite(ClusterSpec::numbered(1).quick_dns(), ENABLED, "ipv4");
 }
 
 #[test]
-#[ignore = "`make mesh-conformance` runs it"]
+#[ignore = "needs real clusters; `make mesh-conformance` runs it"]
 fn sidecars_pass_the_suite_of_gateway_api_over_ipv6() {
     let spec = ClusterSpec {
         proxy_mode: ProxyMode::Nftables,
@@ -24,7 +25,7 @@ fn sidecars_pass_the_suite_of_gateway_api_over_ipv6() {
 }
 
 #[test]
-#[ignore = "`make node-mode-conformance` runs it"]
+#[ignore = "needs real clusters; `make node-mode-conformance` runs it"]
 fn pods_in_node_mode_pass_the_suite_of_gateway_api() {
     let spec = ClusterSpec {
         nodes: 2,

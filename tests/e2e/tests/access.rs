@@ -10,10 +10,11 @@ use tombolo_test_support::{Running, eventually, within};
 
 use crate::client::{LIMIT, assert_answer, curl, imported, listener, wait_for};
 use crate::requests::manifests::exported;
-use crate::shop::{BARE, Shop, apply, policy, servers};
+use crate::shop::{BARE, Shop, policy, servers};
 use crate::{AKS, EKS, GKE};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn rules_apply_to_callers_of_other_clusters() {
     let mut shop = Shop::start();
     the_preview_names_who_is_rejected(&shop, "back");
@@ -182,12 +183,8 @@ fn opa_decides() {
     let opa = Running::start(servers().args(["authorizer", "127.13.1.40:9191", REGO]));
     let mut shop = Shop::start();
     // The authorizer runs in another cluster than the service that asks it.
-    apply(
-        &shop.clusterset,
-        GKE,
-        "opa",
-        &exported("opa", 9191, &[("127.13.1.40", "v1")]),
-    );
+    shop.clusterset
+        .apply(GKE, "opa", &exported("opa", 9191, &[("127.13.1.40", "v1")]));
     let ask = |failure_mode: &str| {
         let authorizer =
             format!("{{address: 'opa.shop.svc.clusterset.local:9191', failureMode: {failure_mode}}}");
@@ -197,7 +194,7 @@ fn opa_decides() {
     // A route must not redirect the questions.
     let route = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: opa, namespace: shop}, \
                  spec: {parentRefs: [{group: '', kind: Service, name: opa}], rules: [{backendRefs: [{name: bare, port: 8095}]}]}}";
-    apply(&shop.clusterset, EKS, "route", route);
+    shop.clusterset.apply(EKS, "route", route);
     ask("Deny");
     let [from_aks, from_gke] = [AKS, GKE].map(|cluster| listener(&shop.clusterset, cluster, "front"));
     let path = "/reports?year=1";

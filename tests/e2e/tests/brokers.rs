@@ -5,13 +5,13 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tombolo_test_support::{Clusterset, dig, eventually, http_get};
+use tombolo_test_support::{Clusterset, eventually, http_get, lookup, time_limit};
 
 use crate::ca::output;
-use crate::{AKS, EKS, GKE};
+use crate::requests::manifests::exported;
+use crate::{AKS, EKS, GKE, HOLD};
 
 const CHECKOUT: &str = "checkout.shop.svc.clusterset.local";
-const HOLD: Duration = Duration::from_secs(600);
 
 pub(crate) fn leader(clusterset: &Clusterset) -> String {
     let status = clusterset.json(&["status"]);
@@ -24,24 +24,14 @@ pub(crate) fn leader(clusterset: &Clusterset) -> String {
 }
 
 fn export(clusterset: &Clusterset, cluster: &str, name: &str) {
-    let text = format!(
-        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}, namespace: shop}}\nspec:\n  ports: [{{name: http, port: 8080}}]\n---\n\
-         apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\nmetadata: {{name: {name}, namespace: shop}}\n---\n\
-         apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata:\n  name: {name}-1\n  namespace: shop\n  labels: {{kubernetes.io/service-name: {name}}}\n\
-         addressType: IPv4\nports: [{{name: http, port: 8080}}]\nendpoints: [{{addresses: [127.11.1.1], conditions: {{ready: true}}}}]\n"
-    );
-    let folder = clusterset.clusters().join(cluster).join("manifests");
-    let temporary = folder.join(".new");
-    fs::write(&temporary, text).expect("written");
-    fs::rename(temporary, folder.join(format!("{name}.yaml"))).expect("renamed");
+    clusterset.apply(cluster, name, &exported(name, 8080, &[("127.11.1.1", "v1")]));
 }
 
 fn exists(clusterset: &Clusterset, cluster: &str, name: &str) -> bool {
-    dig(
+    lookup(
         clusterset.dns(cluster),
         &format!("{name}.shop.svc.clusterset.local"),
         "A",
-        &[],
     )
     .rcode
         == "NOERROR"
@@ -49,10 +39,10 @@ fn exists(clusterset: &Clusterset, cluster: &str, name: &str) -> bool {
 
 #[test]
 fn nothing_is_lost_when_brokers_are_killed() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
     export(&clusterset, AKS, "before");
     let visible = eventually(
-        Duration::from_secs(5),
+        time_limit(Duration::from_secs(5)),
         "an export is visible in another cluster",
         || exists(&clusterset, GKE, "before"),
     );
@@ -63,23 +53,23 @@ fn nothing_is_lost_when_brokers_are_killed() {
     clusterset.kill(&leader, None, Duration::from_secs(15));
     export(&clusterset, AKS, "after");
     eventually(
-        Duration::from_secs(10),
+        time_limit(Duration::from_secs(10)),
         "a write after the kill of the leader",
         || exists(&clusterset, GKE, "after"),
     );
     let resumed = died.elapsed();
     eprintln!("leader killed → next write visible: {} ms", resumed.as_millis());
     assert!(
-        resumed < Duration::from_secs(5),
+        resumed < time_limit(Duration::from_secs(5)),
         "writes resume after {resumed:?}"
     );
     eventually(
-        Duration::from_secs(10),
+        time_limit(Duration::from_secs(10)),
         "all clusters have the acknowledged writes",
         || exists(&clusterset, EKS, "before") && exists(&clusterset, EKS, "after"),
     );
     eventually(
-        Duration::from_secs(30),
+        time_limit(Duration::from_secs(30)),
         "the killed broker is running again",
         || {
             // The command reports a problem while the broker is down, so its exit code is ignored.
@@ -95,11 +85,11 @@ fn nothing_is_lost_when_brokers_are_killed() {
         clusterset.kill(cluster, None, Duration::from_millis(200));
     }
     eventually(
-        Duration::from_secs(20),
+        time_limit(Duration::from_secs(20)),
         "all other processes are running again without a broker",
         || {
             [AKS, EKS, GKE].into_iter().all(|cluster| {
-                let answer = dig(clusterset.dns(cluster), CHECKOUT, "A", &[]);
+                let answer = lookup(clusterset.dns(cluster), CHECKOUT, "A");
                 answer
                     .addresses()
                     .first()
@@ -116,7 +106,7 @@ fn check_tries_the_configured_brokers(clusterset: &Clusterset) {
     let config = clusterset.clusters().join(AKS).join("cluster.toml");
     let text = fs::read_to_string(&config).expect("readable");
     let text = text.replace("\n[agent]\n", "\n[agent]\nbrokers = ['127.10.0.9:7400']\n");
-    fs::write(&config, text).expect("written");
+    fs::write(&config, clusterset.relocate(&text)).expect("written");
 
     // Without an operator's identity, `check` only connects.
     let check = || {
@@ -132,10 +122,10 @@ fn check_tries_the_configured_brokers(clusterset: &Clusterset) {
     };
     assert!(check().contains("no quorum"), "{}", check());
 
-    let _restored = TcpListener::bind("127.10.0.9:7400").expect("a listener");
+    let _restored = TcpListener::bind(clusterset.address("127.10.0.9:7400")).expect("a listener");
     assert!(!check().contains("no quorum"), "{}", check());
 
-    let _last_of_three = TcpListener::bind("127.10.0.1:7400").expect("a listener");
+    let _last_of_three = TcpListener::bind(clusterset.address("127.10.0.1:7400")).expect("a listener");
     assert!(check().contains("no quorum"), "{}", check());
 }
 
@@ -168,21 +158,20 @@ fn observed_without_brokers(clusterset: &Clusterset) -> bool {
 }
 
 fn remote_traffic(clusterset: &Clusterset) {
-    eventually(Duration::from_secs(10), "traffic to another cluster", || {
-        let answer = dig(
-            clusterset.dns(AKS),
-            "invoices.shop.svc.clusterset.local",
-            "A",
-            &[],
-        );
-        let address = answer.addresses().first().map(|ip| SocketAddr::new(*ip, 8081));
-        address.is_some_and(|address| http_get(address).is_ok_and(|body| body.contains(EKS)))
-    });
+    eventually(
+        time_limit(Duration::from_secs(10)),
+        "traffic to another cluster",
+        || {
+            let answer = lookup(clusterset.dns(AKS), "invoices.shop.svc.clusterset.local", "A");
+            let address = answer.addresses().first().map(|ip| SocketAddr::new(*ip, 8081));
+            address.is_some_and(|address| http_get(address).is_ok_and(|body| body.contains(EKS)))
+        },
+    );
 }
 
 #[test]
 fn the_last_broker_works_after_the_leaders_were_removed_and_stopped() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
 
     for _ in 0..2 {
         let id = leader(&clusterset).replace("broker-", "");
@@ -197,22 +186,23 @@ fn the_last_broker_works_after_the_leaders_were_removed_and_stopped() {
 
 #[test]
 fn an_operator_knows_the_broker_that_it_has_added() {
-    let clusterset = Clusterset::start();
+    let clusterset = Clusterset::start_relocated();
     let [operator, out] = ["operator", "fourth"].map(|name| clusterset.path(name).display().to_string());
     output(&clusterset, &["operator", "create", "second", "--out", &operator]);
 
     let add = format!(
         "broker add --id 4 --api 127.10.0.4:7400 --peer 127.10.0.4:7401 --admin 127.10.0.4:7402 --out {out} --identity {operator}"
     );
+    let add = clusterset.relocate(&add);
     output(&clusterset, &add.split(' ').collect::<Vec<_>>());
 
     let known = fs::read_to_string(clusterset.path("operator").join("brokers.json")).expect("readable");
-    assert!(known.contains("127.10.0.4:7400"), "{known}");
+    assert!(known.contains(&clusterset.relocate("127.10.0.4:7400")), "{known}");
 }
 
 #[test]
 fn leave_with_evicted_does_not_end_the_membership_of_its_identity() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
     let config = clusterset.clusters().join(GKE).join("cluster.toml");
 
     let left = clusterset.tombolo(&["leave", "--evicted", "--config", &config.to_string_lossy()]);

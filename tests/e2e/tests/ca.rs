@@ -135,6 +135,7 @@ fn install_under_traffic(clusterset: &Clusterset) -> [Authority; 2] {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_chain_is_installed_renewed_and_follows_a_rotation() {
     let mut shop = Shop::start();
     let clusterset = &shop.clusterset;
@@ -215,7 +216,7 @@ pub(crate) mod earlier {
     }
 
     #[test]
-    #[ignore = "`make earlier` runs it with the first release that had the mesh"]
+    #[ignore = "needs an earlier release; `make earlier` runs it"]
     fn a_member_of_an_earlier_release_notices_no_chain() {
         let shop = Shop::start();
         let addresses =

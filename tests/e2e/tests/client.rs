@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tombolo_test_support::{Clusterset, Running, within};
+use tombolo_test_support::{Clusterset, Running, time_limit, within};
 
 /// Time limit of one request. Test machines can be busy.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
@@ -12,7 +12,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 /// The clusterset IP and port of a service of `shop` in a cluster. Its gateway listens there.
 pub(crate) fn imported(clusterset: &Clusterset, cluster: &str, service: &str) -> SocketAddr {
     let name = format!("shop/{service}");
-    within(LIMIT, &format!("{name} is imported"), || {
+    within(time_limit(LIMIT), &format!("{name} is imported"), || {
         let imports = clusterset.json(&["get", "imports", "--cluster", cluster]);
         let items = imports["items"].as_array().expect("a list");
         let import = items

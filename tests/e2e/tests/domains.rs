@@ -11,7 +11,7 @@ use tombolo_test_support::{Running, eventually, repository, within};
 
 use crate::ca::{findings, output, refused, save};
 use crate::client::{LIMIT, assert_answer, curl, listener, wait_for};
-use crate::shop::{Shop, apply};
+use crate::shop::Shop;
 use crate::{AKS, EKS};
 
 /// The sidecar of `front` in EKS.
@@ -176,7 +176,9 @@ impl World {
             let metadata = json!({ "name": "ledger", "namespace": "shop" });
             json!({ "apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": metadata, "spec": spec }).to_string()
         });
-        apply(&self.shop.clusterset, AKS, "ledger", &documents.join("\n---\n"));
+        self.shop
+            .clusterset
+            .apply(AKS, "ledger", &documents.join("\n---\n"));
         listener(&self.shop.clusterset, AKS, "bare")
     }
 }
@@ -184,6 +186,7 @@ impl World {
 const REFUSED: &str = "remote error: tls";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn foreign_workloads_call_and_are_called_until_their_domain_is_removed() {
     let world = World::start();
     let clusterset = &world.shop.clusterset;
@@ -263,6 +266,7 @@ fn foreign_workloads_call_and_are_called_until_their_domain_is_removed() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn the_brokers_follow_a_bundle_endpoint() {
     let mut world = World::start();
     let clusterset = &world.shop.clusterset;
@@ -323,7 +327,7 @@ mod earlier {
     use super::*;
 
     #[test]
-    #[ignore = "`make earlier` runs it with the first release that had the mesh"]
+    #[ignore = "needs an earlier release; `make earlier` runs it"]
     fn an_upgraded_member_gets_the_bundles_that_it_has_ignored() {
         let mut world = World::start();
         let front = listener(&world.shop.clusterset, AKS, "front");

@@ -3,24 +3,21 @@
 mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, throughout, within};
+use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, throughout, time_limit, within};
 
 use self::stage::{Call, IN_AKS, Stage, Stoppable, ask, call, export};
 use crate::brokers::leader;
 use crate::client::{LIMIT, curl};
-use crate::{AKS, EKS, GKE};
+use crate::{AKS, EKS, GKE, HOLD};
 
 /// All callers know a new share after this time.
 const SPREAD: Duration = Duration::from_secs(1);
-
-/// How long a killed process stays away. No test takes as long.
-const HOLD: Duration = Duration::from_secs(600);
 
 fn drain(stage: &Stage, step_duration: &str) -> Finished {
     let step_duration = format!("--step-duration={step_duration}");
@@ -28,7 +25,7 @@ fn drain(stage: &Stage, step_duration: &str) -> Finished {
 }
 
 fn await_share(stage: &Stage, percent: u64) {
-    eventually(6 * LIMIT, &format!("AKS accepts {percent} %"), || {
+    eventually(time_limit(6 * LIMIT), &format!("AKS accepts {percent} %"), || {
         stage.accepted_percent() == Some(percent)
     });
 }
@@ -64,15 +61,16 @@ fn shares_during(
 }
 
 #[test]
+#[ignore = "needs an idle machine; `make e2e` runs it"]
 fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
-    let stage = Stage::start("{}");
+    let stage = Stage::start_with("{}", &["--brokers=3"]);
     let [local, remote] = [AKS, GKE].map(|cluster| stage.addresses(cluster).map(call));
     let down = shares_during(&stage, || drain(&stage, "8s"));
     within(3 * LIMIT, "nothing arrives any more", || {
         let status = stage.clusterset.tombolo(&["status"]).stdout;
         status.contains("is drained").then_some(()).ok_or(status)
     });
-    let for_the_live_page = curl(SocketAddr::from(([127, 13, 0, 2], 7422)), "/traffic", &[]);
+    let for_the_live_page = curl(stage.clusterset.address("127.13.0.2:7422"), "/traffic", &[]);
     assert_eq!(for_the_live_page.json()["drained"], json!({ AKS: 0 }));
     let up = shares_during(&stage, || {
         stage.clusterset.tombolo(&["undrain", AKS, "-o", "json"])
@@ -118,9 +116,37 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
 }
 
 #[test]
+fn a_drain_rolls_back_until_the_receiver_works() {
+    let stage = Stage::start("{}");
+    let _callers = stage.addresses(AKS).map(call);
+
+    stage.server_in_eks.answer_with(500);
+    let rolled_back = drain(&stage, "5s");
+    let outcome = rolled_back.json();
+    assert_eq!(
+        (rolled_back.code, &outcome["result"]),
+        (1, &json!("rolled back")),
+        "{outcome}"
+    );
+    assert!(outcome["reason"].to_string().contains("shop/basket"), "{outcome}");
+    stage.await_answers(AKS, Some(AKS));
+
+    // A busy machine makes calls slow, which must not count here.
+    stage.server_in_eks.answer_with(200);
+    stage.run(&format!(
+        "drain {AKS} --steps=0 --step-duration=3s --error-budget=100% --latency-budget=1m"
+    ));
+    stage.await_answers(AKS, Some(EKS));
+
+    stage.run(&format!("undrain {AKS} --now"));
+    stage.await_answers(AKS, Some(AKS));
+}
+
+#[test]
+#[ignore = "needs an idle machine; `make e2e` runs it"]
 fn a_drain_rolls_back_when_the_receiver_fails_and_survives_the_leading_broker() {
     const STEP: Duration = Duration::from_secs(6);
-    let stage = Stage::start("{}");
+    let stage = Stage::start_with("{}", &["--brokers=3"]);
     let callers = stage.addresses(AKS).map(call);
     let (rolled_back, took) = thread::scope(|scope| {
         let drain = scope.spawn(|| drain(&stage, &format!("{}s", STEP.as_secs())));
@@ -133,7 +159,7 @@ fn a_drain_rolls_back_when_the_receiver_fails_and_survives_the_leading_broker() 
     println!("rolled back after {took:.1?}: {}", outcome["reason"]);
     assert_eq!((rolled_back.code, &outcome["result"]), (1, &json!("rolled back")));
     assert!(outcome["reason"].to_string().contains("shop/basket"), "{outcome}");
-    assert!(took < STEP, "{took:?}");
+    assert!(took < time_limit(STEP), "{took:?}");
     stage.await_answers(AKS, Some(AKS));
     drop(callers);
 
@@ -234,21 +260,25 @@ fn open_connections_end_after_a_failback_or_a_withdrawn_grant_and_not_before() {
     let stream = in_eks("{}");
     throughout(4 * SPREAD, "the connection stays", || ask(&stream).map(drop));
     stage.run(&format!("grant set shop/basket --exporter {EKS} --nobody"));
-    eventually(LIMIT, "the forbidden connection ends", || ask(&stream).is_err());
+    eventually(time_limit(LIMIT), "the forbidden connection ends", || {
+        ask(&stream).is_err()
+    });
 
     stage.run(&format!("grant clear shop/basket --exporter {EKS}"));
     export(&stage.clusterset, EKS, FAILBACK, &[("127.12.1.40", "v1")]);
     let stream = in_eks(FAILBACK);
-    eventually(LIMIT, "the connection to the other cluster ends", || {
-        ask(&stream).is_err()
-    });
+    eventually(
+        time_limit(LIMIT),
+        "the connection to the other cluster ends",
+        || ask(&stream).is_err(),
+    );
 }
 
 mod earlier {
     use super::*;
 
     #[test]
-    #[ignore = "`make earlier` runs it with the first release that had the mesh"]
+    #[ignore = "needs an earlier release; `make earlier` runs it"]
     fn a_drain_names_members_that_are_too_old_and_leaves_them_working() {
         let binary = env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is an earlier `tombolo`");
         let stage = Stage::start("{}");

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tombolo_test_support::{Clusterset, Finished, eventually, within};
+use tombolo_test_support::{Clusterset, Finished, HANG_LIMIT, eventually, http_get, time_limit, within};
 
-use crate::{AKS, EKS, GKE};
+use crate::client::{imported, listener};
+use crate::{AKS, EKS, GKE, HOLD, ONE_BROKER};
 
 /// Runs a drill with 100 requests per second from `from`. The target serves them until it fails.
 fn drill(clusterset: &Clusterset, kind: &str, target: &str, from: &str, more: &[&str]) -> (i32, Value) {
@@ -34,7 +35,11 @@ fn assert_proved(kind: &str, code: i32, result: Value) {
     let failover = result["failover_ms"]
         .as_f64()
         .unwrap_or_else(|| panic!("{kind} has no failover: {result}"));
-    assert!(failover > 0.0 && failover < 1000.0, "{kind}: {failover} ms");
+    let limit = time_limit(Duration::from_secs(1));
+    assert!(
+        failover > 0.0 && failover < limit.as_secs_f64() * 1000.0,
+        "{kind}: {failover} ms"
+    );
     assert!(result["failback_ms"].is_number(), "{kind}: no failback: {result}");
     assert!(result["requests_total"].as_u64() > Some(500), "{kind}: {result}");
     assert_eq!(
@@ -46,7 +51,7 @@ fn assert_proved(kind: &str, code: i32, result: Value) {
 
 /// The links return a moment after a drill.
 fn await_links(clusterset: &Clusterset) {
-    within(Duration::from_secs(60), "all links are up", || {
+    within(time_limit(Duration::from_secs(60)), "all links are up", || {
         let links = clusterset.json(&["get", "links"]);
         let up = links["items"]
             .as_array()
@@ -57,7 +62,58 @@ fn await_links(clusterset: &Clusterset) {
     });
 }
 
+/// The drill of the README, at a rate that a slow machine can serve.
 #[test]
+fn calls_fail_over_in_a_drill_and_return() {
+    let mut clusterset = Clusterset::relocated();
+    clusterset.up_with(&[ONE_BROKER]);
+    let options = [
+        "--http-get=/",
+        "--rate=10",
+        "--duration=5s",
+        "--latency-budget=1m",
+    ];
+
+    let (code, result) = drill(&clusterset, "service-down", AKS, AKS, &options);
+
+    assert_eq!(
+        (code, &result["verdict"]),
+        (0, &Value::from("passed")),
+        "{result}"
+    );
+    assert_eq!(result["requests_failed"], 0, "{result}");
+    assert!(result["failover_ms"].is_number(), "{result}");
+
+    let checkout = imported(&clusterset, AKS, "checkout");
+    eventually(HANG_LIMIT, "calls return", || {
+        http_get(checkout).is_ok_and(|body| body.contains(AKS))
+    });
+}
+
+#[test]
+fn calls_fail_over_when_a_cluster_is_killed() {
+    let mut clusterset = Clusterset::relocated();
+    clusterset.up_with(&[ONE_BROKER]);
+    let addresses = [imported, listener].map(|address| address(&clusterset, GKE, "checkout"));
+    let await_server = |cluster: &str| {
+        for address in addresses {
+            within(HANG_LIMIT, &format!("{cluster} answers at {address}"), || {
+                let mut answers = (0..20).map(|_| http_get(address));
+                let other = answers.find(|answer| !answer.as_ref().is_ok_and(|body| body.contains(cluster)));
+                other.map_or(Ok(()), Err)
+            });
+        }
+    };
+    await_server(GKE);
+
+    clusterset.kill(GKE, Some("backends"), HOLD);
+    clusterset.kill(AKS, None, HOLD);
+
+    await_server(EKS);
+}
+
+#[test]
+#[ignore = "needs an idle machine; `make e2e` runs it"]
 fn drills_are_conclusive_or_reported_as_inconclusive() {
     let clusterset = Clusterset::start();
     let short = ["--duration", "5s", "--baseline", "2s", "--recovery", "5s"];
@@ -139,6 +195,7 @@ fn http_fault(clusterset: &Clusterset, from: &str, fault: &[&str]) -> Finished {
 }
 
 #[test]
+#[ignore = "needs an idle machine; `make e2e` runs it"]
 fn http_faults_are_hidden_by_retries_or_ended_by_the_error_budget() {
     let clusterset = Clusterset::start();
     // The policy of AKS sends requests again.

@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 use tombolo_test_support::{Clusterset, Running, eventually, udp_exchange};
 
 use crate::client::{LIMIT, assert_answer, curl, wait_for};
-use crate::shop::apply;
 use crate::{AKS, EKS};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn the_gateway_of_the_demo_fails_over_and_keeps_its_address() {
     let mut clusterset = Clusterset::start();
     let edge = address(&clusterset, EKS, "shop", "http");
@@ -48,13 +48,14 @@ fn the_gateway_of_the_demo_fails_over_and_keeps_its_address() {
     assert_eq!(clusterset.stop(), 0);
     let first = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: first, namespace: blog}, \
         spec: {gatewayClassName: tombolo, listeners: [{name: http, protocol: HTTP, port: 80}]}}";
-    apply(&clusterset, EKS, "first", first);
+    clusterset.apply(EKS, "first", first);
     clusterset.up();
     assert_eq!(address(&clusterset, EKS, "shop", "http"), edge);
     assert_ne!(address(&clusterset, EKS, "first", "http"), edge);
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn gateways_serve_each_protocol_and_follow_their_manifests() {
     let mut clusterset = Clusterset::prepared();
     let [www, api, _] =
@@ -63,10 +64,10 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
     broken["metadata"]["name"] = "broken".into();
     broken["stringData"]["tls.key"] = api["stringData"]["tls.key"].clone();
     for (file, secret) in [("www", www), ("api", api), ("broken", broken)] {
-        apply(&clusterset, AKS, file, &secret.to_string());
+        clusterset.apply(AKS, file, &secret.to_string());
     }
     let manifests = include_str!("edge/gateways.yaml");
-    apply(&clusterset, AKS, "site", manifests);
+    clusterset.apply(AKS, "site", manifests);
     let _nginx = nginx(&clusterset);
     clusterset.up();
     let at = |listener: &str| address(&clusterset, AKS, "site", listener);
@@ -149,25 +150,15 @@ fn gateways_serve_each_protocol_and_follow_their_manifests() {
         assert!(answer.starts_with("HTTP/2 200"), "{answer}");
     };
     while_repeating(calls, || {
-        apply(
-            &clusterset,
-            AKS,
-            "www",
-            &secret(&clusterset, "www.example").to_string(),
-        );
+        clusterset.apply(AKS, "www", &secret(&clusterset, "www.example").to_string());
         eventually(LIMIT, "the new certificate is served", || {
             https("www.example", "/", &[]).starts_with("HTTP/2 200")
         });
-        apply(&clusterset, AKS, "site", &manifests.replace("/missing", "/gone"));
+        clusterset.apply(AKS, "site", &manifests.replace("/missing", "/gone"));
         wait_for(200, plain, "/missing", &[]);
     });
 
-    apply(
-        &clusterset,
-        AKS,
-        "site",
-        &manifests.replace("hostname: api", "hostnames: api"),
-    );
+    clusterset.apply(AKS, "site", &manifests.replace("hostname: api", "hostnames: api"));
     let problem = "the listener api cannot be read: unknown field `hostnames`";
     eventually(LIMIT, "the edge names the mistake", || {
         clusterset.tombolo(&["get", "gateways"]).stdout.contains(problem)

@@ -5,9 +5,10 @@ use tombolo_test_support::within;
 
 use crate::AKS;
 use crate::client::{LIMIT, listener, wait_for};
-use crate::shop::{BARE, Shop, apply};
+use crate::shop::{BARE, Shop};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn an_entry_of_another_namespace_is_listed_by_get_egress_and_then_refused() {
     let mut shop = Shop::start();
     let (address, port) = BARE.split_once(':').expect("an address");
@@ -18,7 +19,7 @@ fn an_entry_of_another_namespace_is_listed_by_get_egress_and_then_refused() {
     let write = |kind: &str, namespace: &str, spec| {
         let metadata = json!({ "name": "pay", "namespace": namespace });
         let object = json!({ "apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": metadata, "spec": spec });
-        apply(&shop.clusterset, AKS, kind, &object.to_string());
+        shop.clusterset.apply(AKS, kind, &object.to_string());
     };
     write("ServiceEntry", "bank", entry.clone());
     write("VirtualService", "shop", routes);

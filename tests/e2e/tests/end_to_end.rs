@@ -9,6 +9,7 @@ use crate::shop::Shop;
 use crate::{AKS, EKS, GKE};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_policy_can_require_mtls_from_pod_to_pod() {
     let mut shop = Shop::start();
     let with_sidecar = listener(&shop.clusterset, AKS, "back");
@@ -21,6 +22,7 @@ fn a_policy_can_require_mtls_from_pod_to_pod() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn connections_to_another_cluster_share_their_flows() {
     const CONNECTIONS: u64 = 60;
     let mut shop = Shop::start();
@@ -42,6 +44,7 @@ fn connections_to_another_cluster_share_their_flows() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn calls_from_another_cluster_follow_a_changed_target_port() {
     let mut shop = Shop::start_with(|clusterset| {
         // The second port of the pod leads to no application.
@@ -72,6 +75,7 @@ fn calls_from_another_cluster_follow_a_changed_target_port() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn sidecars_of_a_shared_network_pass_no_gateway() {
     let mut shop = Shop::start_with(|clusterset| {
         replace(
@@ -130,7 +134,7 @@ mod earlier {
     use crate::ca::earlier::replace_eks;
 
     #[test]
-    #[ignore = "`make earlier` runs it with the first release that had the mesh"]
+    #[ignore = "needs an earlier release; `make earlier` runs it"]
     fn a_member_of_an_earlier_release_works_until_mtls_from_pod_to_pod_is_required() {
         let shop = Shop::start();
         let [to_earlier, from_earlier, from_current] = [(AKS, "front"), (EKS, "back"), (AKS, "back")]

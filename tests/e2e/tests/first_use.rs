@@ -1,4 +1,4 @@
-//! The first steps of a new user: `up`, dig, curl, a datagram.
+//! The first steps of a new user: `up`, a DNS query, an HTTP call, a datagram.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use tombolo_test_support::{Clusterset, dig, http_get, tcp_bytes, udp_exchange};
+use tombolo_test_support::{
+    Clusterset, dig, eventually, http_get, lookup, tcp_bytes, time_limit, udp_exchange,
+};
 
 use crate::{AKS, EKS, GKE};
 
@@ -14,21 +16,53 @@ const CHECKOUT: &str = "checkout.shop.svc.clusterset.local";
 
 #[test]
 fn a_new_clusterset_works() {
-    let clusterset = Clusterset::start();
+    let clusterset = Clusterset::start_relocated();
     assert!(
-        clusterset.ready_after() < Duration::from_secs(30),
+        clusterset.ready_after() < time_limit(Duration::from_secs(30)),
         "ready after {:?}",
         clusterset.ready_after()
     );
     up_prints_one_screen(&clusterset);
+    await_listeners(&clusterset);
     names_resolve_in_every_cluster(&clusterset);
     headless_names_resolve_to_each_pod(&clusterset);
     other_names_do_not_resolve(&clusterset);
-    truncated_answers_are_complete_over_tcp(&clusterset);
     traffic_stays_local(&clusterset);
     remote_backends_are_reached(&clusterset);
     operator_commands_show_the_clusterset(&clusterset);
     random_bytes_do_not_disturb_any_process(&clusterset);
+}
+
+#[test]
+#[ignore = "needs dig; `make e2e` runs it"]
+fn dig_gets_the_same_answers_and_completes_truncated_ones_over_tcp() {
+    let clusterset = Clusterset::start();
+    await_listeners(&clusterset);
+    let server = clusterset.dns(EKS);
+    let name = "ledger.shop.svc.clusterset.local";
+    for (name, record_type) in [
+        (CHECKOUT, "A"),
+        (CHECKOUT, "AAAA"),
+        (CHECKOUT, "SRV"),
+        (name, "A"),
+        ("dns-version.clusterset.local", "TXT"),
+        ("nothing.shop.svc.clusterset.local", "A"),
+        ("example.com", "A"),
+    ] {
+        assert_eq!(
+            dig(server, name, record_type, &[]),
+            lookup(server, name, record_type)
+        );
+    }
+
+    let small = dig(server, name, "SRV", &["+noedns", "+ignore"]);
+    let whole = dig(server, name, "SRV", &["+tcp"]);
+    let followed = dig(server, name, "SRV", &["+noedns"]);
+    assert_eq!(whole.records.len(), 4, "{whole:?}");
+    assert_eq!(
+        followed.records, whole.records,
+        "truncated over UDP ({small:?}), whole after the retry"
+    );
 }
 
 fn up_prints_one_screen(clusterset: &Clusterset) {
@@ -41,14 +75,43 @@ fn up_prints_one_screen(clusterset: &Clusterset) {
     let suggestions = after_try.take_while(|line| !line.is_empty());
     assert_eq!(suggestions.count(), 3, "{printed}");
 
-    // An export can be pending for a moment.
-    let lines = printed.lines().filter(|line| !line.starts_with("warning:"));
-    assert!(lines.count() <= 24, "{printed}");
+    assert!(
+        !printed.contains("warning:") && printed.lines().count() <= 24,
+        "{printed}"
+    );
+}
+
+/// `up` waits until the agents have all exports. DNS servers and gateways get them a moment later.
+fn await_listeners(clusterset: &Clusterset) {
+    let mut names = vec![
+        (CHECKOUT.to_owned(), 8080),
+        ("invoices.shop.svc.clusterset.local".to_owned(), 8081),
+    ];
+    names.extend([AKS, GKE].map(|exporter| {
+        (
+            format!("ledger-1.{exporter}.ledger.shop.svc.clusterset.local"),
+            8082,
+        )
+    }));
+
+    for cluster in [AKS, EKS, GKE] {
+        let addresses = |name: &str| lookup(clusterset.dns(cluster), name, "A").addresses();
+        let answers = |(name, port): &(String, u16)| {
+            let address = addresses(name).pop();
+            address.is_some_and(|address| http_get(SocketAddr::new(address, *port)).is_ok())
+        };
+
+        eventually(
+            time_limit(Duration::from_secs(1)),
+            "all imports are served",
+            || !addresses("telemetry.shop.svc.clusterset.local").is_empty() && names.iter().all(answers),
+        );
+    }
 }
 
 /// The address of a ClusterSetIP service in the DNS of `cluster`.
 fn clusterset_ip(clusterset: &Clusterset, cluster: &str, name: &str) -> IpAddr {
-    let answer = dig(clusterset.dns(cluster), name, "A", &[]);
+    let answer = lookup(clusterset.dns(cluster), name, "A");
     let [address] = answer.addresses()[..] else {
         panic!("{name} in {cluster}: {answer:?}")
     };
@@ -61,20 +124,20 @@ fn names_resolve_in_every_cluster(clusterset: &Clusterset) {
         for name in ["checkout", "invoices", "telemetry"] {
             clusterset_ip(clusterset, cluster, &format!("{name}.shop.svc.clusterset.local"));
         }
-        let srv = dig(server, CHECKOUT, "SRV", &[]);
+        let srv = lookup(server, CHECKOUT, "SRV");
         assert_eq!(
             srv.records,
             [format!("0 100 8080 {CHECKOUT}.")],
             "{cluster}: one record, port and own name"
         );
-        let named = dig(server, &format!("_http._tcp.{CHECKOUT}"), "SRV", &[]);
+        let named = lookup(server, &format!("_http._tcp.{CHECKOUT}"), "SRV");
         assert_eq!(named.records, srv.records, "{cluster}");
-        let version = dig(server, "dns-version.clusterset.local", "TXT", &[]);
-        assert_eq!(version.records, ["\"1.0.0\""], "{cluster}");
-        let upper = dig(server, "CheckOut.Shop.svc.CLUSTERSET.local", "A", &[]);
+        let version = lookup(server, "dns-version.clusterset.local", "TXT");
+        assert_eq!(version.records, ["1.0.0"], "{cluster}");
+        let upper = lookup(server, "CheckOut.Shop.svc.CLUSTERSET.local", "A");
         assert_eq!(
             upper.addresses(),
-            dig(server, CHECKOUT, "A", &[]).addresses(),
+            lookup(server, CHECKOUT, "A").addresses(),
             "{cluster}: case does not matter"
         );
     }
@@ -83,7 +146,7 @@ fn names_resolve_in_every_cluster(clusterset: &Clusterset) {
 fn headless_names_resolve_to_each_pod(clusterset: &Clusterset) {
     for cluster in [AKS, EKS, GKE] {
         let server = clusterset.dns(cluster);
-        let all: BTreeSet<IpAddr> = dig(server, "ledger.shop.svc.clusterset.local", "A", &[])
+        let all: BTreeSet<IpAddr> = lookup(server, "ledger.shop.svc.clusterset.local", "A")
             .addresses()
             .into_iter()
             .collect();
@@ -95,7 +158,7 @@ fn headless_names_resolve_to_each_pod(clusterset: &Clusterset) {
         for exporter in [AKS, GKE] {
             for pod in ["ledger-0", "ledger-1"] {
                 let name = format!("{pod}.{exporter}.ledger.shop.svc.clusterset.local");
-                let answer = dig(server, &name, "A", &[]);
+                let answer = lookup(server, &name, "A");
                 let [address] = answer.addresses()[..] else {
                     panic!("{name} in {cluster}: {answer:?}")
                 };
@@ -125,26 +188,13 @@ fn other_names_do_not_resolve(clusterset: &Clusterset) {
         (CHECKOUT, "AAAA", "NOERROR"),
         ("example.com", "A", "REFUSED"),
     ] {
-        let answer = dig(server, name, record_type, &[]);
+        let answer = lookup(server, name, record_type);
         assert_eq!(
             (answer.rcode.as_str(), answer.records.len()),
             (rcode, 0),
             "{name} {record_type}"
         );
     }
-}
-
-fn truncated_answers_are_complete_over_tcp(clusterset: &Clusterset) {
-    let server = clusterset.dns(EKS);
-    let name = "ledger.shop.svc.clusterset.local";
-    let small = dig(server, name, "SRV", &["+noedns", "+ignore"]);
-    let whole = dig(server, name, "SRV", &["+tcp"]);
-    let followed = dig(server, name, "SRV", &["+noedns"]);
-    assert_eq!(whole.records.len(), 4, "{whole:?}");
-    assert_eq!(
-        followed.records, whole.records,
-        "truncated over UDP ({small:?}), whole after the retry"
-    );
 }
 
 fn traffic_stays_local(clusterset: &Clusterset) {
@@ -186,7 +236,8 @@ fn remote_backends_are_reached(clusterset: &Clusterset) {
 fn status_by_one_broker(clusterset: &Clusterset) {
     let operator = clusterset.data_dir().join("brokers/1/data/operator");
     let operator = operator.to_str().expect("a path in UTF-8");
-    let status = clusterset.json(&["status", "--broker", "127.10.0.2:7400", "--identity", operator]);
+    let broker = clusterset.relocate("127.10.0.2:7400");
+    let status = clusterset.json(&["status", "--broker", &broker, "--identity", operator]);
     let brokers = status["brokers"].as_array().expect("brokers");
     assert!(
         brokers.len() == 3 && brokers.iter().all(|broker| broker["reachable"] == true),
@@ -221,7 +272,7 @@ fn operator_commands_show_the_clusterset(clusterset: &Clusterset) {
     assert_eq!(resolved.code, 0, "{resolved:?}");
     let explained = clusterset.tombolo(&["explain", "shop/checkout", "--from", AKS]);
     assert_eq!(explained.code, 0, "{explained:?}");
-    for word in [AKS, EKS, GKE, "127.11.1.1"] {
+    for word in [AKS, EKS, GKE, &clusterset.relocate("127.11.1.1")] {
         assert!(explained.stdout.contains(word), "{word}: {}", explained.stdout);
     }
     let check = clusterset.tombolo(&["check"]);
@@ -244,9 +295,7 @@ fn random_bytes_do_not_disturb_any_process(clusterset: &Clusterset) {
         "127.11.0.10:7432",
         "127.11.0.3:7442",
     ];
-    let listeners = listeners
-        .into_iter()
-        .map(|listener| listener.parse().expect("an address"));
+    let listeners = listeners.into_iter().map(|listener| clusterset.address(listener));
     for address in listeners.chain(import_addresses(clusterset)) {
         for len in [1, 17, 512, noise.len()] {
             // The reaction does not matter here. The processes are checked below.

@@ -1,4 +1,7 @@
-//! End-to-end tests in one binary. They use fixed loopback addresses, so `make e2e` runs each in its own network namespace.
+//! End-to-end tests in one binary.
+//!
+//! The tests of `make test` relocate their clusterset to free loopback addresses, and need no other program. The others use the
+//! demo's addresses, so `make e2e` runs each in its own network namespace.
 
 mod access;
 mod broken_files;
@@ -14,7 +17,6 @@ mod end_to_end;
 mod first_use;
 mod manifests;
 mod observability;
-mod pipes;
 mod refusals;
 mod requests;
 mod restarts;
@@ -27,3 +29,9 @@ mod trust;
 const AKS: &str = "aks-westeurope";
 const EKS: &str = "eks-us-east-1";
 const GKE: &str = "gke-us-central1";
+
+/// How long a killed process stays away. No test takes as long.
+const HOLD: std::time::Duration = std::time::Duration::from_secs(3600);
+
+/// An option of `up` for tests that are not about brokers. Three unoptimised ones need more CPU than all other idle processes.
+const ONE_BROKER: &str = "--brokers=1";

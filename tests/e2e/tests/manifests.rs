@@ -99,6 +99,7 @@ fn finding(clusterset: &Clusterset, message: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs dig and a network namespace; `make e2e` runs it"]
 fn manifests_of_every_origin_are_served() {
     let mut clusterset = Clusterset::start();
     let status = clusterset.tombolo(&["status"]);
@@ -143,6 +144,7 @@ fn manifests_of_every_origin_are_served() {
 }
 
 #[test]
+#[ignore = "needs dig and a network namespace; `make e2e` runs it"]
 fn services_that_cannot_be_called_are_findings() {
     let clusterset = Clusterset::start();
     write(

@@ -16,6 +16,7 @@ use crate::shop::Shop;
 use crate::{AKS, EKS};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn calls_can_be_followed() {
     let mut shop = Shop::start();
     wait_for(200, listener(&shop.clusterset, AKS, "front"), "/", &[]);

@@ -48,6 +48,7 @@ fn refused(what: &str, finished: &Finished, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs dig and a network namespace; `make e2e` runs it"]
 fn every_refusal_has_a_solution() {
     let clusterset = Clusterset::start();
     let config = fourth(&clusterset, "kind-four");

@@ -18,6 +18,7 @@ use crate::client::{LIMIT, assert_answer, curl, listener};
 use peers::{Programs, Servers};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn requests_of_real_clients() {
     let programs = Programs::get();
     let mut clusterset = Clusterset::prepared();

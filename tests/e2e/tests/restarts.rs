@@ -41,7 +41,7 @@ fn vips(clusterset: &Clusterset) -> String {
 
 #[test]
 fn a_restart_keeps_identities_and_addresses() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
     let keys = fingerprint(&clusterset);
     let addresses = vips(&clusterset);
     let clusters = clusterset.clusters();
@@ -62,13 +62,13 @@ fn a_restart_keeps_identities_and_addresses() {
     assert_eq!(vips(&clusterset), addresses, "clusterset IPs");
     assert_eq!(clusterset.stop(), 0);
 
-    let taken = TcpListener::bind("127.11.0.2:7443").expect("free after the stop");
+    let taken = TcpListener::bind(clusterset.address("127.11.0.2:7443")).expect("free after the stop");
     let refused = clusterset.tombolo(&again);
     assert_ne!(refused.code, 0);
     assert!(
         refused
             .stderr
-            .contains("127.11.0.2:7443 (gateway of aks-westeurope)"),
+            .contains(&clusterset.relocate("127.11.0.2:7443 (gateway of aks-westeurope)")),
         "{refused:?}"
     );
     drop(taken);
@@ -95,7 +95,7 @@ fn a_restart_keeps_identities_and_addresses() {
 
 #[test]
 fn detach_returns_when_ready_and_down_stops_it() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
     assert_eq!(clusterset.stop(), 0);
     let clusters = clusterset.clusters();
     let detached = clusterset.tombolo(&["up", "--detach", "--clusters", clusters.to_str().expect("a path")]);
@@ -108,7 +108,7 @@ fn detach_returns_when_ready_and_down_stops_it() {
     );
     let down = clusterset.tombolo(&["down"]);
     assert_eq!(down.code, 0, "{down:?}");
-    TcpListener::bind("127.11.0.2:7443").expect("nothing is left running");
+    TcpListener::bind(clusterset.address("127.11.0.2:7443")).expect("nothing is left running");
     let again = clusterset.tombolo(&["down"]);
     assert_ne!(again.code, 0);
     assert!(

@@ -40,7 +40,7 @@ impl Shop {
                 "kind: ServiceExport\n",
                 &format!("kind: ServiceExport\n{with_sidecar}"),
             );
-            apply(&clusterset, cluster, name, &manifests);
+            clusterset.apply(cluster, name, &manifests);
             let config = clusterset.clusters().join(cluster).join("cluster.toml");
             let text = fs::read_to_string(&config)
                 .expect("readable")
@@ -57,12 +57,7 @@ inbound = [{{ listen = "{endpoint}:8095", target = "{endpoint}:18095" }}]
             );
             fs::write(config, text + &sidecar).expect("written");
         }
-        apply(
-            &clusterset,
-            GKE,
-            "bare",
-            &exported("bare", 8095, &[("127.13.1.31", "v1")]),
-        );
+        clusterset.apply(GKE, "bare", &exported("bare", 8095, &[("127.13.1.31", "v1")]));
 
         let config = clusterset.path("nginx.conf");
         let folder = clusterset.path("");
@@ -87,7 +82,7 @@ inbound = [{{ listen = "{endpoint}:8095", target = "{endpoint}:18095" }}]
 
     /// Adds or replaces an object of `mesh.tombolo.io` in the namespace `shop`.
     pub(crate) fn policy(&self, cluster: &str, kind: &str, spec: &str) {
-        apply(&self.clusterset, cluster, kind, &policy(kind, spec));
+        self.clusterset.apply(cluster, kind, &policy(kind, spec));
     }
 
     /// What the sidecars of a cluster have printed.
@@ -109,16 +104,6 @@ pub(crate) fn policy(kind: &str, spec: &str) -> String {
     format!(
         "{{apiVersion: mesh.tombolo.io/v1alpha1, kind: {kind}, metadata: {{name: test, namespace: shop}}, spec: {spec}}}\n"
     )
-}
-
-/// Writes a file of manifests. The agent never sees half of it.
-pub(crate) fn apply(clusterset: &Clusterset, cluster: &str, name: &str, text: &str) {
-    let unfinished = clusterset.path("unfinished");
-    fs::write(&unfinished, text).expect("written");
-    let path = clusterset
-        .clusters()
-        .join(format!("{cluster}/manifests/{name}.yaml"));
-    fs::rename(unfinished, path).expect("moved");
 }
 
 /// The program with OPA and the OpenTelemetry collector. Its first build takes minutes.

@@ -27,11 +27,13 @@ const LANES: usize = 4;
 const SEEDS: Range<u64> = 0..100;
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn client_and_server_see_the_same_with_and_without_sidecars() {
     compare_ways(&[Way::Direct, Way::One, Way::Pair, Way::Far]);
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn client_and_server_see_the_same_through_the_edge() {
     compare_ways(&[Way::Direct, Way::Edge]);
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tombolo_test_support::{Clusterset, dig, eventually, http_get, within};
+use tombolo_test_support::{Clusterset, HANG_LIMIT, eventually, http_get, lookup, time_limit, within};
 
 use crate::ca::{output, refused};
 use crate::{AKS, EKS, GKE};
@@ -14,12 +14,7 @@ const RENEWAL: Duration = Duration::from_secs(60);
 
 /// Whether aks can call `invoices` in eks through a tunnel.
 fn tunnel_works(clusterset: &Clusterset) -> bool {
-    let answer = dig(
-        clusterset.dns(AKS),
-        "invoices.shop.svc.clusterset.local",
-        "A",
-        &[],
-    );
+    let answer = lookup(clusterset.dns(AKS), "invoices.shop.svc.clusterset.local", "A");
     let address = answer.addresses().first().map(|ip| SocketAddr::new(*ip, 8081));
     address.is_some_and(|address| http_get(address).is_ok_and(|body| body.contains(EKS)))
 }
@@ -31,12 +26,13 @@ fn stage(clusterset: &Clusterset) -> String {
 
 #[test]
 fn the_root_is_rotated_and_a_cluster_evicted() {
-    let mut clusterset = Clusterset::start();
+    let mut clusterset = Clusterset::start_relocated();
+    eventually(HANG_LIMIT, "the first call", || tunnel_works(&clusterset));
     let absent = clusterset.path("absent").display().to_string();
     output(&clusterset, &["operator", "create", "absent", "--out", &absent]);
 
     for expected in ["staged", "switched", "steady"] {
-        let (_, took) = within(RENEWAL, "the next stage", || {
+        let (_, took) = within(time_limit(RENEWAL), "the next stage", || {
             let finished = clusterset.tombolo(&["ca", "rotate"]);
             if finished.code == 0 {
                 Ok(())
@@ -59,29 +55,24 @@ fn the_root_is_rotated_and_a_cluster_evicted() {
 
     // New tunnels use only the new root.
     clusterset.kill(EKS, Some("gateway"), Duration::from_millis(100));
-    eventually(Duration::from_secs(15), "new tunnels under the new root", || {
-        tunnel_works(&clusterset)
-    });
+    eventually(
+        time_limit(Duration::from_secs(15)),
+        "new tunnels under the new root",
+        || tunnel_works(&clusterset),
+    );
     assert_eq!(clusterset.stop(), 0);
     clusterset.up();
     assert!(tunnel_works(&clusterset), "no traffic after a full restart");
 
     assert_eq!(clusterset.tombolo(&["evict", EKS, "--yes"]).code, 0);
     let cut = eventually(
-        Duration::from_secs(5),
+        time_limit(Duration::from_secs(5)),
         "the evicted cluster is disconnected",
         || !tunnel_works(&clusterset),
     );
     eprintln!("evicted → no traffic: {} ms", cut.as_millis());
-    eventually(Duration::from_secs(5), "its exports are gone", || {
-        dig(
-            clusterset.dns(GKE),
-            "invoices.shop.svc.clusterset.local",
-            "A",
-            &[],
-        )
-        .rcode
-            == "NXDOMAIN"
+    eventually(time_limit(Duration::from_secs(5)), "its exports are gone", || {
+        lookup(clusterset.dns(GKE), "invoices.shop.svc.clusterset.local", "A").rcode == "NXDOMAIN"
     });
     commands_name_the_eviction(&clusterset);
 
@@ -102,10 +93,14 @@ fn commands_name_the_eviction(clusterset: &Clusterset) {
     let config = clusterset.clusters().join(EKS).join("cluster.toml");
     let config = config.to_string_lossy();
 
-    eventually(Duration::from_secs(20), "`check` names the eviction", || {
-        let checked = clusterset.tombolo(&["check", "--config", &config]);
-        checked.code == 1 && checked.stdout.contains("after an eviction")
-    });
+    eventually(
+        time_limit(Duration::from_secs(20)),
+        "`check` names the eviction",
+        || {
+            let checked = clusterset.tombolo(&["check", "--config", &config]);
+            checked.code == 1 && checked.stdout.contains("after an eviction")
+        },
+    );
     refused(
         clusterset,
         &["leave", "--yes", "--config", &config],

@@ -18,6 +18,7 @@ const DISKS: usize = 7;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
+#[ignore = "needs real clusters; `make gateways` runs it"]
 fn brokers_are_installed_upgraded_and_replaced() {
     let testbed = Testbed::start(&[ClusterSpec::numbered(1)]).expect("the testbed starts");
     let cluster = testbed.cluster("c1");

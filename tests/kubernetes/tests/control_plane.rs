@@ -11,6 +11,7 @@ use tombolo_test_support::within;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs an API server; `make kubernetes` runs it"]
 fn data_survives_a_restart_of_etcd_and_the_api_server() {
     let plane = ControlPlane::start(Options::default()).expect("the control plane starts");
     plane
@@ -34,6 +35,7 @@ fn data_survives_a_restart_of_etcd_and_the_api_server() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make kubernetes` runs it"]
 fn a_service_account_has_only_its_rbac_permissions() {
     let plane = ControlPlane::start(Options {
         controller_manager: true,
@@ -72,7 +74,7 @@ fn a_service_account_has_only_its_rbac_permissions() {
 }
 
 #[test]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 fn the_newest_and_the_oldest_minor_serve_both_families() {
     let cidrs = ["10.97.0.0/16", "fd00:97::/112"].map(|cidr| cidr.parse().expect("a range"));
     for version in [Version::Newest, Version::Oldest] {
@@ -98,6 +100,7 @@ fn the_newest_and_the_oldest_minor_serve_both_families() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make kubernetes` runs it"]
 fn a_dropped_control_plane_leaves_nothing_behind() {
     let plane = ControlPlane::start(Options::default()).expect("the control plane starts");
     let folder = plane.logs();

@@ -10,6 +10,7 @@ use tombolo_test_support::within;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs real clusters; `make kubernetes` runs it"]
 fn pods_of_one_network_reach_each_other_in_both_families() {
     let spec = |number| ClusterSpec {
         proxy_mode: ProxyMode::Nftables,
@@ -48,6 +49,7 @@ fn pods_of_one_network_reach_each_other_in_both_families() {
 }
 
 #[test]
+#[ignore = "needs real clusters; `make kubernetes` runs it"]
 fn with_equal_pod_ranges_only_nodes_are_reachable() {
     let twin = ClusterSpec {
         name: "c2".to_owned(),
@@ -77,6 +79,7 @@ fn with_equal_pod_ranges_only_nodes_are_reachable() {
 }
 
 #[test]
+#[ignore = "needs real clusters; `make kubernetes` runs it"]
 fn services_work_while_components_are_down() {
     let testbed = Testbed::start(&[ClusterSpec::numbered(1)]).expect("the testbed starts");
     let cluster = testbed.cluster("c1");

@@ -148,7 +148,7 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 #[test]
-#[ignore = "takes a minute; `make ci` runs it"]
+#[ignore = "takes a minute; `make system` runs it"]
 fn every_mutant_is_caught() {
     for mutant in Mutant::ALL {
         let caught = failures(MUTANT_SEEDS, Some(mutant), false).pop_first();

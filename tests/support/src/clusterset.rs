@@ -8,60 +8,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::wait::within;
+use crate::addresses::Block;
+use crate::programs::{Running, binary, faketime, repository};
+use crate::wait::{HANG_LIMIT, within};
 
-/// On an idle machine, `up` needs less than 15 s. Test machines can be busy.
-const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// Includes the drain time of every process.
-const STOP_DEADLINE: Duration = Duration::from_secs(30);
-
-/// The root folder of the repository.
-#[must_use]
-pub fn repository() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors()
-        .nth(2)
-        .expect("tests/support is two folders below the root")
-        .to_owned()
-}
-
-/// The checked-out version, as reported by `git describe`.
-///
-/// # Errors
-/// If git fails.
-pub fn commit() -> Result<String> {
-    let output = Command::new("git")
-        .args(["describe", "--always", "--dirty", "--abbrev=12"])
-        .current_dir(repository())
-        .output()
-        .context("`git` does not start")?;
-    let message = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`git describe` failed: {message}");
-    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-}
-
-/// The path of the tested binary.
-///
-/// # Panics
-/// If `TOMBOLO_BIN` is not set. `make e2e` builds the binary and sets the variable.
-#[must_use]
-pub fn binary() -> PathBuf {
-    let path = std::env::var_os("TOMBOLO_BIN")
-        .map_or_else(|| repository().join("target/release/tombolo"), PathBuf::from);
-    let path = if path.is_absolute() {
-        path
-    } else {
-        repository().join(path)
-    };
-    assert!(path.is_file(), "{} is not built; run `make e2e`", path.display());
-    path
-}
+/// `up` gives up by itself when its processes make no progress.
+const READY_DEADLINE: Duration = Duration::from_secs(900);
 
 /// The result of a command.
 #[derive(Debug, Clone)]
@@ -93,16 +50,18 @@ pub struct Clusterset {
     environment: Vec<(&'static str, String)>,
     up: Option<Child>,
     ready_after: Duration,
+    addresses: Block,
 }
 
 impl Clusterset {
-    /// Copies `clusters/local`, starts it, and waits until it is ready.
+    /// Copies `clusters/local`, starts it, and waits until it is ready. It has the demo's addresses, so the test needs its own
+    /// network namespace.
     ///
     /// # Panics
     /// If it does not become ready. The message contains the output of `up`.
     #[must_use]
     pub fn start() -> Self {
-        let mut clusterset = Self::new();
+        let mut clusterset = Self::prepared();
         clusterset.up();
         clusterset
     }
@@ -110,7 +69,60 @@ impl Clusterset {
     /// Copies `clusters/local`. The test can edit it before it calls [`Self::up`].
     #[must_use]
     pub fn prepared() -> Self {
-        Self::new()
+        Self::new(Block::OF_DEMO)
+    }
+
+    /// Like [`Self::start`], at loopback addresses that nothing else uses. [`Self::relocate`] translates those of the demo.
+    #[must_use]
+    pub fn start_relocated() -> Self {
+        let mut clusterset = Self::relocated();
+        clusterset.up();
+        clusterset
+    }
+
+    /// Like [`Self::start_relocated`], but does not start it.
+    ///
+    /// # Panics
+    /// If its files cannot be written.
+    #[must_use]
+    pub fn relocated() -> Self {
+        let clusterset = Self::new(Block::claim());
+
+        // The other brokers follow the first one.
+        let folder = clusterset.data_dir().join("brokers/1");
+        let config = "id = 1\nbootstrap = true\nclusterset = 'demo'\ndata_dir = 'data'\nprofile = 'lan'\n\
+            api = '127.10.0.1:7400'\npeer = '127.10.0.1:7401'\nadmin = '127.10.0.1:7402'\n";
+        fs::create_dir_all(&folder).expect("the folder is created");
+        fs::write(folder.join("broker.toml"), clusterset.relocate(config)).expect("written");
+
+        clusterset
+    }
+
+    /// Replaces the demo's addresses in `text` by those of this clusterset.
+    #[must_use]
+    pub fn relocate(&self, text: &str) -> String {
+        self.addresses.relocate(text)
+    }
+
+    /// What `of_demo` is in this clusterset.
+    ///
+    /// # Panics
+    /// If it is no address with a port.
+    #[must_use]
+    pub fn address(&self, of_demo: &str) -> SocketAddr {
+        self.relocate(of_demo).parse().expect("an address")
+    }
+
+    /// Writes a file of manifests, in which the demo's addresses are relocated. The agent never sees half of it.
+    ///
+    /// # Panics
+    /// If it cannot be written.
+    pub fn apply(&self, cluster: &str, name: &str, text: &str) {
+        let unfinished = self.path("unfinished");
+        let path = self.clusters().join(format!("{cluster}/manifests/{name}.yaml"));
+
+        fs::write(&unfinished, self.relocate(text)).expect("written");
+        fs::rename(unfinished, path).expect("moved");
     }
 
     /// Restores a clusterset that `release` stored in `tests/e2e/stored`. All processes start at `unix_seconds`.
@@ -120,7 +132,7 @@ impl Clusterset {
     /// If the archive cannot be unpacked, or libfaketime is missing.
     #[must_use]
     pub fn stored_by(release: &str, unix_seconds: u64) -> Self {
-        let mut clusterset = Self::new();
+        let mut clusterset = Self::prepared();
         let archive = repository().join(format!("tests/e2e/stored/{release}.tar.gz"));
         let mut unpack = Command::new("tar");
         unpack
@@ -147,7 +159,7 @@ impl Clusterset {
         clusterset
     }
 
-    fn new() -> Self {
+    fn new(addresses: Block) -> Self {
         let folder = tempfile::Builder::new()
             .prefix("tombolo-")
             .tempdir()
@@ -155,12 +167,14 @@ impl Clusterset {
         copy(
             &repository().join("clusters/local"),
             &folder.path().join("clusters"),
+            &addresses,
         );
         Self {
             folder,
             environment: Vec::new(),
             up: None,
             ready_after: Duration::ZERO,
+            addresses,
         }
     }
 
@@ -328,7 +342,7 @@ impl Clusterset {
         let Some(mut child) = self.up.take() else { return 0 };
         let pid = Pid::from_raw(i32::try_from(child.id()).expect("the process ID is valid"));
         kill(pid, Signal::SIGINT).expect("`up` is running");
-        let (status, _) = within(STOP_DEADLINE, "up ends", || {
+        let (status, _) = within(HANG_LIMIT, "up ends", || {
             child.try_wait().ok().flatten().ok_or("`up` is still running")
         });
         status.code().unwrap_or(-1)
@@ -357,44 +371,8 @@ impl Clusterset {
             "gke-us-central1" => 13,
             other => panic!("no local cluster '{other}'"),
         };
-        SocketAddr::from(([127, block, 0, 10], 5353))
+        self.address(&format!("127.{block}.0.10:5353"))
     }
-}
-
-/// A process that is killed on drop.
-#[derive(Debug)]
-pub struct Running(Child);
-
-impl Running {
-    /// Starts `command`.
-    ///
-    /// # Panics
-    /// If it does not start.
-    #[must_use]
-    pub fn start(command: &mut Command) -> Self {
-        Self(
-            command
-                .spawn()
-                .unwrap_or_else(|error| panic!("{command:?}: {error}")),
-        )
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
-            eprintln!("cannot end {}: {error}", self.0.id());
-        }
-    }
-}
-
-/// The library of Debian's package `libfaketime`, which changes the clock of a process.
-#[must_use]
-pub fn faketime() -> PathBuf {
-    PathBuf::from(format!(
-        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
-        std::env::consts::ARCH
-    ))
 }
 
 impl Drop for Clusterset {
@@ -402,7 +380,13 @@ impl Drop for Clusterset {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
         }
-        let Some(mut child) = self.up.take() else { return };
+        let Some(mut child) = self.up.take() else {
+            // A failed test may have left an `up --detach`.
+            if UnixStream::connect(self.data_dir().join("up.sock")).is_ok() {
+                eprintln!("{:?}", self.tombolo(&["down"]));
+            }
+            return;
+        };
         let pid = child.id().try_into().map(Pid::from_raw);
         if pid.is_ok_and(|pid| kill(pid, Signal::SIGTERM).is_ok()) && child.wait().is_err() {
             eprintln!("cannot wait for `up`");
@@ -410,15 +394,18 @@ impl Drop for Clusterset {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy(from: &Path, to: &Path, addresses: &Block) {
     fs::create_dir_all(to).expect("the folder is readable");
     for entry in fs::read_dir(from).unwrap_or_else(|error| panic!("{}: {error}", from.display())) {
-        let entry = entry.expect("the entry is readable");
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).expect("the file is copied");
+        let path = entry.expect("the entry is readable").path();
+        let target = to.join(path.file_name().expect("an entry has a name"));
+
+        if path.is_file() {
+            let text = fs::read_to_string(path).expect("the file is text");
+            fs::write(target, addresses.relocate(&text)).expect("the file is copied");
+        } else if !path.ends_with("data") {
+            // A cluster that was started by hand has left its identity in `data`.
+            copy(&path, &target, addresses);
         }
     }
 }

@@ -1,81 +1,20 @@
-//! Network clients: dig, TCP, HTTP and UDP.
+//! Network clients: TCP, HTTP and UDP.
 
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
-use std::process::Command;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
+
+use crate::wait::time_limit;
 
 /// Long enough for a failover.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The output of dig.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    /// `NOERROR`, `NXDOMAIN`, …, or `TIMEOUT` if no server answered.
-    pub rcode: String,
-    /// The data of each record in the answer section, sorted.
-    pub records: Vec<String>,
-}
-
-impl Answer {
-    /// The records that are IP addresses.
-    #[must_use]
-    pub fn addresses(&self) -> Vec<IpAddr> {
-        self.records
-            .iter()
-            .filter_map(|record| record.parse().ok())
-            .collect()
-    }
-}
-
-/// Queries `server` with dig. `options`, such as `+tcp`, come first.
-///
-/// # Panics
-/// If dig is not installed. `make tools` installs it.
-#[must_use]
-pub fn dig(server: SocketAddr, name: &str, record_type: &str, options: &[&str]) -> Answer {
-    let output = Command::new("dig")
-        .args([
-            &format!("@{}", server.ip()),
-            "-p",
-            &server.port().to_string(),
-            "+time=2",
-            "+tries=1",
-        ])
-        .args(options)
-        .args(["-t", record_type, name])
-        .output()
-        .expect("dig starts; `make tools` installs it");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let status = text
-        .split("status: ")
-        .nth(1)
-        .and_then(|rest| rest.split(',').next());
-    let mut records = Vec::new();
-    let mut in_answer = false;
-    for line in text.lines() {
-        if line.starts_with(";; ANSWER SECTION") {
-            in_answer = true;
-        } else if line.is_empty() || line.starts_with(";;") {
-            in_answer = false;
-        } else if in_answer {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            records.push(fields.get(4..).unwrap_or_default().join(" "));
-        }
-    }
-    records.sort();
-    Answer {
-        rcode: status.unwrap_or("TIMEOUT").to_owned(),
-        records,
-    }
-}
 
 /// Sends `GET /` on a new connection and returns the body.
 ///
 /// # Errors
 /// If the connection fails.
 pub fn http_get(address: SocketAddr) -> io::Result<String> {
-    http_get_within(address, TIMEOUT)
+    http_get_within(address, time_limit(TIMEOUT))
 }
 
 /// Like [`http_get`], with another time limit.
@@ -112,15 +51,13 @@ pub fn tcp_bytes(address: SocketAddr, bytes: &[u8], limit: Duration) -> io::Resu
 /// If sending or receiving fails.
 pub fn udp_exchange(address: SocketAddr, payload: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send_to(payload, address)?;
+    socket.set_read_timeout(Some(time_limit(TIMEOUT)))?;
+    // A connected socket takes answers only from `address`, and learns at once that nothing listens there.
+    socket.connect(address)?;
+    socket.send(payload)?;
+
     let mut buffer = vec![0; 65_535];
-    let (len, from) = socket.recv_from(&mut buffer)?;
-    if from != address {
-        return Err(io::Error::other(format!(
-            "the answer came from {from}, not from {address}"
-        )));
-    }
+    let len = socket.recv(&mut buffer)?;
     buffer.truncate(len);
     Ok(buffer)
 }

@@ -7,6 +7,20 @@ use std::time::{Duration, Instant};
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// Ends a wait that would never end. No step takes this long on a slow or busy machine.
+pub const HANG_LIMIT: Duration = Duration::from_secs(120);
+
+/// The time in which something must happen. `on_idle_machine` counts only in `make timing`, which sets `TOMBOLO_TIMING`.
+/// Otherwise the test asserts what happens, and not how fast.
+#[must_use]
+pub fn time_limit(on_idle_machine: Duration) -> Duration {
+    if std::env::var_os("TOMBOLO_TIMING").is_some() {
+        on_idle_machine
+    } else {
+        on_idle_machine.max(HANG_LIMIT)
+    }
+}
+
 /// Calls `probe` until it succeeds. Returns the value and the elapsed time.
 ///
 /// # Panics

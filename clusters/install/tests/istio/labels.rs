@@ -32,24 +32,27 @@ items:
 ";
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn without_istio_kinds_its_labels_have_no_effect() {
     let stage = start(Version::Newest, None, "mesh: {enabled: true}");
     check_pods(&stage.plane, false);
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn the_policy_follows_the_labels_of_istio() {
     check(&start(Version::Newest, None, ISTIO_KINDS).plane);
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn the_webhook_follows_the_labels_of_istio() {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     check(&start(Version::Newest, Some(certificate), ISTIO_KINDS).plane);
 }
 
 #[test]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 fn the_labels_of_istio_apply_on_the_oldest_kubernetes() {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     check(&start(Version::Oldest, Some(certificate), ISTIO_KINDS).plane);

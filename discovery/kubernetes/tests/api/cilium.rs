@@ -18,7 +18,7 @@ const CHECKOUT: &str = "shop/checkout";
 const SLICES: &str = "discovery.k8s.io/v1";
 
 #[test]
-#[ignore = "`make cilium` runs it"]
+#[ignore = "needs an API server; `make cilium` runs it"]
 fn cilium_keeps_the_gateway_when_one_of_two_exporting_clusters_goes() {
     let stage = Stage::set(Options::default());
     let east = &stage.east;

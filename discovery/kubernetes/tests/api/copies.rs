@@ -9,6 +9,7 @@ use super::Stage;
 use super::member::SYSTEM;
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn an_identity_is_bound_at_the_first_start_and_refused_in_another_cluster() {
     let mut stage = Stage::set(Options::default());
     let Stage { east, replica, .. } = &mut stage;

@@ -38,6 +38,7 @@ fn cluster_ip(east: &Member) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn what_others_change_is_restored() {
     let mut stage = Stage::set(Options::default());
     let Stage { east, far, .. } = &stage;

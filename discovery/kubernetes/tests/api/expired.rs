@@ -11,6 +11,7 @@ use super::Stage;
 use super::member::SYSTEM;
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn agent_with_an_expired_certificate_says_how_to_join_again() {
     let mut stage = Stage::set(Options::default());
     let Stage { east, replica, .. } = &mut stage;

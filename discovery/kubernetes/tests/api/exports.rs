@@ -19,6 +19,7 @@ pub(crate) fn strings(texts: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn an_export_becomes_objects_and_leaves_none() {
     let mut stage = Stage::set(Options::default());
     own_export(&stage);
@@ -268,6 +269,7 @@ fn invalid_exports(Stage { east, .. }: &Stage) {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn an_import_waits_for_its_namespace() {
     let mut stage = Stage::set(Options {
         controller_manager: true,

@@ -13,12 +13,13 @@ use super::member::SHOP;
 use super::objects::{MCS, addresses, key};
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn services_of_all_kinds_are_exported() {
     export_all_kinds(Version::Newest);
 }
 
 #[test]
-#[ignore = "builds a second Kubernetes: make kubernetes"]
+#[ignore = "needs a second version of Kubernetes; `make kubernetes` runs it"]
 fn services_of_all_kinds_are_exported_on_the_oldest_kubernetes() {
     export_all_kinds(Version::Oldest);
 }

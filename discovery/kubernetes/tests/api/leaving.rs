@@ -13,6 +13,7 @@ fn say(member: &Member, leaving: bool) {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_cluster_that_leaves_offers_nothing() {
     let mut stage = Stage::set(Options::default());
     let Stage {
@@ -73,6 +74,7 @@ fn a_cluster_that_leaves_offers_nothing() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn an_export_in_a_terminating_namespace_reports_its_withdrawal() {
     let mut stage = Stage::set(Options::default());
     let east = &mut stage.east;

@@ -64,6 +64,7 @@ fn conditions(member: &Member, object: &str, path: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn policies_tell_whether_sidecars_use_them() {
     let mut stage = Stage::set(Options::default());
     let Stage { east, replica, .. } = &mut stage;
@@ -137,6 +138,7 @@ fn policies_tell_whether_sidecars_use_them() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn policies_apply_while_their_definition_exists() {
     let mut stage = Stage::set(Options::default());
     let Stage {

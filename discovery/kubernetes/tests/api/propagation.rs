@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const BOUND: Duration = Duration::from_secs(1);
 
 #[test]
-#[ignore = "measures the machine too: `make scale`"]
+#[ignore = "asserts real times; `make scale` runs it"]
 fn an_export_is_everywhere_within_a_second() {
     show_logs();
     let clusterset = Clusterset::start();

@@ -106,6 +106,7 @@ fn expected(
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_leader_that_reaches_no_broker_does_not_keep_its_cluster_back() {
     let mut stage = Stage::set(Options::default());
     let Stage {
@@ -131,6 +132,7 @@ fn a_leader_that_reaches_no_broker_does_not_keep_its_cluster_back() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn the_loss_of_a_leader_loses_and_doubles_nothing() {
     let mut stage = Stage::set(Options::default());
     let Stage {
@@ -256,6 +258,7 @@ fn the_loss_of_a_leader_loses_and_doubles_nothing() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_replica_that_ends_lets_go_first() {
     let mut stage = Stage::set(Options::default());
     let Stage {

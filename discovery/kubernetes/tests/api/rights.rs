@@ -38,6 +38,7 @@ fn restore(member: &Member, role: &ClusterRole) {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_missing_permission_is_named() {
     let mut stage = Stage::set(Options::default());
     let Stage {

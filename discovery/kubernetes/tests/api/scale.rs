@@ -39,7 +39,7 @@ fn apply_all(member: &Member, objects: Vec<Value>) {
 }
 
 #[test]
-#[ignore = "takes minutes: `make scale`"]
+#[ignore = "takes minutes; `make scale` runs it"]
 fn two_thousand_services_converge_and_a_restarted_agent_is_soon_in_sync() {
     const SERVICES: usize = 2_000;
     const ENDPOINTS: usize = 20;
@@ -123,7 +123,7 @@ fn holders(
 }
 
 #[test]
-#[ignore = "takes minutes: `make scale`"]
+#[ignore = "takes minutes; `make scale` runs it"]
 fn no_gateway_port_serves_two_services_and_a_lost_gateway_is_soon_named_nowhere() {
     const CHURN: usize = 500;
     const IMPORTS: usize = 1_000;

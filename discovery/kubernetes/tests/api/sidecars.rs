@@ -65,6 +65,7 @@ fn endpoints(snapshots: &SnapshotFeed, name: &str) -> Option<Vec<Endpoint>> {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn sidecars_get_services_labels_settings_and_identities() {
     let mut stage = Stage::set(Options::default());
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": ACCOUNT, "namespace": SHOP}});

@@ -13,6 +13,7 @@ use super::objects::key;
 use super::replica::Replica;
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_replica_without_a_broker_replaces_no_better_one() {
     let mut stage = Stage::set(Options::default());
     let Stage {
@@ -75,6 +76,7 @@ fn a_replica_without_a_broker_replaces_no_better_one() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_follower_stores_an_eviction_that_the_leader_has_missed() {
     let mut stage = Stage::set(Options::default());
     let Stage {

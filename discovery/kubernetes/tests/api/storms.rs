@@ -83,6 +83,7 @@ impl Wanted {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn the_death_of_the_api_server_or_its_store_ends_well() {
     let mut stage = Stage::set(Options::default());
     let Stage {
@@ -138,6 +139,7 @@ fn the_death_of_the_api_server_or_its_store_ends_well() {
 }
 
 #[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
 fn an_api_server_that_refuses_work_gets_it_later() {
     let mut stage = Stage::set(Options {
         api_server_arguments: vec![

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs IPv6; `make ci` runs it"]
+    #[ignore = "needs IPv6; `make system` runs it"]
     fn an_ipv6_socket_replies_from_the_asked_address_of_both_families() {
         check("[::]:0", "127.8.8.8", "127.9.9.9");
         check("[::]:0", "::1", "::1");

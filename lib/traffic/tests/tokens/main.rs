@@ -72,7 +72,7 @@ fn check(file: &str, refused: &[u32]) {
 }
 
 #[test]
-#[ignore = "needs Go; `make ci` runs it"]
+#[ignore = "needs Go; `make system` runs it"]
 fn signatures() {
     let refused = [
         // The key is for PS256, and the token uses PS384.
@@ -84,7 +84,7 @@ fn signatures() {
 }
 
 #[test]
-#[ignore = "needs Go; `make ci` runs it"]
+#[ignore = "needs Go; `make system` runs it"]
 fn keys() {
     check("json_web_key_test.json", &[]);
 }

@@ -92,7 +92,7 @@ fn a_root_ends_with_its_date_even_if_its_leaf_lasts_longer() {
 }
 
 #[test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 fn files_of_openssl_that_cannot_work_are_refused_with_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {

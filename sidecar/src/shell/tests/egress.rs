@@ -250,7 +250,7 @@ async fn counted(pod: &Pod, calls: u64) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn no_connection_reaches_an_unlisted_server() {
     in_pod("Registered", async |pod, reached| {
         let keep_alive = b"GET / HTTP/1.1\r\nHost: listed.example\r\n\r\n";
@@ -364,7 +364,7 @@ fn every_call_passes() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn audit_counts_by_host_if_that_leads_to_the_called_address() {
     in_pod("Audit", async |pod, _| {
         every_call_passes();
@@ -387,7 +387,7 @@ fn audit_counts_by_host_if_that_leads_to_the_called_address() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn any_neither_counts_nor_refuses() {
     in_pod("Any", async |pod, _| {
         every_call_passes();

@@ -135,7 +135,7 @@ fn all_calls_fail(status: &str, reason: &str) {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn calls_pass_the_gateway_in_every_mode() {
     for mode in ["Any", "Audit", "Registered"] {
         in_network(async move |reached| {
@@ -189,7 +189,7 @@ fn calls_pass_the_gateway_in_every_mode() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn no_call_passes_a_gateway_that_is_missing_false_or_unwilling() {
     in_network(async |reached| {
         let mut snapshot = snapshot_of("Any", &[]);
@@ -236,7 +236,7 @@ fn no_call_passes_a_gateway_that_is_missing_false_or_unwilling() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn no_call_avoids_its_gateway_because_of_a_mistake() {
     in_network(async |reached| {
         let mut snapshot = snapshot_of("Any", &[]);
@@ -255,7 +255,7 @@ fn no_call_avoids_its_gateway_because_of_a_mistake() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn an_access_rule_can_protect_one_entry() {
     let table = [
         (
@@ -310,7 +310,7 @@ fn an_access_rule_can_protect_one_entry() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn the_rate_limit_of_the_gateway_answers_429() {
     let target = json!({ "kind": "Gateway", "name": "exit" });
     let spec = json!({ "targetRefs": [target], "rateLimits": [{ "requests": 1, "per": "1h" }] });
@@ -331,7 +331,7 @@ fn the_rate_limit_of_the_gateway_answers_429() {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn a_client_without_an_identity_gets_no_connection() {
     in_network(async |reached| {
         let _gateway = gateway(snapshot_of("Any", &[]), "infra", "All").await;

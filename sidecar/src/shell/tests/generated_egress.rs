@@ -25,7 +25,7 @@ struct Run {
 }
 
 #[test]
-#[ignore = "needs root; `make ci` runs it"]
+#[ignore = "needs root; `make system` runs it"]
 fn calls_keep_their_tls_and_their_gateway() {
     let seeds = std::env::var("TOMBOLO_EGRESS_SEEDS").unwrap_or_else(|_| "0..6".to_owned());
     let (first, end) = seeds.split_once("..").expect("a range such as 0..200");

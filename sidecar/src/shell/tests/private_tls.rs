@@ -56,7 +56,7 @@ async fn server(folder: &Path) -> (SocketAddr, Running) {
 }
 
 #[tokio::test]
-#[ignore = "needs openssl; `make ci` runs it"]
+#[ignore = "needs openssl; `make system` runs it"]
 async fn a_request_succeeds_only_with_all_the_trust_of_its_rule() {
     let folder = tempfile::tempdir().unwrap();
     issue(folder.path(), "own", &[HOST, "client"]);

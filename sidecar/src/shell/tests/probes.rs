@@ -122,7 +122,7 @@ async fn a_probe_ends_when_the_kubelet_gives_up() {
 }
 
 #[tokio::test]
-#[ignore = "needs curl; `make ci` runs it"]
+#[ignore = "needs curl; `make system` runs it"]
 async fn an_https_probe_gets_only_the_status_and_opens_nothing_else() {
     for mode in [Mode::Strict, Mode::Permissive] {
         let site = start_closed(https_server().await, mode).await;

@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use tombolo_test_support::{Clusterset, http_get_within, within};
+use tombolo_test_support::{Clusterset, http_get_within, time_limit, within};
 
 use crate::client::{LIMIT, imported, listener};
 use crate::requests::manifests::exported;
-use crate::shop::apply;
-use crate::{AKS, EKS, GKE};
+use crate::{AKS, EKS, GKE, ONE_BROKER};
 
 const PORT: u16 = 8096;
 
@@ -31,12 +30,17 @@ pub(super) struct Stage {
 impl Stage {
     /// Both exports have `annotations`, a YAML map.
     pub(super) fn start(annotations: &str) -> Self {
-        let mut clusterset = Clusterset::prepared();
+        Self::start_with(annotations, &[ONE_BROKER])
+    }
+
+    /// Like [`Self::start`], with these options of `up`.
+    pub(super) fn start_with(annotations: &str, options: &[&str]) -> Self {
+        let mut clusterset = Clusterset::relocated();
         let [in_aks, in_eks] = [(AKS, IN_AKS), (EKS, "127.12.1.40")].map(|(cluster, ip)| {
             export(&clusterset, cluster, annotations, &[(ip, "v1")]);
-            Server::start(format!("{ip}:{PORT}").parse().expect("an address"), cluster)
+            Server::start(clusterset.address(&format!("{ip}:{PORT}")), cluster)
         });
-        clusterset.up();
+        clusterset.up_with(options);
         let stage = Self {
             clusterset,
             server_in_eks: in_eks,
@@ -45,7 +49,9 @@ impl Stage {
         stage.await_answers(AKS, Some(AKS));
         stage.await_answers(EKS, Some(EKS));
         for address in stage.addresses(GKE) {
-            within(LIMIT, "GKE reaches basket", || http_get_within(address, LIMIT));
+            within(time_limit(LIMIT), "GKE reaches basket", || {
+                http_get_within(address, time_limit(LIMIT))
+            });
         }
         stage
     }
@@ -57,12 +63,19 @@ impl Stage {
 
     /// Waits until `server` answers all calls from `cluster`. With None, all calls must fail.
     pub(super) fn await_answers(&self, cluster: &str, server: Option<&str>) {
+        // A call without a path can wait for the link to return.
+        let call_limit = server.map_or(LIMIT / 5, |_| LIMIT);
+
         for address in self.addresses(cluster) {
-            within(3 * LIMIT, &format!("{server:?} answers at {address}"), || {
-                let mut answers = (0..30).map(|_| http_get_within(address, LIMIT));
-                let other = answers.find(|answer| answer.as_deref().ok() != server);
-                other.map_or(Ok(()), Err)
-            });
+            within(
+                time_limit(3 * LIMIT),
+                &format!("{server:?} answers at {address}"),
+                || {
+                    let mut answers = (0..30).map(|_| http_get_within(address, call_limit));
+                    let other = answers.find(|answer| answer.as_deref().ok() != server);
+                    other.map_or(Ok(()), Err)
+                },
+            );
         }
     }
 
@@ -88,12 +101,12 @@ impl Stage {
 pub(super) fn export(clusterset: &Clusterset, cluster: &str, annotations: &str, endpoints: &[(&str, &str)]) {
     let spec = format!("kind: ServiceExport\nspec: {{exportedAnnotations: {annotations}}}\n");
     let manifests = exported("basket", PORT, endpoints).replace("kind: ServiceExport\n", &spec);
-    apply(clusterset, cluster, "basket", &manifests);
+    clusterset.apply(cluster, "basket", &manifests);
 }
 
 /// Sends a request on an open connection, and returns the cluster that has answered.
 pub(super) fn ask(mut stream: &TcpStream) -> io::Result<String> {
-    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_read_timeout(Some(time_limit(LIMIT)))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: basket\r\n\r\n")?;
 
     let mut answer = [0; 128];

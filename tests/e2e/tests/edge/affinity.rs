@@ -26,6 +26,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn each_client_of_a_proxy_keeps_an_endpoint_of_its_own() {
     let site = Site::start_with("", &format!("{MANIFESTS}{HASHED}"));
     let endpoints = || -> Vec<String> {

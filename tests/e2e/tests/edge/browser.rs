@@ -13,27 +13,21 @@ use crate::AKS;
 use crate::client::{LIMIT, wait_for};
 use crate::observability::browser::Browser;
 use crate::requests::manifests::exported;
-use crate::shop::apply;
 
 const CHAT: &str = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: chat, namespace: shop}, \
     spec: {parentRefs: [{name: site}], rules: [{matches: [{path: {value: /chat}}], backendRefs: [{name: chat, port: 8099}]}]}}";
 
 #[test]
-#[ignore = "`make integrations` runs it with Chromium"]
+#[ignore = "needs Chromium; `make integrations` runs it"]
 fn a_browser_gets_cookies_and_keeps_its_websocket_while_routes_and_certificates_change() {
     let mut clusterset = Clusterset::prepared();
     for host in ["www.example", "backend.example"] {
-        apply(&clusterset, AKS, host, &secret(&clusterset, host).to_string());
+        clusterset.apply(AKS, host, &secret(&clusterset, host).to_string());
     }
     let manifests = include_str!("gateways.yaml");
-    apply(&clusterset, AKS, "site", manifests);
-    apply(&clusterset, AKS, "chat-route", CHAT);
-    apply(
-        &clusterset,
-        AKS,
-        "chat",
-        &exported("chat", 8099, &[("127.11.1.41", "v1")]),
-    );
+    clusterset.apply(AKS, "site", manifests);
+    clusterset.apply(AKS, "chat-route", CHAT);
+    clusterset.apply(AKS, "chat", &exported("chat", 8099, &[("127.11.1.41", "v1")]));
     let _nginx = nginx(&clusterset);
     let listener = TcpListener::bind("127.11.1.41:8099").expect("a free port");
     let server = thread::spawn(move || echo_two_messages(&listener));
@@ -62,13 +56,12 @@ fn a_browser_gets_cookies_and_keeps_its_websocket_while_routes_and_certificates_
         .into_iter()
         .for_each(|text| _ = has(text));
 
-    apply(
-        &clusterset,
+    clusterset.apply(
         AKS,
         "www.example",
         &secret(&clusterset, "www.example").to_string(),
     );
-    apply(&clusterset, AKS, "site", &manifests.replace("/missing", "/gone"));
+    clusterset.apply(AKS, "site", &manifests.replace("/missing", "/gone"));
     wait_for(200, plain, "/missing", &[]);
     browser.run("chat.send('second')");
     has("second");

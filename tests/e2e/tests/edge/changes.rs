@@ -11,12 +11,12 @@ use super::site::{Site, read_until};
 use super::while_repeating;
 use crate::AKS;
 use crate::client::LIMIT;
-use crate::shop::apply;
 
 const FILES: usize = 20;
 const ROUTES_OF_FILE: usize = 10;
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn no_request_passes_a_route_without_its_policy() {
     let site = Site::start("");
     let folder = site.clusterset.clusters().join(AKS).join("manifests");
@@ -35,12 +35,8 @@ fn no_request_passes_a_route_without_its_policy() {
         let client = TcpStream::connect(site.edge).expect("the edge listens");
         for file in 0..FILES {
             changing.store(file, Ordering::Relaxed);
-            apply(
-                &site.clusterset,
-                AKS,
-                &format!("closed-{file}"),
-                &closed_routes(file),
-            );
+            site.clusterset
+                .apply(AKS, &format!("closed-{file}"), &closed_routes(file));
             eventually(LIMIT, "the routes are closed", || status(&client, file, 0) == 403);
         }
 

@@ -16,6 +16,7 @@ use crate::shop::policy;
 const CLIENT: &str = "192.0.2.1";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn policies_of_gateways_and_routes_decide_by_the_address_of_the_client() {
     let site = Site::start("");
     let table = [
@@ -193,6 +194,7 @@ fn rates_are_limited(site: &Site) {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn only_a_trusted_balancer_names_the_client_with_the_proxy_protocol() {
     let site = Site::start("proxy_protocol = true");
     let [secure, tcp] = ["www", "tcp"].map(|name| address(&site.clusterset, AKS, "site", name));

@@ -8,7 +8,6 @@ use tombolo_test_support::eventually;
 use super::address;
 use super::site::Site;
 use crate::client::{LIMIT, curl, wait_for};
-use crate::shop::apply;
 use crate::{AKS, EKS};
 
 const PATH: &str = "/tombolo-health";
@@ -21,6 +20,7 @@ spec: {gatewayClassName: tombolo, listeners: [{name: http, protocol: HTTP, port:
 ";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn public_traffic_follows_a_drill_and_a_drain() {
     let site = Site::start(&format!("health_path = '{PATH}'"));
     let tombolo = |line: &str| site.clusterset.tombolo(&Vec::from_iter(line.split(' ')));
@@ -67,9 +67,10 @@ fn public_traffic_follows_a_drill_and_a_drain() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_drain_rolls_back_if_the_other_gateway_lacks_the_route() {
     let site = Site::start(&format!("health_path = '{PATH}'"));
-    apply(&site.clusterset, EKS, "site", WITHOUT_ROUTES);
+    site.clusterset.apply(EKS, "site", WITHOUT_ROUTES);
     eventually(LIMIT, "the standby has the Gateway", || {
         let listed = site
             .clusterset

@@ -15,7 +15,6 @@ use super::site::Site;
 use super::{address, https, secret};
 use crate::AKS;
 use crate::client::{LIMIT, assert_answer, curl, wait_for};
-use crate::shop::apply;
 
 const MANIFESTS: &str = include_str!("identities.yaml");
 
@@ -23,6 +22,7 @@ const MANIFESTS: &str = include_str!("identities.yaml");
 const ISSUER: &str = "127.11.1.40:8097";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_further_selector_has_its_own_edge_which_checks_tokens_and_certificates() {
     let site = Site::start("");
     let clusterset = &site.clusterset;
@@ -31,13 +31,13 @@ fn a_further_selector_has_its_own_edge_which_checks_tokens_and_certificates() {
     let mut own = secret(clusterset, "office.example");
     own["metadata"]["namespace"] = "istio-system".into();
     own["stringData"]["ca.crt"] = own["stringData"]["tls.crt"].clone();
-    apply(clusterset, AKS, "office", &own.to_string());
+    clusterset.apply(AKS, "office", &own.to_string());
 
     let authority = fs::read_to_string(clusterset.path("backend.example.crt")).expect("readable");
     let manifests = MANIFESTS
         .replace("AUTHORITY", &Value::from(authority).to_string())
         .replace("ISSUER", ISSUER);
-    apply(clusterset, AKS, "identities", &manifests);
+    clusterset.apply(AKS, "identities", &manifests);
     eventually(LIMIT, "both of Istio's Gateways are listed", || {
         let listing = clusterset
             .json(&["get", "gateways", "--cluster", AKS])

@@ -15,12 +15,11 @@ use crate::AKS;
 use crate::client::{LIMIT, curl, wait_for};
 use crate::observability::browser::Browser;
 use crate::requests::manifests::exported;
-use crate::shop::apply;
 
 const OAUTH2_PROXY: &str = "127.11.1.43";
 
 #[test]
-#[ignore = "`make integrations` runs it with Chromium"]
+#[ignore = "needs Chromium; `make integrations` runs it"]
 fn a_page_of_another_origin_calls_a_route_with_tokens_and_reads_its_refusals() {
     let (site, provider) = start();
     let [valid, expired, guest] = [("staff", FUTURE), ("staff", PAST), ("guests", FUTURE)]
@@ -44,7 +43,7 @@ fn a_page_of_another_origin_calls_a_route_with_tokens_and_reads_its_refusals() {
 }
 
 #[test]
-#[ignore = "`make integrations` runs it with Chromium and oauth2-proxy"]
+#[ignore = "needs Chromium and oauth2-proxy; `make integrations` runs it"]
 fn a_login_by_oauth2_proxy_lets_in_only_the_members_of_a_group() {
     let (site, provider) = start();
     let _proxy = oauth2_proxy(&provider);
@@ -83,8 +82,7 @@ fn start() -> (Site, Arc<IdentityProvider>) {
         exported("id", port, &[(&address, "v1")]),
         exported("oauth2-proxy", 4180, &[(OAUTH2_PROXY, "v1")]),
     ];
-    apply(
-        &site.clusterset,
+    site.clusterset.apply(
         AKS,
         "logins",
         &[&services.join("---\n"), "---\n", &manifests].concat(),

@@ -13,12 +13,12 @@ use super::site::{MANIFESTS, Site, read_until};
 use super::{address, https, secret, while_repeating};
 use crate::AKS;
 use crate::client::{LIMIT, assert_answer, curl, wait_for};
-use crate::shop::apply;
 
 /// Envoy ends a response after 15 s by default.
 const LONG_PAUSE: Duration = Duration::from_secs(16);
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn streams_and_websockets_outlast_pauses_and_changes() {
     let site = Site::start("send_timeout_seconds = 1");
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
@@ -60,7 +60,7 @@ fn an_expired_certificate_is_served(site: &Site) {
     let made = openssl.arg(key).arg("-out").arg(&certificate).output();
     assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
     expired["stringData"]["tls.crt"] = fs::read_to_string(certificate).expect("readable").into();
-    apply(clusterset, AKS, "www.example", &expired.to_string());
+    clusterset.apply(AKS, "www.example", &expired.to_string());
     let secure = address(clusterset, AKS, "site", "www");
     let call = |options: &[&str]| https(clusterset, secure, "www.example", "/", options);
     eventually(LIMIT, "the client sees the cause", || {
@@ -91,18 +91,14 @@ fn a_route_is_never_active_before_its_backend(site: &Site) {
              filters: [{{type: URLRewrite, urlRewrite: {{path: {{type: ReplaceFullPath, replaceFullPath: /s{number}}}}}}}], \
              backendRefs: [{{name: s{number}, port: 8096}}]}}]}}}}"
         );
-        apply(&site.clusterset, AKS, "moving", &route);
+        site.clusterset.apply(AKS, "moving", &route);
         eventually(LIMIT, "the new backend answers", || {
             let answer = curl(site.edge, "/moving", &[]);
             answer.body().contains(&format!(" /s{number} "))
         });
     };
-    apply(
-        &site.clusterset,
-        AKS,
-        "unused",
-        &String::from_iter((0..6).map(service)),
-    );
+    site.clusterset
+        .apply(AKS, "unused", &String::from_iter((0..6).map(service)));
     // This route shows that the edge has learnt of the Services.
     route_to(0);
     let call = || assert_eq!(curl(site.edge, "/moving", &[]).status, 200);
@@ -122,7 +118,7 @@ fn the_mirror_of_an_http2_request_gets_http1(site: &Site) {
          filters: [{{type: RequestMirror, requestMirror: {{backendRef: {{name: copies, port: {port}}}}}}}], \
          backendRefs: [{{name: site, port: 8096}}]}}]}}}}"
     );
-    apply(&site.clusterset, AKS, "copied", &manifests);
+    site.clusterset.apply(AKS, "copied", &manifests);
     mirror.set_nonblocking(true).expect("the option is set");
     let ((copy, _), _) = within(LIMIT, "a copy arrives", || {
         curl(site.edge, "/copied", &["--http2-prior-knowledge"]);
@@ -139,8 +135,7 @@ fn grpc_and_http_share_a_port(site: &Site) {
              spec: {{parentRefs: [{{name: site}}], hostnames: [{host}], rules: [{{backendRefs: [{{name: site, port: 8099}}]}}]}}}}\n---\n"
         )
     };
-    apply(
-        &site.clusterset,
+    site.clusterset.apply(
         AKS,
         "both",
         &(route("GRPCRoute", "grpc.example") + &route("HTTPRoute", "http.example")),
@@ -148,7 +143,7 @@ fn grpc_and_http_share_a_port(site: &Site) {
     // This route shows that the edge has read the others, without a call to the backend.
     let marker = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: marker, namespace: shop}, \
         spec: {parentRefs: [{name: site}], hostnames: [marker.example], rules: [{}]}}";
-    apply(&site.clusterset, AKS, "marker", marker);
+    site.clusterset.apply(AKS, "marker", marker);
     wait_for(500, site.edge, "/", &["-H", "Host: marker.example"]);
     let edge = site.edge;
     let call = move |host: &'static str, kind: &'static str| {

@@ -9,6 +9,7 @@ use super::site::{Site, read_from};
 use crate::client::{LIMIT, assert_answer, curl};
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn text_is_compressed_once_and_streams_are_not_held_back() {
     let site = Site::start("gzip = true");
     let text: String = (0..50_000).map(|line| format!("line {line}\n")).collect();
@@ -93,6 +94,7 @@ fn text_is_compressed_once_and_streams_are_not_held_back() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_client_that_does_not_read_loses_its_backend() {
     let site = Site::start("send_timeout_seconds = 1");
     // The preface, empty settings, and a GET of /live. The window of the stream is never opened again.

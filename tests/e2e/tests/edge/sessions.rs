@@ -9,7 +9,6 @@ use tombolo_test_support::{Clusterset, eventually};
 use super::{address, secret};
 use crate::AKS;
 use crate::client::LIMIT;
-use crate::shop::apply;
 
 const GATEWAY: &str = "
 apiVersion: networking.istio.io/v1
@@ -23,13 +22,14 @@ spec:
 ";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_session_does_not_replace_a_valid_client_certificate() {
     let mut clusterset = Clusterset::prepared();
     let mut own = secret(&clusterset, "office");
     own["metadata"]["namespace"] = "istio-system".into();
     own["stringData"]["ca.crt"] = own["stringData"]["tls.crt"].clone();
-    apply(&clusterset, AKS, "secret", &own.to_string());
-    apply(&clusterset, AKS, "office", GATEWAY);
+    clusterset.apply(AKS, "secret", &own.to_string());
+    clusterset.apply(AKS, "office", GATEWAY);
     clusterset.up();
 
     for version in ["-tls1_2", "-tls1_3"] {

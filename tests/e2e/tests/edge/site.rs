@@ -8,7 +8,6 @@ use tombolo_test_support::{Clusterset, Running, within};
 
 use super::{address, nginx, secret};
 use crate::client::{LIMIT, Response, curl, wait_for};
-use crate::shop::apply;
 use crate::{AKS, EKS};
 
 pub(super) const MANIFESTS: &str = include_str!("clients.yaml");
@@ -43,9 +42,9 @@ impl Site {
             fs::write(config, text.replace("\n[edge]\n", &section)).expect("written");
         }
         for host in ["www.example", "backend.example"] {
-            apply(&clusterset, AKS, host, &secret(&clusterset, host).to_string());
+            clusterset.apply(AKS, host, &secret(&clusterset, host).to_string());
         }
-        apply(&clusterset, AKS, "site", manifests);
+        clusterset.apply(AKS, "site", manifests);
         let nginx = nginx(&clusterset);
         let live = TcpListener::bind("127.11.1.40:8099").expect("a free port");
         live.set_nonblocking(true).expect("an option");
@@ -61,7 +60,7 @@ impl Site {
     }
 
     pub(super) fn apply(&self, manifests: &str) {
-        apply(&self.clusterset, AKS, "site", manifests);
+        self.clusterset.apply(AKS, "site", manifests);
     }
 
     /// A request that the trusted proxy forwards for `client`.

@@ -11,17 +11,16 @@ use super::address;
 use super::site::{PROXY, Site};
 use crate::AKS;
 use crate::client::{LIMIT, Response, assert_answer, curl, wait_for};
-use crate::shop::apply;
 
 const SECRET: [u8; 32] = [7; 32];
 const ORIGIN: &str = "Origin: https://page.example";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_request_takes_the_steps_in_their_order() {
     let site = Site::start("");
     let keys = json!({ "keys": [{ "kty": "oct", "k": BASE64URL_NOPAD.encode(&SECRET) }] });
-    apply(
-        &site.clusterset,
+    site.clusterset.apply(
         AKS,
         "steps",
         &include_str!("steps.yaml").replace("KEYS", &keys.to_string()),

@@ -34,6 +34,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_window_of_tiny_frames_waits_in_little_memory_and_arrives_whole() {
     let site = Site::start_with("", &format!("{MANIFESTS}{AUTHORIZER}"));
     let body: Vec<u8> = (0..=250).cycle().take(BODY_BYTES).collect();
@@ -62,6 +63,7 @@ fn a_window_of_tiny_frames_waits_in_little_memory_and_arrives_whole() {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn late_frames_of_a_refused_request_do_not_end_its_connection() {
     let site = Site::start("");
     let mut client = Client::connect(&site);

@@ -72,6 +72,7 @@ struct Metric {
 type Metrics = BTreeMap<String, Metric>;
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn the_page_lists_the_metrics_of_running_processes() {
     let mut clusterset = Clusterset::start();
     cause_events(&clusterset);

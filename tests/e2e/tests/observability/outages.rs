@@ -9,7 +9,6 @@ use tombolo_test_support::{Clusterset, within};
 use super::prometheus::{self, DEADLINE, expect};
 use crate::client::{curl, imported, listener, wait_for, with_traffic};
 use crate::requests::manifests::exported;
-use crate::shop::apply;
 use crate::{AKS, EKS};
 
 const PORT: u16 = 8097;
@@ -30,6 +29,7 @@ const OUTAGES: [(&str, &str, &[&str], &str); 7] = [
 ];
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_call_counts_when_its_client_gives_up() {
     let mut clusterset = Clusterset::start();
     let pod = start_pod("127.11.1.41");
@@ -175,7 +175,7 @@ fn export(clusterset: &Clusterset, cluster: &str, service: &str, pod: Option<&st
 
     let port_name = if service.starts_with("tcp") { "tcp" } else { "http" };
     let manifests = exported(service, PORT, &endpoints).replace("main", port_name);
-    apply(clusterset, cluster, service, &manifests);
+    clusterset.apply(cluster, service, &manifests);
 }
 
 /// It serves until the process ends, so each test has its own addresses.

@@ -9,7 +9,7 @@ use tombolo_test_support::{Clusterset, within};
 use super::browser::{Browser, ENTER};
 use crate::client::{LIMIT, curl, imported, listener, with_traffic};
 use crate::requests::manifests::exported;
-use crate::shop::{Shop, apply};
+use crate::shop::Shop;
 use crate::{AKS, EKS, GKE};
 
 /// The address that `up` has printed.
@@ -33,6 +33,7 @@ fn demo_with_traffic() -> Clusterset {
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn the_demo_has_traffic_and_is_never_idle() {
     let mut clusterset = demo_with_traffic();
     let (address, secret) = server(&clusterset);
@@ -157,15 +158,10 @@ fn a_browser_shows_failures_and_runs_a_drill() {
 fn a_failover_appears(clusterset: &Clusterset, browser: &Browser) {
     let manifests = fs::read_to_string(clusterset.clusters().join(GKE).join("manifests/checkout.yaml"))
         .expect("readable");
-    apply(
-        clusterset,
-        GKE,
-        "checkout",
-        &manifests.replace("ready: true", "ready: false"),
-    );
+    clusterset.apply(GKE, "checkout", &manifests.replace("ready: true", "ready: false"));
     browser.wait_for("#events", "shop/checkout");
     browser.wait_for("#summary", "1 service degraded");
-    apply(clusterset, GKE, "checkout", &manifests);
+    clusterset.apply(GKE, "checkout", &manifests);
     browser.wait_for("#summary", "No problems");
 }
 
@@ -192,7 +188,7 @@ fn a_failing_service_is_the_first_of_a_thousand(clusterset: &Clusterset, browser
             &[("127.13.1.31", "v1")],
         )
     });
-    apply(clusterset, GKE, "many", &many.collect::<Vec<_>>().join("---\n"));
+    clusterset.apply(GKE, "many", &many.collect::<Vec<_>>().join("---\n"));
     browser.wait_for("#summary", "1,000 services");
     let failing = "a-service-with-a-long-name-500";
     with_traffic(&[(listener(clusterset, AKS, failing), "/fail")], || {

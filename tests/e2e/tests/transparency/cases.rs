@@ -15,11 +15,13 @@ use super::lab::{Lab, Running};
 type Check = Box<dyn FnOnce(&Running)>;
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn unusual_clients_and_servers_work_and_get_round_no_rule() {
     run(&[protocols::CASES, connections::CASES, balancing::CASES].concat());
 }
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn policies_choose_endpoints_connections_and_versions() {
     run(&[routes::CASES, versions::CASES].concat());
 }

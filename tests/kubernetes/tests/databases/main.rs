@@ -1,7 +1,7 @@
 //! PostgreSQL, MongoDB and etcd over two real clusters with equal pod ranges, under writes. The reference is the same database
 //! within one cluster.
 //!
-//! Needs root, `TOMBOLO_BIN`, the previous release in `TOMBOLO_EARLIER_BIN`, and the programs in `DATABASES`.
+//! Needs root, `TOMBOLO_BIN`, release 0.4 in `TOMBOLO_EARLIER_BIN`, and the programs in `DATABASES`.
 
 mod database;
 mod manifests;
@@ -27,7 +27,7 @@ const DELAY_MAX: Duration = Duration::from_secs(15);
 const VOLUMES: usize = 18;
 
 #[test]
-#[ignore = "`make databases` runs it"]
+#[ignore = "needs real clusters; `make databases` runs it"]
 fn databases_survive_an_upgrade_a_restart_and_a_dead_primary() {
     let folder = tempfile::tempdir().expect("a folder");
     let specs = ["east", "west"].map(|name| {
@@ -39,7 +39,7 @@ fn databases_survive_an_upgrade_a_restart_and_a_dead_primary() {
         .quick_dns()
     });
     let testbed = Testbed::start(&specs).expect("the testbed starts");
-    let mut installation = install_previous_release(&testbed, folder.path()).expect("the clusters join");
+    let mut installation = install_earlier_release(&testbed, folder.path()).expect("the clusters join");
 
     let mut databases = Vec::new();
     for layout in Layout::ALL {
@@ -106,7 +106,7 @@ fn at_once<'t>(databases: &[Database<'t>], work: impl Fn(&Database<'t>) + Sync) 
 }
 
 /// The broker and the commands use the link `tombolo` in `folder`.
-fn install_previous_release(testbed: &Testbed, folder: &Path) -> Result<Installation> {
+fn install_earlier_release(testbed: &Testbed, folder: &Path) -> Result<Installation> {
     let earlier = PathBuf::from(env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is set"));
     let images = [
         tools_image(&[TOMBOLO_IMAGE], &earlier)?,

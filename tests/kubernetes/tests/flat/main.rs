@@ -26,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const IMPORT: &str = "http://echo.shop.svc.clusterset.local/";
 
 #[test]
+#[ignore = "needs real clusters; `make clusters` runs it"]
 fn clusters_join_and_conform() {
     // Built first, because the clusters need the processors.
     let suite = Suite::get().expect("the conformance suite is built");
@@ -38,7 +39,7 @@ fn clusters_join_and_conform() {
 }
 
 #[test]
-#[ignore = "takes minutes: `make flat`"]
+#[ignore = "takes minutes; `make flat` runs it"]
 fn clusters_survive_outages_and_upgrades_and_leave() {
     let testbed = Testbed::start(&[1, 2].map(ClusterSpec::numbered)).expect("the testbed starts");
     let mut membership = Membership::of_all(&testbed);

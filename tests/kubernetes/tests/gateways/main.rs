@@ -18,6 +18,7 @@ use tombolo_bed::ClusterSpec;
 use clusters::JoinedClusters;
 
 #[test]
+#[ignore = "needs real clusters; `make gateways` runs it"]
 fn clusters_with_equal_ranges_serve_each_other_through_gateways() {
     let clusters = JoinedClusters::start(&equal_clusters());
     let one = clusters.testbed.cluster("c1");

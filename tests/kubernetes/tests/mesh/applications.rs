@@ -11,7 +11,7 @@ use crate::{TIMEOUT, apply, get, label, pods, run, start_joined};
 const POST: &str = "--data x";
 
 #[test]
-#[ignore = "`make applications` runs it"]
+#[ignore = "needs real clusters; `make applications` runs it"]
 fn servers_work_as_they_do_without_sidecars() {
     check_servers("--mesh", "enabled");
 }

@@ -11,7 +11,7 @@ use crate::callers::Callers;
 use crate::{apply, run};
 
 #[test]
-#[ignore = "`make dist-test` runs it"]
+#[ignore = "needs real clusters; `make dist-test` runs it"]
 fn the_released_files_work_in_a_cluster() {
     let dist = PathBuf::from(env::var_os("TOMBOLO_DIST").expect("TOMBOLO_DIST is the folder of `make dist`"));
     let version = env!("CARGO_PKG_VERSION");

@@ -268,31 +268,31 @@ fn one_network(nodes: usize) -> [ClusterSpec; 2] {
 }
 
 #[test]
-#[ignore = "`make drains` runs it"]
+#[ignore = "needs real clusters; `make drains` runs it"]
 fn traffic_moves_in_one_network() {
     drain_and_fail_over(&one_network(1));
 }
 
 #[test]
-#[ignore = "`make drains` runs it"]
+#[ignore = "needs real clusters; `make drains` runs it"]
 fn traffic_moves_through_gateways() {
     drain_and_fail_over(&one_network(1).map(ClusterSpec::apart));
 }
 
 #[test]
-#[ignore = "`make spot-nodes` runs it"]
+#[ignore = "needs real clusters; `make spot-nodes` runs it"]
 fn calls_leave_a_node_before_its_end_in_one_network() {
     end_a_node(&one_network(2));
 }
 
 #[test]
-#[ignore = "`make spot-nodes` runs it"]
+#[ignore = "needs real clusters; `make spot-nodes` runs it"]
 fn calls_leave_a_node_before_its_end_through_gateways() {
     end_a_node(&one_network(2).map(ClusterSpec::apart));
 }
 
 #[test]
-#[ignore = "`make drains` runs it"]
+#[ignore = "needs real clusters; `make drains` runs it"]
 fn a_service_that_returns_with_one_pod_is_not_overloaded() {
     let (testbed, _installation) = start_clusters(&one_network(1).map(ClusterSpec::apart));
     let one = testbed.cluster("c1");

@@ -15,7 +15,7 @@ const EDGE: &str = "deployment/public-tombolo";
 const CONTROLLER: [&str; 2] = ["deployment/tombolo-edge", "--namespace=tombolo-system"];
 
 #[test]
-#[ignore = "`make edge` runs it"]
+#[ignore = "needs real clusters; `make edge` runs it"]
 fn a_client_outside_keeps_its_service() {
     let suite = GatewayApiSuite::get();
     let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);

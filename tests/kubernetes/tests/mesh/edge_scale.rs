@@ -42,7 +42,7 @@ spec:
 ";
 
 #[test]
-#[ignore = "`make edge-scale` runs it"]
+#[ignore = "needs real clusters; `make edge-scale` runs it"]
 fn thousands_of_routes() {
     let suite = GatewayApiSuite::get();
     let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);

@@ -16,7 +16,7 @@ const GATEWAY: [&str; 2] = ["deployment/exit-tombolo-egress", "--namespace=egres
 const NOWHERE: &str = "--connect-to ::192.0.2.1:";
 
 #[test]
-#[ignore = "`make egress` runs it"]
+#[ignore = "needs real clusters; `make egress` runs it"]
 fn calls_leave_through_the_gateway() {
     let suite = GatewayApiSuite::get().expect("the suite is built");
     let image =

@@ -17,7 +17,7 @@ const GATEWAY_PODS: [&str; 3] = [
 ];
 
 #[test]
-#[ignore = "`make shared-network` runs it"]
+#[ignore = "needs real clusters; `make shared-network` runs it"]
 fn pods_of_one_network_call_each_other_directly_and_fail_over() {
     let nginx = tools_image(&["nginx:debian"], "/usr/sbin/nginx".as_ref()).expect("the image is built");
     let specs = [1, 2, 3].map(|number| ClusterSpec::numbered(number).quick_dns());

@@ -23,7 +23,7 @@ const WEB: &str = "http://web.shop.svc.clusterset.local";
 const PROMETHEUS: &str = "127.0.0.1:9090";
 
 #[test]
-#[ignore = "`make flagger` runs it"]
+#[ignore = "needs real clusters; `make flagger` runs it"]
 fn a_good_canary_is_promoted_and_a_bad_one_is_rolled_back() {
     let source = Source {
         name: "flagger",

@@ -40,6 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const REQUESTS_MIN: usize = 10_000;
 
 #[test]
+#[ignore = "needs real clusters; `make clusters` runs it"]
 fn a_namespace_joins_the_mesh_requires_mtls_and_leaves() {
     join_require_mtls_and_leave("--mesh", "enabled");
 }

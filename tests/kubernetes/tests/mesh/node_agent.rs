@@ -15,7 +15,7 @@ const AGENTS: &str = "--namespace=tombolo-system-node";
 const AGENT: &str = "daemonset/tombolo-node-agent";
 
 #[test]
-#[ignore = "`make node-agent` runs it"]
+#[ignore = "needs real clusters; `make node-agent` runs it"]
 fn restricted_pods_get_their_rules_from_the_node_agent() {
     let spec = ClusterSpec {
         nodes: 2,

@@ -15,6 +15,7 @@ use crate::{TIMEOUT, apply, await_rollout, get, run, start_joined, tls_secret};
 const AGENTS: &str = "daemonset/tombolo-node-agent --namespace=tombolo-system-node";
 
 #[test]
+#[ignore = "needs real clusters; `make clusters` runs it"]
 fn running_pods_join_get_a_new_proxy_and_leave() {
     let (testbed, _installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--node-mode");
     let cluster = testbed.cluster("c1");
@@ -55,13 +56,13 @@ fn running_pods_join_get_a_new_proxy_and_leave() {
 }
 
 #[test]
-#[ignore = "`make node-mode-servers` runs it"]
+#[ignore = "needs real clusters; `make node-mode-servers` runs it"]
 fn servers_join_require_mtls_and_leave() {
     crate::join_require_mtls_and_leave("--node-mode", "node");
 }
 
 #[test]
-#[ignore = "`make node-mode-servers` runs it"]
+#[ignore = "needs real clusters; `make node-mode-servers` runs it"]
 fn servers_work_as_they_do_without_proxies() {
     crate::applications::check_servers("--node-mode", "node");
 }

@@ -22,7 +22,7 @@ const SECURE: &str = "https://secure";
 const STRICT: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: default, namespace: shop}, spec: {mtls: Strict}}";
 
 #[test]
-#[ignore = "`make outage` runs it; it takes a quarter of an hour"]
+#[ignore = "needs real clusters; `make outage` runs it"]
 fn pods_keep_working_without_agents_and_brokers() {
     let outage = env::var("TOMBOLO_OUTAGE_SECONDS").map_or(OUTAGE, |seconds| {
         Duration::from_secs(seconds.parse().expect("TOMBOLO_OUTAGE_SECONDS is a number"))

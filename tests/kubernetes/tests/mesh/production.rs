@@ -22,7 +22,7 @@ const SYSTEM: &str = "--namespace=tombolo-system";
 const NAME: &str = "checkout.shop.svc.clusterset.local";
 
 #[test]
-#[ignore = "`make production` runs it"]
+#[ignore = "needs real clusters; `make production` runs it"]
 fn tombolo_survives_outages_and_shows_what_it_does() {
     let (testbed, installation) = start_joined(&specs(), "--edge");
     let mut stage = Stage {

@@ -117,7 +117,7 @@ fn system_pod(cluster: &Cluster, node: &Node) -> String {
 }
 
 #[test]
-#[ignore = "`make real-verdicts` runs it"]
+#[ignore = "needs real clusters; `make real-verdicts` runs it"]
 fn drills_and_a_closing_drain_agree_with_the_callers() {
     let stage = Stage::start(1);
     let [one, two] = stage.clusters();
@@ -158,7 +158,7 @@ fn drills_and_a_closing_drain_agree_with_the_callers() {
 }
 
 #[test]
-#[ignore = "`make real-verdicts` runs it"]
+#[ignore = "needs real clusters; `make real-verdicts` runs it"]
 fn a_dead_node_loses_its_calls_and_other_failures_cost_none() {
     let stage = Stage::start(2);
     let [one, two] = stage.clusters();
@@ -216,7 +216,7 @@ fn a_dead_node_loses_its_calls_and_other_failures_cost_none() {
 }
 
 #[test]
-#[ignore = "`make real-verdicts` runs it"]
+#[ignore = "needs real clusters; `make real-verdicts` runs it"]
 fn status_and_check_name_each_cause() {
     let stage = Stage::start(2);
     let [one, two] = stage.clusters();

@@ -8,7 +8,7 @@ use tombolo_bed::{ClusterSpec, Program, TOMBOLO_IMAGE, Testbed, tombolo_image};
 use tombolo_test_support::{binary, repository};
 
 #[test]
-#[ignore = "`make walkthrough` runs it"]
+#[ignore = "needs real clusters; `make walkthrough` runs it"]
 fn the_first_tasks_work_as_written() {
     let folder = tempfile::tempdir().expect("a folder");
     let home = folder.path();

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "needs IPv6; `make ci` runs it"]
+    #[ignore = "needs IPv6; `make system` runs it"]
     async fn a_stopped_reader_is_not_overdue_with_ipv6() {
         check_stopped_reader("[::1]:0").await;
     }

@@ -68,7 +68,7 @@ fn compare(schema: &Value, fields: &[Field], path: &str, differences: &mut Vec<S
 }
 
 #[test]
-#[ignore = "needs Go; `make ci` runs it"]
+#[ignore = "needs Go; `make system` runs it"]
 fn every_defined_field_is_applied_or_has_a_reason() {
     let mut all = definitions("istio.io/api", "kubernetes/customresourcedefinitions.gen.yaml");
     for plural in ["httproutes", "grpcroutes"] {

@@ -26,6 +26,7 @@ const DELAY_MAX: Duration = Duration::from_secs(15);
 const SHORT_GAP: Duration = Duration::from_secs(2);
 
 #[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn connections_to_a_dead_host_that_has_left_end_and_all_others_survive() {
     let mut lab = Lab::new();
     let [dead, listed, short_gap, stopped] = [(); 4].map(|()| WAYS.map(|way| lab.service(way, "tcp", 1)));
@@ -73,7 +74,7 @@ fn connections_to_a_dead_host_that_has_left_end_and_all_others_survive() {
 }
 
 #[test]
-#[ignore = "`make transparency` runs it, because it takes two minutes"]
+#[ignore = "takes minutes; `make transparency` runs it"]
 fn connections_to_a_dead_host_that_is_listed_end_after_two_minutes() {
     let mut lab = Lab::new();
     let services = WAYS.map(|way| lab.service(way, "tcp", 1));

@@ -9,7 +9,7 @@ use super::peer::{GET, POST, Server, TIMEOUT, ask, ask_over, connect};
 use crate::transparency::lab::{Lab, Way};
 
 #[test]
-#[ignore = "`make earlier` runs it with each release that had the mesh"]
+#[ignore = "needs an earlier release; `make earlier` runs it"]
 fn earlier_sidecars_and_new_ones_call_each_other() {
     let binary =
         env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");

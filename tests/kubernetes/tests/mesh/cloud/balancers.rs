@@ -15,13 +15,13 @@ use crate::callers::Callers;
 const SPEED: u64 = 6;
 
 #[test]
-#[ignore = "`make balancers` runs it"]
+#[ignore = "needs real clusters; `make balancers` runs it"]
 fn an_upgrade_behind_health_checks_of_nodes_fails_no_request() {
     upgrade_behind(BalancerKind::Nodes, &values_of("aks"));
 }
 
 #[test]
-#[ignore = "`make balancers` runs it"]
+#[ignore = "needs real clusters; `make balancers` runs it"]
 fn an_upgrade_behind_late_registration_of_pods_fails_no_request() {
     let mut values = values_of("eks");
     for (key, seconds) in [("minReadySeconds", 180), ("stopDelaySeconds", 120)] {
@@ -36,7 +36,7 @@ fn an_upgrade_behind_late_registration_of_pods_fails_no_request() {
 
 /// Each node loses its last gateway once. The caller only dials out, so all tunnels pass the load balancer.
 #[test]
-#[ignore = "`make balancers` runs it"]
+#[ignore = "needs real clusters; `make balancers` runs it"]
 fn a_node_drain_and_an_upgrade_behind_the_default_of_eks_fail_no_request() {
     let values =
         fs::read_to_string(repository().join("clusters/eks/built-in.yaml")).expect("the values are readable");

@@ -31,7 +31,7 @@ metadata: {name: trials, labels: {tombolo.io/mesh: enabled}}
 ";
 
 #[test]
-#[ignore = "`make own-dns` runs it"]
+#[ignore = "needs real clusters; `make own-dns` runs it"]
 fn verify_passes_without_the_dns_of_the_cluster_and_without_privileges() {
     let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
     let upstream = specs[0].service_cidrs[0]

@@ -27,7 +27,7 @@ spec:
 const ALLOW_CONFIGURATION: &str = "    - ports: [{ protocol: TCP, port: 7450 }]\n";
 
 #[test]
-#[ignore = "`make policies` runs it"]
+#[ignore = "needs real clusters; `make policies` runs it"]
 fn verify_passes_with_the_policy_of_the_guide_and_names_what_blocks_a_call() {
     let specs = [1, 2].map(|number| ClusterSpec {
         enforces_policies: true,

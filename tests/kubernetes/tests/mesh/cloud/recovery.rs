@@ -15,7 +15,7 @@ use super::{SYSTEM, check_no_failure, page, start_calls, text};
 use crate::{TIMEOUT, apply, get, run};
 
 #[test]
-#[ignore = "`make recovery` runs it"]
+#[ignore = "needs real clusters; `make recovery` runs it"]
 fn a_lost_hub_is_restored_and_a_copy_takes_no_calls() {
     let image = tombolo_image(&binary()).expect("the image is built");
     let specs = [1, 2, 3].map(|number| ClusterSpec::numbered(number).quick_dns().apart());

@@ -11,7 +11,7 @@ use crate::{apply, await_calls, start_joined};
 const URL: &str = "http://web.shop.svc.clusterset.local";
 
 #[test]
-#[ignore = "`make node-mode-clusters` runs it"]
+#[ignore = "needs real clusters; `make node-mode-clusters` runs it"]
 fn pods_call_another_cluster_and_follow_a_drain() {
     let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
     let nginx = tools_image(&["nginx:debian"], "/usr/sbin/nginx".as_ref()).expect("the image is built");

@@ -15,7 +15,7 @@ const KINDS: [&str; 5] = ["post", "new-post", "grpc", "stream", "session"];
 const SUCCESS: &str = r#""<nil>""#;
 
 #[test]
-#[ignore = "`make node-mode` runs it"]
+#[ignore = "needs real clusters; `make node-mode` runs it"]
 fn no_call_is_lost() {
     let (testbed, installation) = start();
     let cluster = testbed.cluster("c1");

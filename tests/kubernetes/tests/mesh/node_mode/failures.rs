@@ -9,7 +9,7 @@ use crate::node_agent::{client, first_status, network_namespaces, select_nodes, 
 use crate::{TIMEOUT, apply, await_enforced, get, start_joined};
 
 #[test]
-#[ignore = "`make node-mode-failures` runs it"]
+#[ignore = "needs real clusters; `make node-mode-failures` runs it"]
 fn proxies_fail_closed_and_recover() {
     let (testbed, installation) = start_joined(&[two_nodes()], "--node-mode");
     let cluster = testbed.cluster("c1");
@@ -47,7 +47,7 @@ fn proxies_fail_closed_and_recover() {
 }
 
 #[test]
-#[ignore = "`make node-mode-failures` runs it"]
+#[ignore = "needs real clusters; `make node-mode-failures` runs it"]
 fn deleted_pods_leave_nothing_behind() {
     let (testbed, _installation) = start_joined(&[two_nodes()], "--node-mode");
     let cluster = testbed.cluster("c1");

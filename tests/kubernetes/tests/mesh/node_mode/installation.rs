@@ -11,7 +11,7 @@ use crate::callers::Callers;
 use crate::{TIMEOUT, apply, start_joined};
 
 #[test]
-#[ignore = "`make node-mode-installation` runs it"]
+#[ignore = "needs real clusters; `make node-mode-installation` runs it"]
 fn the_mode_is_added_to_a_mesh_of_sidecars_and_removed() {
     let (testbed, installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--mesh");
     let cluster = testbed.cluster("c1");
@@ -46,7 +46,7 @@ fn the_mode_is_added_to_a_mesh_of_sidecars_and_removed() {
 }
 
 #[test]
-#[ignore = "`make node-mode-installation` runs it"]
+#[ignore = "needs real clusters; `make node-mode-installation` runs it"]
 fn helm_takes_the_pods_out_before_it_removes_the_mode() {
     let program = Program::Helm.path().expect("helm");
     let image = tombolo_image(&binary()).expect("the image is built");

@@ -12,7 +12,7 @@ const EVERYONE: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolic
 const LEAVE: [&str; 3] = ["leave", "--context=c1", "--yes"];
 
 #[test]
-#[ignore = "`make production` runs it"]
+#[ignore = "needs real clusters; `make production` runs it"]
 fn leaving_under_strict_mtls_fails_no_call_inside_the_cluster() {
     let (testbed, installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--mesh");
     let stage = Stage {

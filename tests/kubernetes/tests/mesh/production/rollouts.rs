@@ -18,7 +18,7 @@ const OPTIONS: &str = "--data x --rate 100/s";
 const OPTIONS_WITHOUT_SIDECAR: &str = "--data x --rate 5/s";
 
 #[test]
-#[ignore = "`make rollouts` runs it"]
+#[ignore = "needs real clusters; `make rollouts` runs it"]
 fn rollouts_of_tombolo_fail_no_request() {
     let image = debian_image("servers:debian", &["nginx", "postgresql", "redis-server"]);
     let (testbed, _installation) = start_joined(&specs(), "--mesh");

@@ -14,7 +14,7 @@ use crate::callers::Callers;
 use crate::get;
 
 #[test]
-#[ignore = "`make upgrades` runs it with the first release that had the mesh, and with the previous one"]
+#[ignore = "needs an earlier release; `make upgrades` runs it"]
 fn an_upgrade_keeps_identity_grants_and_addresses() {
     let earlier = env::var_os("TOMBOLO_EARLIER_BIN").map(PathBuf::from);
     let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");

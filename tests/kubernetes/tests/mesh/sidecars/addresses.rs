@@ -11,7 +11,7 @@ const ASK: &str =
     "for _ in $(seq 10); do exec 3<>/dev/tcp/$0/25 && read -r -t 5 node <&3 && echo $node; done";
 
 #[test]
-#[ignore = "`make sidecars` runs it"]
+#[ignore = "needs real clusters; `make sidecars` runs it"]
 fn load_balancers_and_hand_written_slices_work_under_strict_mtls() {
     let spec = ClusterSpec {
         nodes: 2,

@@ -17,7 +17,7 @@ use crate::{TIMEOUT, apply, await_rollout, check_other_protocols, get, pods, run
 const FORGET: &str = "rm -r /var/lib/tombolo/*; kill 1";
 
 #[test]
-#[ignore = "`make sidecars` runs it with the first version that had sidecars"]
+#[ignore = "needs an earlier release; `make sidecars` runs it"]
 fn sidecars_and_agents_of_different_versions_work_together() {
     let earlier = env::var_os("TOMBOLO_EARLIER_BIN").map(PathBuf::from);
     let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");

@@ -21,7 +21,7 @@ const SHOP: u16 = 30081;
 const REQUESTS: usize = 400;
 
 #[test]
-#[ignore = "`make sidecars` runs it"]
+#[ignore = "needs real clusters; `make sidecars` runs it"]
 fn an_ingress_controller_respects_a_canary_after_a_rotation_and_a_reboot() {
     let testbed = Testbed::start(&[ClusterSpec {
         nodes: 2,

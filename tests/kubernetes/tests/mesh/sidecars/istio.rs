@@ -13,7 +13,7 @@ const STRICT: &str = "{apiVersion: security.istio.io/v1beta1, kind: PeerAuthenti
 const TEAPOT: &str = "{apiVersion: networking.istio.io/v1alpha3, kind: VirtualService, metadata: {name: web, namespace: shop}, spec: {hosts: [web], http: [{directResponse: {status: 418}}]}}";
 
 #[test]
-#[ignore = "`make sidecars` runs it"]
+#[ignore = "needs real clusters; `make sidecars` runs it"]
 fn the_label_and_the_policies_of_istio_apply() {
     let (testbed, installation) = start_joined(&[ClusterSpec::numbered(1)], "--istio-kinds");
     let cluster = testbed.cluster("c1");

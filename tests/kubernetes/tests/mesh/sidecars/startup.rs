@@ -15,7 +15,7 @@ const LATER_MAX: Duration = Duration::from_secs(3);
 const PODS: usize = 7;
 
 #[test]
-#[ignore = "measures the machine too; `make sidecars` runs it"]
+#[ignore = "asserts real times; `make sidecars` runs it"]
 fn a_sidecar_delays_a_pod_by_at_most_three_seconds() {
     let (testbed, _installation) = start_joined(&[ClusterSpec::numbered(1)], "--mesh");
     let cluster = testbed.cluster("c1");

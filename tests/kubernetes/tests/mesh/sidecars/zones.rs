@@ -12,7 +12,7 @@ const ASK: &str =
     "for _ in $(seq 30); do exec 3<>/dev/tcp/$0/25 && read -r -t 5 node <&3 && echo $node; done";
 
 #[test]
-#[ignore = "`make sidecars` runs it"]
+#[ignore = "needs real clusters; `make sidecars` runs it"]
 fn connections_go_where_the_service_wants_them() {
     let spec = ClusterSpec {
         nodes: 2,

@@ -15,7 +15,7 @@ use crate::{TIMEOUT, apply};
 const DRAIN: &str = "drain c1 --step-duration=8s";
 
 #[test]
-#[ignore = "`make standby-drain` runs it"]
+#[ignore = "needs real clusters; `make standby-drain` runs it"]
 fn a_drain_prepares_the_standby_and_moves_public_traffic() {
     let stage = Stage::start("--edge");
     let [one, two] = stage.clusters();

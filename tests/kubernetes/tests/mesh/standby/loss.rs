@@ -16,7 +16,7 @@ const PARTITION: Duration = Duration::from_secs(16);
 const NOTICE: &str = "cloud.google.com/impending-node-termination";
 
 #[test]
-#[ignore = "`make standby-loss` runs it"]
+#[ignore = "needs real clusters; `make standby-loss` runs it"]
 fn floors_follow_failures_and_return() {
     let mut stage = Stage::start("--mesh");
     let [one, two] = stage.clusters();

@@ -11,7 +11,7 @@ use crate::{TIMEOUT, apply};
 const STEERING: &str = include_str!("../../../../../docs/tasks/steer-traffic.md");
 
 #[test]
-#[ignore = "`make standby-price` runs it"]
+#[ignore = "needs real clusters; `make standby-price` runs it"]
 fn the_workload_follows_the_price() {
     let stage = Stage::start("--edge");
     let [one, two] = stage.clusters();

@@ -1,0 +1,20 @@
+# This workflow has not run yet. Only actionlint has checked it.
+name: ci
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  ci:
+    # The runner has rustup, Python and containerd.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - uses: actions/setup-go@v6
+        with: { go-version-file: tests/kubernetes/go/newest/go.mod, cache: false }
+      # The tests create network namespaces and Kubernetes nodes, so they run as root.
+      - run: sudo env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" CARGO_INCREMENTAL=0 make ci
