@@ -1,4 +1,4 @@
-//! Measures in the lab of the network tests: two clusters, and a link with delay and loss.
+//! Measures in the lab of the tests: two clusters, and a link with delay and loss.
 //!
 //! The lab has its own network namespaces, so a child process measures. All programs share all cores.
 
@@ -12,9 +12,7 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
-use tombolo_chaos::binaries::Binaries;
-use tombolo_chaos::network::lab::Lab;
-use tombolo_chaos::sandbox;
+use tombolo_lab::{Lab, sandbox};
 
 use crate::bed::{Bed, Effort, LOAD_CORE, SERVER_CORE};
 
@@ -67,7 +65,7 @@ pub(crate) fn as_child<T: Serialize>(
 
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let figures = runtime.block_on(async {
-        let lab = Lab::new(&args.folder, &Binaries::from_environment()?, 1)?;
+        let lab = Lab::new(&args.folder, 1)?;
         measure(lab, args.rounds, Duration::from_millis(args.millis)).await
     })?;
 

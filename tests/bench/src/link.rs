@@ -4,9 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use tombolo_chaos::fleet::Role;
-use tombolo_chaos::network::idle::{self, EMPTY_LINK_GB, KEEPALIVE_PERIOD, POOL_SIZE, POOLED_LINK_GB};
-use tombolo_chaos::network::lab::{CALLER, Gateways, Lab, Link, SERVER, Way};
+use tombolo_lab::Lab;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::pair::idle::{self, EMPTY_LINK_GB, KEEPALIVE_PERIOD, POOL_SIZE, POOLED_LINK_GB};
+use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
+use tombolo_lab::wide_area::Link;
 
 use crate::bed::{Bed, Effort};
 use crate::lab;
@@ -59,10 +61,12 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
 }
 
 /// The work of the child process. Returns the rounds of each case.
-pub(crate) async fn measure(lab: Lab, rounds: usize, time: Duration) -> Result<Vec<Vec<Cost>>> {
-    lab.set_link(LINK, &[]);
-    lab.start(Gateways::DEFAULT).await?;
-    lab.stop_sidecars().await?;
+pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Result<Vec<Vec<Cost>>> {
+    pair::start(&mut lab, Gateways::DEFAULT.clusterset(), LINK).await?;
+
+    // The sidecars keep a flow between them.
+    lab.fleet.remove((CALLER, Role::Sidecar)).await?;
+    lab.fleet.remove((SERVER, Role::ServerSidecar)).await?;
 
     let mut costs = Vec::new();
     for case in &CASES {
@@ -77,7 +81,7 @@ pub(crate) async fn measure(lab: Lab, rounds: usize, time: Duration) -> Result<V
         costs.push(taken);
     }
 
-    lab.check_processes()?;
+    lab.check_processes(&[])?;
     Ok(costs)
 }
 
@@ -97,8 +101,8 @@ async fn cost(lab: &Lab, time: Duration) -> Result<Cost> {
 fn gateway_times(lab: &Lab) -> Result<ThreadTimes> {
     let mut times = ThreadTimes::new();
     for node in [CALLER, SERVER] {
-        let pid = lab.pid((node, Role::Gateway))?;
-        times.extend(thread_times(pid.as_raw().try_into()?)?);
+        let pid = lab.fleet.pid((node, Role::Gateway))?;
+        times.extend(thread_times(pid)?);
     }
     Ok(times)
 }

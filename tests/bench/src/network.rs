@@ -1,12 +1,16 @@
 //! Calls and downloads between two clusters on an imperfect link, beside a pair of HAProxy with mTLS on the same link.
 
+mod haproxy;
+mod speed;
+
 use std::time::Duration;
 
 use anyhow::Result;
-use tombolo_chaos::network::lab::{Gateways, Lab, Link, Way};
-use tombolo_chaos::network::speed::{self, Load};
-use tombolo_chaos::wide_area::Shape;
+use tombolo_lab::Lab;
+use tombolo_lab::pair::{self, Gateways, Way};
+use tombolo_lab::wide_area::Link;
 
+use self::speed::Load;
 use crate::bed::{Bed, Effort};
 use crate::gateway::HAPROXY;
 use crate::lab;
@@ -38,28 +42,28 @@ const CASES: [Case; 5] = [
         figure: "calls a second, 64 clients, 30 ms, 0.1 % loss",
         unit: "",
         load: Load::Calls,
-        link: link(30, 0.001, None),
+        link: Link::clean(30).with_loss(0.001),
         gateways: Gateways::DEFAULT,
     },
     Case {
         figure: "calls a second, 64 clients, 80 ms, 1 % loss",
         unit: "",
         load: Load::Calls,
-        link: link(80, 0.01, None),
+        link: Link::clean(80).with_loss(0.01),
         gateways: Gateways::DEFAULT,
     },
     Case {
         figure: "one download, 150 ms, two replicas",
         unit: "Mbit/s",
         load: Load::Download,
-        link: link(150, 0.0, None),
+        link: Link::clean(150),
         gateways: REPLICAS,
     },
     Case {
         figure: "QUIC: one download, 150 ms, two replicas",
         unit: "Mbit/s",
         load: Load::Download,
-        link: link(150, 0.0, None),
+        link: Link::clean(150),
         gateways: Gateways {
             transport: "quic",
             ..REPLICAS
@@ -69,22 +73,10 @@ const CASES: [Case; 5] = [
         figure: "small calls beside 16 downloads, 80 ms, 100 Mbit/s: 1 / their time",
         unit: "1/s",
         load: Load::CallsBesideDownloads,
-        link: link(80, 0.0, Some(100)),
+        link: Link::clean(80).with_rate(100, 50),
         gateways: Gateways::DEFAULT,
     },
 ];
-
-const fn link(rtt_ms: u64, loss: f64, megabits: Option<u32>) -> Link {
-    let queue = Duration::from_millis(50);
-    Link {
-        rtt_ms,
-        shape: Shape {
-            loss,
-            megabits,
-            queue,
-        },
-    }
-}
 
 /// For each case, the figures of Tombolo and HAProxy in each round.
 type Figures = Vec<Vec<[f64; 2]>>;
@@ -108,21 +100,28 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
 
 /// The work of the child process.
 pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Result<Figures> {
-    lab.start_haproxy().await?;
+    let _haproxy = haproxy::start(&lab.layout.root)?;
     let mut figures = Figures::new();
 
     for case in &CASES {
         let mut taken = Vec::new();
         // Each round has new gateways, which have not dialled further tunnels yet.
         for _ in 0..rounds {
-            lab.set_link(link(case.link.rtt_ms, 0.0, None), &[]);
-            lab.start(case.gateways).await?;
-            let ours = speed::measure(&lab, Way::Gateways, case.link, case.load, time).await?;
+            pair::start(
+                &mut lab,
+                case.gateways.clusterset(),
+                Link::clean(case.link.rtt_ms),
+            )
+            .await?;
+            pair::until_served(haproxy::ADDRESS).await?;
+
+            let address = Way::Gateways.address(&lab).await?;
+            let ours = speed::measure(&lab, address, case.link, case.load, time).await?;
             lab.stop().await?;
 
             taken.push([
                 ours,
-                speed::measure(&lab, Way::Haproxy, case.link, case.load, time).await?,
+                speed::measure(&lab, haproxy::ADDRESS, case.link, case.load, time).await?,
             ]);
         }
         figures.push(taken);

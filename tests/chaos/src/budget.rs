@@ -50,18 +50,6 @@ impl Budget {
         ..Self::NOTHING
     };
 
-    /// The same budget with any amount of time. What must not happen at all still must not.
-    #[must_use]
-    pub fn without_time_limits(self) -> Self {
-        let endless = |limit: Option<f64>| limit.map(|ms| if ms > 0.0 { f64::INFINITY } else { ms });
-        Self {
-            failover_p99_ms: endless(self.failover_p99_ms),
-            datagram_outage_ms: endless(self.datagram_outage_ms),
-            propagation_p99_ms: endless(self.propagation_p99_ms),
-            ..self
-        }
-    }
-
     /// Messages for all limits that `figures` exceed.
     #[must_use]
     pub fn exceeded_by(&self, figures: &Figures) -> Vec<String> {
@@ -224,9 +212,6 @@ mod tests {
                 matches!(&excesses[..], [only] if only.contains(words)),
                 "{words}: {excesses:?}"
             );
-            let is_time = ["datagram outage", "failover p99", "propagation p99"].contains(&words);
-            let others = Budget::FAILOVER.without_time_limits().exceeded_by(&figures);
-            assert_eq!(others.is_empty(), is_time, "{words}: {others:?}");
         }
         let unnoticed = Figures {
             datagrams_lost_to_failures: 0,
@@ -249,10 +234,6 @@ mod tests {
         ] {
             assert_eq!(Budget::FAILOVER.exceeded_by(&figures), [""; 0]);
             let excesses = Budget::NOTHING.exceeded_by(&figures);
-            assert_eq!(
-                Budget::NOTHING.without_time_limits().exceeded_by(&figures),
-                excesses
-            );
             assert!(
                 matches!(&excesses[..], [only] if only.contains(words)),
                 "{excesses:?}"

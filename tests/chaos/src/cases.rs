@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
-use tombolo_chaos::binaries::Binaries;
+use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::discovery::{self, generated, operations};
-use tombolo_chaos::network::lab::Way;
 use tombolo_chaos::network::{self, capacity, crowd, differential, liveness};
-use tombolo_chaos::{goodput, report, sandbox, verdicts};
+use tombolo_chaos::{combined, goodput, report, verdicts};
+use tombolo_lab::pair::Way;
+use tombolo_lab::{Lab, sandbox};
 use tombolo_test_support::repository;
 
 /// Time limit of one case. Its parts have shorter limits, with better messages.
@@ -94,16 +94,14 @@ pub(crate) async fn run(subject: Subject, args: Args) -> Result<ExitCode> {
 async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
     sandbox::prepare()?;
     let folder = tempfile::Builder::new().prefix("tombolo-case-").tempdir()?;
-    let binaries = Binaries::from_environment()?;
+    let lab = &mut Lab::new(folder.path(), case.parse().unwrap_or_default())?;
     let began = Instant::now();
 
     let result = match subject {
-        Subject::Network { is_calm } => network_case(case, is_calm, folder.path(), &binaries).await,
-        Subject::Discovery => discovery_case(case, folder.path(), &binaries).await,
-        Subject::Goodput => goodput_case(case, folder.path(), &binaries).await,
-        Subject::Verdicts { traffic_percent } => {
-            verdicts_case(case, traffic_percent, folder.path(), &binaries).await
-        }
+        Subject::Network { is_calm } => network_case(case, is_calm, lab).await,
+        Subject::Discovery => discovery_case(case, lab).await,
+        Subject::Goodput => goodput_case(case, lab).await,
+        Subject::Verdicts { traffic_percent } => verdicts_case(case, traffic_percent, lab).await,
     };
 
     let command = subject.command();
@@ -113,32 +111,30 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
             let logs = out.join(case);
             println!("{command} {case}: FAILED: {error:#}\n  logs: {}", logs.display());
             std::fs::create_dir_all(&logs)?;
-            report::keep_logs(&folder.path().join("logs"), &logs)?;
+            report::keep_logs(&lab.layout.logs(), &logs)?;
         }
     }
     Ok(result.is_ok())
 }
 
-async fn network_case(case: &str, is_calm: bool, folder: &Path, binaries: &Binaries) -> Result<()> {
-    let mut lab = network::lab::Lab::new(folder, binaries, case.parse().unwrap_or_default())?;
-
+async fn network_case(case: &str, is_calm: bool, lab: &mut Lab) -> Result<()> {
     match case {
         "crowd" => {
             for transport in ["quic", "h2"] {
-                println!("{}", crowd::run(&lab, transport).await?);
+                println!("{}", crowd::run(lab, transport).await?);
                 lab.stop().await?;
             }
         }
-        "full-sidecar" => println!("{}", capacity::run(&mut lab, Way::CallerSidecar).await?),
-        "full-edge" => println!("{}", capacity::run(&mut lab, Way::Edge).await?),
-        "vanishing" => println!("{}", liveness::vanishing_cluster(&mut lab).await?),
-        "sick-replica" => println!("{}", liveness::sick_replica(&lab).await?),
-        "lossy" => println!("{}", liveness::lossy_link(&mut lab).await?),
+        "full-sidecar" => println!("{}", capacity::run(lab, Way::CallerSidecar).await?),
+        "full-edge" => println!("{}", capacity::run(lab, Way::Edge).await?),
+        "vanishing" => println!("{}", liveness::vanishing_cluster(lab).await?),
+        "sick-replica" => println!("{}", liveness::sick_replica(lab).await?),
+        "lossy" => println!("{}", liveness::lossy_link(lab).await?),
         _ => {
             let plan = network::plan::Plan::of(seed(case)?);
             let plan = if is_calm { plan.calm() } else { plan };
 
-            let result = differential::run(&lab, &plan).await;
+            let result = differential::run(lab, &plan).await;
             for line in result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))? {
                 println!("  {line}");
             }
@@ -147,16 +143,14 @@ async fn network_case(case: &str, is_calm: bool, folder: &Path, binaries: &Binar
     Ok(())
 }
 
-async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
-    let lab = discovery::lab::Lab::new(folder, binaries, case.parse().unwrap_or_default())?;
-
+async fn discovery_case(case: &str, lab: &mut Lab) -> Result<()> {
     let measured = match case {
-        "restart" => operations::rolling_restart(&lab).await?,
-        "new-broker" => operations::new_broker(&lab).await?,
-        "upgrade" => operations::upgrade(&lab).await?,
+        "restart" => operations::rolling_restart(lab).await?,
+        "new-broker" => operations::new_broker(lab).await?,
+        "upgrade" => operations::upgrade(lab).await?,
         _ => {
             let plan = discovery::plan::Plan::of(seed(case)?);
-            let result = generated::run(&lab, &plan).await;
+            let result = generated::run(lab, &plan).await;
             return result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"));
         }
     };
@@ -164,14 +158,12 @@ async fn discovery_case(case: &str, folder: &Path, binaries: &Binaries) -> Resul
     Ok(())
 }
 
-async fn verdicts_case(case: &str, traffic_percent: u8, folder: &Path, binaries: &Binaries) -> Result<()> {
-    let lab = verdicts::lab::Lab::new(folder, binaries)?;
-
+async fn verdicts_case(case: &str, traffic_percent: u8, lab: &mut Lab) -> Result<()> {
     let summary = match case {
-        "healthy" => verdicts::generated::healthy_drains(&lab, traffic_percent).await?,
+        "healthy" => verdicts::generated::healthy_drains(lab, traffic_percent).await?,
         _ => {
             let plan = verdicts::plan::Plan::of(seed(case)?);
-            let result = verdicts::generated::run(&lab, &plan, traffic_percent).await;
+            let result = verdicts::generated::run(lab, &plan, traffic_percent).await;
             result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
         }
     };
@@ -179,21 +171,17 @@ async fn verdicts_case(case: &str, traffic_percent: u8, folder: &Path, binaries:
     Ok(())
 }
 
-async fn goodput_case(case: &str, folder: &Path, binaries: &Binaries) -> Result<()> {
-    if let Some(count) = case.strip_prefix("simulated-") {
-        // A failed case keeps this folder.
-        std::fs::create_dir(folder.join("logs"))?;
-
-        let plans = (0..seed(count)?).map(goodput::plan::Plan::of);
-        let fault = |plan| Some(format!("\n{}\n  {plan:?}", goodput::simulated::run(&plan).err()?));
-
-        let faults: String = plans.filter_map(fault).collect();
-        ensure!(faults.is_empty(), faults);
+async fn goodput_case(case: &str, lab: &mut Lab) -> Result<()> {
+    if case == "combined" {
+        println!("{case}: {}", combined::run(lab).await?);
         return Ok(());
+    }
+    if let Some(count) = case.strip_prefix("simulated-") {
+        return goodput::simulated::run_seeds(seed(count)?);
     }
 
     let plan = goodput::plan::Plan::of(seed(case)?);
-    let result = goodput::real::run(&verdicts::lab::Lab::new(folder, binaries)?, &plan).await;
+    let result = goodput::real::run(lab, &plan).await;
     println!(
         "{case}: {}\n  {plan:?}",
         result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tombolo_clusterset::reachability::{BothLost, Lease, Link, LinkState, Verdict, verdict};
 use tombolo_clusterset::{ClusterId, LossPolicy, Snapshot};
 use tombolo_daemon::Seams;
+use tombolo_lab::wide_area::Node;
 use tombolo_wire::convert::LinkReport;
 use tombolo_wire::local::{
     AGENT_SOCKET, AgentConnection, GATEWAY_SOCKET, Interest, LinkTable, LinksFeed, SnapshotFeed,
 };
 
 use crate::clock::Epoch;
-use crate::wide_area::Node;
 
 /// A new state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +100,7 @@ impl ClusterObserver {
                     cluster,
                     change,
                 });
-                seen.lock().unwrap_or_else(PoisonError::into_inner).extend(new);
+                seen.lock().extend(new);
             }
         });
         Ok(Self {
@@ -111,10 +112,7 @@ impl ClusterObserver {
     /// All changes until now, oldest first.
     #[must_use]
     pub fn so_far(&self) -> Vec<StateChange> {
-        self.state_changes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.state_changes.lock().clone()
     }
 }
 

@@ -10,9 +10,9 @@ use tombolo_clusterset::reachability::Verdict;
 
 use crate::clock::ms;
 use crate::cluster_observer::{Change, StateChange};
-use crate::load::{Kind, Outcome, Record, Sample, Targets};
+use crate::clusterset::HEADLESS;
+use crate::load::{Kind, Owners, Record, Sample};
 use crate::propagation::{Expected, ExportChange};
-use crate::services::service;
 use crate::story::Affected;
 
 /// A DNS answer is stale if it has an endpoint of a cluster that was withdrawn longer ago than this.
@@ -74,7 +74,7 @@ pub struct Evidence<'a> {
     /// Times in which exports do not count.
     pub exempt: &'a [Exempt],
     /// The cluster of each address.
-    pub targets: &'a Targets,
+    pub owners: &'a Owners,
     /// What the failure affects.
     pub affected: Affected,
     /// The end of the story.
@@ -187,10 +187,10 @@ impl Figures {
                     .record
                     .names
                     .iter()
-                    .filter(|answer| answer.addresses.as_ref().is_none_or(Vec::is_empty))
+                    .filter(|answer| answer.addresses.is_empty())
                     .count(),
             ),
-            dns_stale: stale(evidence.record, evidence.targets, &windows),
+            dns_stale: stale(evidence.record, evidence.owners, &windows),
             withdrawals: count(windows.len()),
             propagation: Times::of(appeared.iter().filter_map(|export| export.took_us()).collect()),
             propagation_unseen: count(
@@ -366,18 +366,18 @@ fn withdrawn(state_changes: &[StateChange], end_us: u64) -> Vec<Withdrawn> {
     windows
 }
 
-fn stale(record: &Record, targets: &Targets, windows: &[Withdrawn]) -> u64 {
+fn stale(record: &Record, owners: &Owners, windows: &[Withdrawn]) -> u64 {
     let is_stale = |service_name: &str, at_us: u64, cluster: &str| {
         windows.iter().any(|window| {
             window.cluster == cluster
-                && window.policy.as_str() == service(service_name).on_loss
+                && HEADLESS.contains(&(service_name, window.policy.as_str()))
                 && (window.from_us + STALE_AFTER_US..window.until_us).contains(&at_us)
         })
     };
     let answers = record.names.iter().filter(|answer| {
-        let addresses = answer.addresses.iter().flatten();
+        let addresses = answer.addresses.iter();
         addresses
-            .filter_map(|address| targets.owners.get(address))
+            .filter_map(|address| owners.get(address))
             .any(|owner| is_stale(answer.service, answer.at_us, owner))
     });
     count(answers.count())
@@ -406,11 +406,8 @@ fn export_changes<'a>(evidence: &Evidence<'a>) -> (Vec<&'a ExportChange>, Vec<&'
 fn reasons(failed: &[&Sample]) -> Vec<(String, u64)> {
     let mut counted = std::collections::BTreeMap::<String, u64>::new();
     for sample in failed {
-        if let Outcome::Failed(reason) = &sample.outcome {
-            *counted
-                .entry(format!("{:?}: {reason}", sample.kind).to_lowercase())
-                .or_default() += 1;
-        }
+        let reason = format!("{:?}: {:?}", sample.kind, sample.outcome);
+        *counted.entry(reason.to_lowercase()).or_default() += 1;
     }
     let mut reasons: Vec<(String, u64)> = counted.into_iter().collect();
     reasons.sort_by_key(|(_, count)| std::cmp::Reverse(*count));

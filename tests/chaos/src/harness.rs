@@ -7,30 +7,28 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::sleep;
+use tombolo_lab::fleet::Id;
+use tombolo_lab::wide_area::{Fault, GKE, Node};
+use tombolo_lab::{Lab, command};
 
-use crate::binaries::Binaries;
 use crate::clock::Epoch;
 use crate::cluster_observer::ClusterObserver;
+use crate::clusterset::clusterset;
 use crate::figures::{Effect, Event, Evidence, Exempt, Figures};
-use crate::fleet::Id;
-use crate::load::{self, Recorder, Targets, Traffic};
+use crate::load::{self, Owners, Traffic};
 use crate::outcome::{self, Check, Machine, Mark, Outcome, Verdict};
-use crate::propagation::{ExportChange, Propagation};
+use crate::propagation::Propagation;
 use crate::resources::{Meter, Series};
-use crate::services::SERVICES;
 use crate::story::Story;
-use crate::testbed::Testbed;
-use crate::wide_area::{Faults, GKE, Node};
 
 /// A clusterset with traffic, and the records of a story.
 #[derive(Debug)]
 pub struct Harness {
     /// The clusterset.
-    pub testbed: Testbed,
+    pub lab: Lab,
     epoch: Epoch,
-    targets: Targets,
-    recorder: Recorder,
-    traffic: Option<Traffic>,
+    owners: Owners,
+    traffic: Traffic,
     propagation: Propagation,
     cluster_observer: ClusterObserver,
     events: Vec<Event>,
@@ -43,38 +41,39 @@ pub struct Harness {
     soak_for: Duration,
 }
 
-/// All results of a story.
-#[derive(Debug)]
-struct Recorded {
-    figures: Figures,
-    marks: Vec<Mark>,
-    timeline: Vec<outcome::Bucket>,
-    states: Vec<outcome::Lasting>,
-    resources: Vec<Series>,
-    checks: Vec<Check>,
-}
-
 impl Harness {
     /// Starts the clusterset of `story` in `root` and its traffic.
     ///
     /// # Errors
     /// Names what did not start.
-    pub async fn start(story: &Story, root: &Path, binaries: &Binaries, soak_for: Duration) -> Result<Self> {
-        let testbed = Testbed::start(root, binaries, story.needs).await?;
-        let targets = load::targets(GKE, &SERVICES).await?;
+    pub async fn start(story: &Story, root: &Path, soak_for: Duration) -> Result<Self> {
+        let mut lab = Lab::new(root, 1)?;
+        if let Some((broker, mib)) = story.needs.small_disk {
+            let data = lab.layout.data(broker).display().to_string();
+            command::run(
+                "mount",
+                &[
+                    "--mkdir",
+                    "-t",
+                    "tmpfs",
+                    "-o",
+                    &format!("size={mib}m"),
+                    "tmpfs",
+                    &data,
+                ],
+            )?;
+        }
+        lab.start(clusterset(story.needs)).await?;
+
+        let owners = load::owners(&lab).await?;
         let epoch = Epoch::begin();
-        let recorder = Recorder::default();
-        let cluster_observer = ClusterObserver::start(GKE, &testbed.layout.data(GKE), epoch)?;
-        let propagation = Propagation::start(testbed.layout.clone(), story.needs.pace, epoch)?;
-        let traffic = Traffic::start(GKE, story.load, targets.clone(), epoch, recorder.clone())?;
         Ok(Self {
-            testbed,
+            cluster_observer: ClusterObserver::start(GKE, &lab.layout.data(GKE), epoch)?,
+            propagation: Propagation::start(lab.layout.clone(), story.needs.pace, epoch),
+            traffic: Traffic::start(&lab, story.load, epoch).await?,
+            lab,
             epoch,
-            targets,
-            recorder,
-            traffic: Some(traffic),
-            propagation,
-            cluster_observer,
+            owners,
             events: Vec::new(),
             exempt: Vec::new(),
             checks: Vec::new(),
@@ -114,7 +113,7 @@ impl Harness {
     /// The process is not running.
     pub async fn kill(&mut self, what: impl Into<String>, id: Id) -> Result<u64> {
         let at_us = self.mark_failure(what);
-        self.testbed.fleet.kill(id).await?;
+        self.lab.fleet.kill(id).await?;
         self.failure_complete();
         Ok(at_us)
     }
@@ -144,9 +143,9 @@ impl Harness {
     ///
     /// # Errors
     /// The error of `nft`.
-    pub fn apply_faults(&mut self, what: &str, faults: &Faults) -> Result<u64> {
+    pub fn apply_faults(&mut self, what: &str, faults: &[Fault]) -> Result<u64> {
         let at_us = self.mark_failure(what);
-        self.testbed.network.impose(faults)?;
+        self.lab.network.impose(faults)?;
         self.failure_complete();
         Ok(at_us)
     }
@@ -156,7 +155,7 @@ impl Harness {
     /// # Errors
     /// The error of `nft`.
     pub fn clear_faults(&mut self, what: &str) -> Result<u64> {
-        self.testbed.network.impose(&Faults::none())?;
+        self.lab.network.impose(&[])?;
         Ok(self.mark_recovery(what))
     }
 
@@ -175,19 +174,14 @@ impl Harness {
         self.checks.push(Check {
             what: what.into(),
             holds,
-            is_late: false,
             found: found.into(),
         });
     }
 
     /// Records the check that something has happened within `limit`.
     pub fn check_time(&mut self, what: &str, took: Duration, limit: Duration) {
-        self.checks.push(Check {
-            what: format!("{what} within {} s", limit.as_secs()),
-            holds: took <= limit,
-            is_late: took > limit,
-            found: format!("after {} ms", took.as_millis()),
-        });
+        let what = format!("{what} within {} s", limit.as_secs());
+        self.check(what, took <= limit, format!("after {} ms", took.as_millis()));
     }
 
     /// Allows `id` to exit by itself.
@@ -210,165 +204,99 @@ impl Harness {
     /// Starts to measure the resource use of each process. At the end, the harness checks that it does not grow.
     /// `restarted` are the processes that the story restarts.
     pub fn measure_resources(&mut self, restarted: &[Id]) {
-        let meter = Meter::start(
-            self.testbed.fleet.clone(),
-            self.testbed.layout.clone(),
-            self.epoch,
-        );
+        let meter = Meter::start(self.lab.fleet.clone(), self.lab.layout.clone(), self.epoch);
         self.meter = Some((meter, restarted.to_vec()));
-    }
-
-    /// The record of the clients until now.
-    #[must_use]
-    pub fn record(&self) -> load::Record {
-        self.recorder.so_far()
-    }
-
-    /// The propagation of exports until now.
-    #[must_use]
-    pub fn exports(&self) -> Vec<ExportChange> {
-        self.propagation.so_far()
     }
 
     /// Waits until all links are up, and records that.
     ///
     /// # Errors
     /// Names the missing links.
-    pub async fn wait_for_links(&mut self) -> Result<Duration> {
-        let took = self.testbed.wait_for_links().await?;
+    pub async fn wait_for_links(&mut self) -> Result<()> {
+        self.lab.until_linked().await?;
         self.mark("all links are up");
-        Ok(took)
+        Ok(())
     }
 
-    /// Stops the traffic and computes the results.
-    async fn end(mut self, story: &Story) -> Result<Recorded> {
-        if let Some(traffic) = self.traffic.take() {
-            traffic.stop().await?;
-        }
+    /// Stops the traffic, and fills `outcome` with the results.
+    async fn end(mut self, story: &Story, outcome: &mut Outcome) -> Result<()> {
+        let record = self.traffic.stop().await?;
         let state_changes = self.cluster_observer.so_far();
         let end_us = self.epoch.now_us();
-        self.check_processes();
-        let resources = match &self.meter {
-            Some((meter, restarted)) => meter.so_far(restarted),
-            None => Vec::new(),
-        };
-        self.checks.extend(resources.iter().flat_map(Series::checks));
-        if let Some((meter, _)) = &self.meter {
-            self.checks.push(meter.was_read(&self.testbed.fleet, end_us));
+
+        self.checks.extend(lab_checks(&self.lab, &self.expected_exits));
+        if let Some((meter, restarted)) = &self.meter {
+            outcome.resources = meter.so_far(restarted);
+            self.checks
+                .extend(outcome.resources.iter().flat_map(Series::checks));
+            self.checks.push(meter.was_read(&self.lab.fleet, end_us));
         }
-        let propagation = self.propagation.stop().await;
-        let record = self.recorder.so_far();
+
         let figures = Figures::of(&Evidence {
             record: &record,
             events: &self.events,
             state_changes: &state_changes,
-            propagation: &propagation,
+            propagation: &self.propagation.stop()?,
             exempt: &self.exempt,
-            targets: &self.targets,
+            owners: &self.owners,
             affected: story.affected,
             end_us,
         });
-        Ok(Recorded {
-            figures,
-            marks: self
-                .events
-                .iter()
-                .map(|event| Mark {
-                    at_ms: crate::clock::ms(event.at_us),
-                    effect: event.effect,
-                    what: event.what.clone(),
-                })
-                .collect(),
-            timeline: outcome::timeline(&record),
-            states: outcome::states(&state_changes, end_us),
-            resources,
-            checks: self.checks,
-        })
-    }
+        let marks = self.events.into_iter().map(|event| Mark {
+            at_ms: crate::clock::ms(event.at_us),
+            effect: event.effect,
+            what: event.what,
+        });
 
-    fn check_processes(&mut self) {
-        let unexpected: Vec<String> = self
-            .testbed
-            .fleet
-            .unexpected_exits()
-            .iter()
-            .filter(|death| !self.expected_exits.contains(&death.id))
-            .map(|death| format!("{}: {}", death.describe(), self.testbed.log_tail(death.id)))
-            .collect();
-        self.check(
-            "no process exited unexpectedly",
-            unexpected.is_empty(),
-            if unexpected.is_empty() {
-                "none".to_owned()
-            } else {
-                unexpected.join("\n")
-            },
-        );
-        let dropped = self.testbed.network.dropped();
-        self.check(
-            "the relay kept up",
-            dropped == 0,
-            format!("{dropped} packets dropped"),
-        );
+        (outcome.verdict, outcome.why) = evaluate(story, &figures, &self.checks);
+        outcome.figures = Some(figures);
+        outcome.marks = marks.collect();
+        outcome.timeline = outcome::timeline(&record);
+        outcome.states = outcome::states(&state_changes, end_us);
+        outcome.checks = self.checks;
+        self.lab.fleet.remove_all().await
     }
 }
 
-/// Runs `story` and returns its outcome.
-pub async fn run(story: &Story, root: &Path, binaries: &Binaries, soak_for: Duration) -> Outcome {
+/// Runs `story` and returns its outcome. That has the results also if a step of the story has failed.
+pub async fn run(story: &Story, root: &Path, soak_for: Duration) -> Outcome {
     let began = std::time::Instant::now();
-    let load_before = outcome::load_average();
-    let result = run_steps(story, root, binaries, soak_for).await;
-    let machine = Machine::now(load_before);
-    let mut outcome = Outcome::failed(story, began.elapsed(), machine);
-    match result {
-        Err(error) => outcome.why = vec![format!("{error:#}")],
-        Ok((recorded, error)) => {
-            let Recorded {
-                figures,
-                marks,
-                timeline,
-                states,
-                resources,
-                checks,
-            } = recorded;
-            (outcome.verdict, outcome.why) = evaluate(story, &figures, &checks);
-            if let Some(error) = error {
-                outcome.verdict = Verdict::Broken;
-                outcome.why.insert(0, format!("{error:#}"));
-            }
-            outcome.is_only_late = outcome.verdict == Verdict::Failed
-                && story
-                    .budget
-                    .without_time_limits()
-                    .exceeded_by(&figures)
-                    .is_empty()
-                && checks.iter().all(|check| check.holds || check.is_late);
-            outcome.figures = Some(figures);
-            outcome.marks = marks;
-            outcome.timeline = timeline;
-            outcome.states = states;
-            outcome.resources = resources;
-            outcome.checks = checks;
-        }
+    let mut outcome = Outcome::failed(story, Duration::ZERO, Machine::now(outcome::load_average()));
+
+    let result = async {
+        let mut harness = Harness::start(story, root, soak_for)
+            .await
+            .context("the clusterset does not start")?;
+        let steps = (story.run)(&mut harness).await;
+        let ended = harness.end(story, &mut outcome).await;
+        steps.and(ended)
+    };
+    if let Err(error) = result.await {
+        outcome.verdict = Verdict::Broken;
+        outcome.why.insert(0, format!("{error:#}"));
     }
+
+    outcome.took_s = began.elapsed().as_secs_f64();
+    outcome.machine.load_after = outcome::load_average();
     outcome
 }
 
-/// Returns the results, also if a step of the story failed, and the error of that step.
-async fn run_steps(
-    story: &Story,
-    root: &Path,
-    binaries: &Binaries,
-    soak_for: Duration,
-) -> Result<(Recorded, Option<anyhow::Error>)> {
-    let mut harness = Harness::start(story, root, binaries, soak_for)
-        .await
-        .context("the clusterset does not start")?;
-    let run = (story.run)(&mut harness).await;
-    let fleet = harness.testbed.fleet.clone();
-    let recorded = harness.end(story).await?;
-    fleet.remove_all().await?;
-    Ok((recorded, run.err()))
+fn lab_checks(lab: &Lab, expected_exits: &[Id]) -> [Check; 2] {
+    let exit = lab.check_processes(expected_exits).err();
+    let dropped = lab.network.dropped();
+
+    [
+        Check {
+            what: "no process exited unexpectedly".to_owned(),
+            holds: exit.is_none(),
+            found: exit.map_or("none".to_owned(), |exit| exit.to_string()),
+        },
+        Check {
+            what: "the relay kept up".to_owned(),
+            holds: dropped == 0,
+            found: format!("{dropped} packets dropped"),
+        },
+    ]
 }
 
 fn evaluate(story: &Story, figures: &Figures, checks: &[Check]) -> (Verdict, Vec<String>) {

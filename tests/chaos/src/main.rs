@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use tombolo_chaos::binaries::Binaries;
-use tombolo_chaos::others::Ticks;
 use tombolo_chaos::outcome::{Machine, Outcome, Verdict};
 use tombolo_chaos::report::StoryRun;
 use tombolo_chaos::story::{Share, Story};
-use tombolo_chaos::{harness, outcome, report, sandbox, source, stories};
+use tombolo_chaos::{harness, outcome, report, source, stories};
+use tombolo_lab::binaries::Binaries;
+use tombolo_lab::sandbox;
 use tombolo_test_support::repository;
 
 use crate::cases::Subject;
@@ -67,7 +67,7 @@ enum Command {
         #[command(flatten)]
         cases: cases::Args,
     },
-    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes
+    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes, and `combined` has several faults at once
     Goodput(cases::Args),
     /// Run one story in its own namespaces
     #[command(hide = true)]
@@ -142,9 +142,6 @@ fn chosen(names: &[String], share: Which) -> Result<Vec<&'static Story>> {
     names.iter().map(story).collect()
 }
 
-/// How often a story runs again that has missed a time limit on a busy machine.
-const REPEATS_MAX: usize = 2;
-
 /// Runs each story in its own process and namespaces.
 #[tokio::main(flavor = "current_thread")]
 async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
@@ -160,24 +157,8 @@ async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
     let mut finished = Vec::new();
     for story in stories {
         let folder = out.join(story.name);
-        let mut run = run_in_process(story, &folder, &commit, scale).await?;
+        let run = run_in_process(story, &folder, &commit, scale).await?;
         println!("{}", run.outcome.line());
-        for _ in 0..REPEATS_MAX {
-            let Some(reason) = run.outcome.repeat_reason() else {
-                break;
-            };
-            let before = format!("{reason}; it runs again, and the last result counts");
-            println!("    {before}");
-            let earlier = run
-                .before
-                .map(|earlier| format!("{earlier}\n"))
-                .unwrap_or_default();
-            run = StoryRun {
-                before: Some(format!("{earlier}{before}. Result: {}", run.outcome.line())),
-                ..run_in_process(story, &folder, &commit, scale).await?
-            };
-            println!("{}", run.outcome.line());
-        }
         all_well &= run.outcome.verdict == Verdict::Passed;
         report::keep(&folder, &run)?;
         finished.push(story.name);
@@ -220,8 +201,7 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
     let at = Timestamp::from_second(Timestamp::now().as_second())?.to_string();
     let began = Instant::now();
     let load_before = outcome::load_average();
-    let ticks = Ticks::now()?;
-    let mut outcome = match sandbox::run(&args, STORY_DEADLINE + soak).await? {
+    let outcome = match sandbox::run(&args, STORY_DEADLINE + soak).await? {
         None => report::saved(folder)?,
         // The other stories still run.
         Some(why) => Outcome {
@@ -229,11 +209,9 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
             ..Outcome::failed(story, began.elapsed(), Machine::now(load_before))
         },
     };
-    outcome.machine.others = Some(Ticks::now()?.others_since(&ticks));
     Ok(StoryRun {
         at,
         commit: commit.to_owned(),
-        before: None,
         outcome,
     })
 }
@@ -249,7 +227,7 @@ async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
     story.load = story.load.percent(scale.traffic_percent);
     story.needs.pace.every = story.needs.pace.every * 100 / u32::from(scale.traffic_percent);
     let soak_for = minutes(scale.soak_minutes);
-    let outcome = harness::run(&story, folder.path(), &Binaries::from_environment()?, soak_for).await;
+    let outcome = harness::run(&story, folder.path(), soak_for).await;
     if outcome.verdict != Verdict::Passed {
         report::keep_logs(&folder.path().join("logs"), out)?;
     }

@@ -10,7 +10,6 @@ use crate::clock::ms;
 use crate::cluster_observer::{Change, StateChange};
 use crate::figures::{Effect, Figures};
 use crate::load::{Kind, Record};
-use crate::others;
 use crate::resources::Series;
 use crate::story::Story;
 
@@ -38,9 +37,6 @@ pub struct Check {
     pub what: String,
     /// Whether the condition holds.
     pub holds: bool,
-    /// Whether the condition was met, but after its time limit.
-    #[serde(default)]
-    pub is_late: bool,
     /// The observed value.
     pub found: String,
 }
@@ -92,9 +88,6 @@ pub struct Machine {
     pub load_before: f64,
     /// The load average after the story, including its own processes.
     pub load_after: f64,
-    /// Share of the processor time that other processes used during the story, 0 to 1 ([`crate::others`]). None until
-    /// the story's processes have ended.
-    pub others: Option<f64>,
 }
 
 impl Machine {
@@ -105,7 +98,6 @@ impl Machine {
             cpus: std::thread::available_parallelism().map_or(0, |cpus| cpus.get() as u64),
             load_before,
             load_after: load_average(),
-            others: None,
         }
     }
 }
@@ -131,9 +123,6 @@ pub struct Outcome {
     pub verdict: Verdict,
     /// The reasons, unless it passed.
     pub why: Vec<String>,
-    /// Whether the story has failed only because it missed time limits.
-    #[serde(default)]
-    pub is_only_late: bool,
     /// The figures. None if the story is broken.
     pub figures: Option<Figures>,
     /// The error budget.
@@ -163,7 +152,6 @@ impl Outcome {
             title: story.title.to_owned(),
             verdict: Verdict::Broken,
             why: Vec::new(),
-            is_only_late: false,
             figures: None,
             budget: story.budget,
             checks: Vec::new(),
@@ -174,19 +162,6 @@ impl Outcome {
             took_s: took.as_secs_f64(),
             machine,
         }
-    }
-
-    /// Why the story is repeated: it has missed only time limits, and the machine was busy. Any other failure may be a race, which a
-    /// second run would hide.
-    #[must_use]
-    pub fn repeat_reason(&self) -> Option<String> {
-        let part = self.machine.others?;
-        (self.is_only_late && others::were_busy(part)).then(|| {
-            format!(
-                "the story missed a time limit while other processes used {:.0} % of the machine",
-                part * 100.0
-            )
-        })
     }
 
     /// A summary in one line.
@@ -233,8 +208,7 @@ pub fn timeline(record: &Record) -> Vec<Bucket> {
     }
     for (began, ended, sample) in positions {
         match (sample.kind, sample.served_by()) {
-            (Kind::Datagram, Some(_)) => {}
-            (Kind::Datagram, None) => bars[began].datagrams_lost += 1,
+            (Kind::Datagram, _) => bars[began].datagrams_lost += u32::from(sample.failed()),
             (_, None) => bars[ended].failed += 1,
             (kind, Some(cluster)) => {
                 *bars[ended].served.entry(cluster.to_owned()).or_default() += 1;
@@ -278,19 +252,11 @@ mod tests {
     use tombolo_clusterset::LinkState;
 
     use super::*;
-    use crate::load::{self, Sample};
+    use crate::load::Sample;
 
     #[test]
     fn bars_have_the_calls_that_ended_in_them() {
-        let sample = |kind, started_us, ended_us, by: Option<&str>| Sample {
-            kind,
-            started_us,
-            ended_us,
-            outcome: match by {
-                Some(cluster) => load::Outcome::Served(cluster.into()),
-                None => load::Outcome::Failed(String::new()),
-            },
-        };
+        let sample = Sample::new;
         let bars = timeline(&Record {
             samples: vec![
                 sample(Kind::Gateway, 0, 260_000, Some("aks")),
@@ -305,28 +271,6 @@ mod tests {
         assert_eq!((bars[0].failed, bars[1].failed), (0, 1));
         assert_eq!(bars[2].datagrams_lost, 1);
         assert_eq!((bars[0].slowest_ms, bars[1].slowest_ms), (260.0, 0.0));
-    }
-
-    #[test]
-    fn only_a_late_story_on_a_busy_machine_is_repeated() {
-        let story = crate::stories::all().next().unwrap();
-        for (is_only_late, others, is_repeated) in
-            [(true, 0.5, true), (true, 0.05, false), (false, 0.5, false)]
-        {
-            let machine = Machine {
-                others: Some(others),
-                ..Machine::now(0.0)
-            };
-            let outcome = Outcome {
-                is_only_late,
-                ..Outcome::failed(story, Duration::ZERO, machine)
-            };
-            assert_eq!(
-                outcome.repeat_reason().is_some(),
-                is_repeated,
-                "{is_only_late} {others}"
-            );
-        }
     }
 
     #[test]

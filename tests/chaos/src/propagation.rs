@@ -1,21 +1,21 @@
 //! Measures how long it takes until an export is visible in other clusters. Exports are added and removed in all
-//! clusters, and an observer in each cluster queries its DNS server for them.
+//! clusters, and the DNS servers of the other clusters are asked for them.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use tokio::sync::mpsc;
+use anyhow::Result;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
+use tombolo_lab::dns::{self, Response};
+use tombolo_lab::layout::Layout;
+use tombolo_lab::wide_area::{CLUSTERS, Node};
 
 use crate::clock::{Epoch, micros};
-use crate::layout::Layout;
-use crate::load::names::{Resolver, Response};
-use crate::services::{dns_name, temporary_export};
-use crate::wide_area::{CLUSTERS, Node, thread_within};
+use crate::clusterset::temporary_export;
 
 /// The rate of temporary exports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,180 +74,116 @@ pub struct ExportChange {
     pub seen_us: Option<u64>,
 }
 
-type Observations = Arc<Mutex<Vec<ExportChange>>>;
-
-#[derive(Debug, Clone)]
-struct Task {
-    name: String,
-    expected: Expected,
-    exporter: Node,
-    at_us: u64,
-}
-
 /// Adds and removes exports until it is stopped.
 #[derive(Debug)]
 pub struct Propagation {
-    observations: Observations,
-    exported: Arc<AtomicU64>,
-    tasks: JoinSet<()>,
+    exporter: Arc<Exporter>,
+    task: JoinSet<Result<()>>,
+}
+
+#[derive(Debug)]
+struct Exporter {
+    layout: Layout,
+    pace: Pace,
+    epoch: Epoch,
+    exported: AtomicU64,
+    observations: Mutex<Vec<ExportChange>>,
 }
 
 impl Propagation {
     /// Starts to add and remove exports.
-    ///
-    /// # Errors
-    /// A thread cannot be started.
-    pub fn start(layout: Layout, pace: Pace, epoch: Epoch) -> Result<Self> {
-        let observations = Observations::default();
-        let exported = Arc::<AtomicU64>::default();
-        let mut observers = BTreeMap::new();
-        for node in CLUSTERS {
-            let (sender, tasks) = mpsc::unbounded_channel();
-            let observations = Arc::clone(&observations);
-            thread_within(node, "observer", move || {
-                observe(node, tasks, observations, epoch)
-            })
-            .with_context(|| format!("no observer in {}", node.name))?;
-            observers.insert(node, sender);
-        }
-        let mut tasks = JoinSet::new();
-        let exporting = Exporter {
+    pub fn start(layout: Layout, pace: Pace, epoch: Epoch) -> Self {
+        let exporter = Arc::new(Exporter {
             layout,
             pace,
-            observers,
-            exported: Arc::clone(&exported),
             epoch,
-        };
-        tasks.spawn(exporting.run());
-        Ok(Self {
-            observations,
-            exported,
-            tasks,
-        })
+            exported: AtomicU64::new(0),
+            observations: Mutex::default(),
+        });
+
+        Self {
+            task: JoinSet::from_iter([Arc::clone(&exporter).run()]),
+            exporter,
+        }
     }
 
     /// Stops, and returns all observations. Changes that were not observed yet count as not visible.
-    pub async fn stop(mut self) -> Vec<ExportChange> {
-        self.tasks.shutdown().await;
-        self.so_far()
+    pub fn stop(mut self) -> Result<Vec<ExportChange>> {
+        if let Some(failed) = self.task.try_join_next() {
+            failed??;
+        }
+        Ok(self.exporter.observations.lock().clone())
     }
 
     /// Number of exports until now.
     #[must_use]
     pub fn exported(&self) -> u64 {
-        self.exported.load(Ordering::Relaxed)
+        self.exporter.exported.load(Ordering::Relaxed)
     }
-
-    /// All observations until now.
-    #[must_use]
-    pub fn so_far(&self) -> Vec<ExportChange> {
-        self.observations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-}
-
-struct Exporter {
-    layout: Layout,
-    pace: Pace,
-    observers: BTreeMap<Node, mpsc::UnboundedSender<Task>>,
-    exported: Arc<AtomicU64>,
-    epoch: Epoch,
 }
 
 impl Exporter {
-    async fn run(self) {
-        let exporting = Arc::new(self);
-        let mut ticks = interval(exporting.pace.every);
-        let mut withdrawals = JoinSet::new();
-        for (number, exporter) in CLUSTERS.iter().cycle().copied().enumerate() {
+    async fn run(self: Arc<Self>) -> Result<()> {
+        let mut ticks = interval(self.pace.every);
+        let mut exports = JoinSet::new();
+
+        for (number, exporter) in CLUSTERS.into_iter().cycle().enumerate() {
             ticks.tick().await;
-            while withdrawals.try_join_next().is_some() {}
-            let name = format!("temporary-{number}");
-            if let Err(error) = exporting.layout.export(exporter, &name, &temporary_export(&name)) {
-                eprintln!("cannot export: {error:#}");
-                continue;
+            exports.spawn(Arc::clone(&self).export_for_a_while(number, exporter));
+
+            while let Some(ended) = exports.try_join_next() {
+                ended??;
             }
-            exporting.exported.fetch_add(1, Ordering::Relaxed);
-            let is_watched = number.is_multiple_of(exporting.pace.watched);
-            if is_watched {
-                exporting.notify_observers(&name, exporter, Expected::Appears);
-            }
-            let exporting = Arc::clone(&exporting);
-            withdrawals.spawn(async move {
-                sleep(exporting.pace.life).await;
-                match exporting.layout.withdraw(exporter, &name) {
-                    Ok(()) if is_watched => exporting.notify_observers(&name, exporter, Expected::Vanishes),
-                    Ok(()) => {}
-                    Err(error) => eprintln!("cannot withdraw: {error:#}"),
-                }
-            });
         }
+        Ok(())
     }
 
-    fn notify_observers(&self, name: &str, exporter: Node, expected: Expected) {
-        let others = self.observers.iter().filter(|(node, _)| **node != exporter);
-        for (_, observer) in others {
-            // A failed observer has logged its error.
-            let _ = observer.send(Task {
-                name: name.to_owned(),
+    async fn export_for_a_while(self: Arc<Self>, number: usize, exporter: Node) -> Result<()> {
+        let name = format!("temporary-{number}");
+        let is_watched = number.is_multiple_of(self.pace.watched);
+        let observe = |expected| {
+            let observers = CLUSTERS
+                .into_iter()
+                .filter(|node| is_watched && *node != exporter);
+            join_all(observers.map(|observer| self.observe(&name, expected, exporter, observer)))
+        };
+
+        self.layout.export(exporter, &temporary_export(&name))?;
+        self.exported.fetch_add(1, Ordering::Relaxed);
+
+        let withdrawal = async {
+            sleep(self.pace.life).await;
+            self.layout.withdraw(exporter, &name)?;
+            observe(Expected::Vanishes).await;
+            Ok(())
+        };
+        tokio::join!(observe(Expected::Appears), withdrawal).1
+    }
+
+    async fn observe(&self, name: &str, expected: Expected, exporter: Node, observer: Node) {
+        let position = {
+            let mut observations = self.observations.lock();
+            observations.push(ExportChange {
                 expected,
                 exporter,
+                observer,
                 at_us: self.epoch.now_us(),
-            });
-        }
-    }
-}
-
-async fn observe(
-    node: Node,
-    mut tasks: mpsc::UnboundedReceiver<Task>,
-    observations: Observations,
-    epoch: Epoch,
-) -> Result<()> {
-    let mut watching = JoinSet::new();
-    while let Some(task) = tasks.recv().await {
-        let observations = Arc::clone(&observations);
-        let mut resolver = Resolver::new().await?;
-        let at = {
-            let mut observations = observations.lock().unwrap_or_else(PoisonError::into_inner);
-            observations.push(ExportChange {
-                expected: task.expected,
-                exporter: task.exporter,
-                observer: node,
-                at_us: task.at_us,
                 seen_us: None,
             });
             observations.len() - 1
         };
-        watching.spawn(async move {
-            let seen_us = watch(&mut resolver, &task, epoch).await;
-            if let Some(export) = observations
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .get_mut(at)
-            {
-                export.seen_us = seen_us;
-            }
-        });
-        while watching.try_join_next().is_some() {}
-    }
-    Ok(())
-}
 
-async fn watch(resolver: &mut Resolver, task: &Task, epoch: Epoch) -> Option<u64> {
-    let name = dns_name(&task.name);
-    let began = Instant::now();
-    loop {
-        let said = resolver.query(&name).await;
-        match (task.expected, said) {
-            (Expected::Appears, Response::Addresses(_)) | (Expected::Vanishes, Response::Absent) => {
-                return Some(epoch.now_us().max(task.at_us));
+        let began = Instant::now();
+        while began.elapsed() <= TIMEOUT {
+            match (expected, dns::query(observer, name, dns::QUERY_LIMIT).await) {
+                (Expected::Appears, Ok(Response::Addresses(_)))
+                | (Expected::Vanishes, Ok(Response::Absent)) => {
+                    self.observations.lock()[position].seen_us = Some(self.epoch.now_us());
+                    return;
+                }
+                _ if began.elapsed() > LATE => sleep(LATE_QUERY_INTERVAL).await,
+                _ => sleep(QUERY_INTERVAL).await,
             }
-            _ if began.elapsed() > TIMEOUT => return None,
-            _ if began.elapsed() > LATE => sleep(LATE_QUERY_INTERVAL).await,
-            _ => sleep(QUERY_INTERVAL).await,
         }
     }
 }

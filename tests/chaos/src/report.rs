@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use tombolo_lab::layout::put;
 
-use crate::layout::put;
 use crate::outcome::Outcome;
 use crate::story::Story;
 
@@ -31,8 +31,6 @@ pub struct StoryRun {
     pub at: String,
     /// The source of the tested programs, as named by `git describe`.
     pub commit: String,
-    /// For a repeated story: the first result, and why it does not count.
-    pub before: Option<String>,
     /// The outcome.
     #[serde(flatten)]
     pub outcome: Outcome,
@@ -58,7 +56,7 @@ pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit
         }
     }
     let report = Report {
-        version: 1,
+        version: 2,
         commit: commit.to_owned(),
         stories: runs,
     };

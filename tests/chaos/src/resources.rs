@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 use tokio::time::interval;
+use tombolo_lab::fleet::{Fleet, Id, Role};
+use tombolo_lab::layout::Layout;
 
 use crate::clock::Epoch;
-use crate::fleet::{Fleet, Id, Role};
-use crate::layout::Layout;
 use crate::outcome::Check;
 use crate::trend::{Flat, Trend};
 
@@ -103,7 +104,6 @@ impl Series {
                 Check {
                     what: format!("{what} of the {} does not grow", self.process),
                     holds: trend.is_some_and(|trend| trend.is_flat(flat)),
-                    is_late: false,
                     found: trend.map_or("too few readings".to_owned(), |Trend { growth, median }| {
                         format!("{growth:+.0} {unit} after the warm-up, median {median:.0} {unit}")
                     }),
@@ -143,12 +143,7 @@ impl Meter {
                 for (id, pid) in fleet.pids() {
                     // The process may have exited meanwhile.
                     if let Ok(reading) = read(id, pid, &layout, at_us) {
-                        recorded
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .entry(id)
-                            .or_default()
-                            .push(reading);
+                        recorded.lock().entry(id).or_default().push(reading);
                     }
                 }
             }
@@ -163,18 +158,16 @@ impl Meter {
     /// Checks that each process of `fleet` has at least half of the expected readings.
     #[must_use]
     pub fn was_read(&self, fleet: &Fleet, now_us: u64) -> Check {
-        let readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
+        let readings = self.readings.lock();
         let expected = (now_us - self.began_us) / READ_INTERVAL.as_micros() as u64;
         let missing = fleet.pids().into_keys().filter_map(|id| {
             let read = readings.get(&id).map_or(0, Vec::len) as u64;
-            (read * 2 < expected)
-                .then(|| format!("{} of {}: {read} of {expected} times", id.1.as_str(), id.0.name))
+            (read * 2 < expected).then(|| format!("{} of {}: {read} of {expected} times", id.1, id.0.name))
         });
         let missing: Vec<String> = missing.collect();
         Check {
             what: "every process has enough readings".to_owned(),
             holds: missing.is_empty() && expected > 0,
-            is_late: false,
             found: if missing.is_empty() {
                 format!("{} processes, {expected} times", readings.len())
             } else {
@@ -186,9 +179,9 @@ impl Meter {
     /// All readings until now. `restarted` are the processes that the story restarts.
     #[must_use]
     pub fn so_far(&self, restarted: &[Id]) -> Vec<Series> {
-        let readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
+        let readings = self.readings.lock();
         let series = readings.iter().map(|(id, readings)| Series {
-            process: format!("{} of {}", id.1.as_str(), id.0.name),
+            process: format!("{} of {}", id.1, id.0.name),
             restarted: restarted.contains(id),
             readings: readings.clone(),
         });
@@ -197,20 +190,27 @@ impl Meter {
 }
 
 fn read((node, role): Id, pid: u32, layout: &Layout, at_us: u64) -> Result<Reading> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let rss = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .and_then(|rest| rest.split_whitespace().next());
     Ok(Reading {
         at_us,
-        rss_kib: rss.context("a process has memory")?.parse()?,
+        rss_kib: memory_kib(pid, "VmRSS:")?,
         descriptors: fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64,
         disk_kib: match role {
             Role::Broker | Role::Agent => Some(disk_kib(&layout.data(node))),
-            Role::Gateway | Role::Dns | Role::Sidecar => None,
+            _ => None,
         },
     })
+}
+
+/// A figure of a process's memory, such as `VmRSS:`.
+pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
+
+    Ok(line
+        .context("the process has no memory")?
+        .trim_end_matches("kB")
+        .trim()
+        .parse()?)
 }
 
 /// Disk use of a folder. Files that are removed meanwhile do not count.

@@ -5,14 +5,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::Result;
+use tombolo_lab::Profile;
+use tombolo_lab::wide_area::Node;
 
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::testbed::Needs;
+use crate::propagation::Pace;
 
 /// The future of a story's steps.
-pub type Running<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
+pub type Running<'a> = Pin<Box<dyn Future<Output = Result<()>> + 'a>>;
 
 /// What the failure of a story affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +49,7 @@ pub struct Story {
     pub share: Share,
     /// The traffic.
     pub load: Load,
-    /// Requirements for the testbed.
+    /// Requirements for the lab.
     pub needs: Needs,
     /// What the failure affects.
     pub affected: Affected,
@@ -55,6 +57,29 @@ pub struct Story {
     pub budget: Budget,
     /// The steps.
     pub run: for<'a> fn(&'a mut Harness) -> Running<'a>,
+}
+
+/// The requirements of a story.
+#[derive(Debug, Clone, Copy)]
+pub struct Needs {
+    /// Timing of brokers and gateways.
+    pub profile: Profile,
+    /// Whether the story changes clocks.
+    pub clocks: bool,
+    /// A broker with a small data disk, and its size in MiB.
+    pub small_disk: Option<(Node, u32)>,
+    /// Rate of temporary exports.
+    pub pace: Pace,
+}
+
+impl Needs {
+    /// The requirements of most stories.
+    pub const USUAL: Self = Self {
+        profile: Profile::Lan,
+        clocks: false,
+        small_disk: None,
+        pace: Pace::STEADY,
+    };
 }
 
 /// Duration of the traffic before the first failure: a few hundred requests for comparison.

@@ -4,24 +4,19 @@ use std::cell::Cell;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use hickory_proto::op::{Message, MessageType, OpCode, Query};
-use hickory_proto::rr::{Name, RData, RecordType};
-use serde_json::{Value, json};
-use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use anyhow::{Context, Result, anyhow, ensure};
+use tokio::time::Instant;
+use tombolo_lab::layout::Layout;
+use tombolo_lab::wait::{Fatal, until};
+use tombolo_lab::{Port, Protocol, Service, dns};
 
-use super::lab::{DNS_PORT, EXPORTER, IMPORTER, until};
-use crate::layout::Layout;
+use super::{EXPORTER, IMPORTER};
 
 /// An endpoint has about so many bytes between agent and broker.
 pub(super) const POD_BYTES: u32 = 55;
 
 /// The address of pod 0.
 const FIRST_POD: Ipv4Addr = Ipv4Addr::new(10, 100, 0, 1);
-
-/// The most endpoints that Kubernetes puts into an EndpointSlice by default.
-const SLICE_PODS: usize = 100;
 
 /// The DNS server is not behind a link, but its machine may be busy.
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
@@ -53,11 +48,11 @@ impl<'a> Probe<'a> {
         let has_arrived = async || {
             let imported = first_pod("probe").await?;
             let before = self.imported.replace(imported);
-            ensure!(
-                imported >= before,
-                "the import went back from {before:?} to {imported:?}"
-            );
-            Ok(imported == Some(version))
+            if imported < before {
+                return Err(anyhow!("the import went back from {before:?} to {imported:?}").context(Fatal));
+            }
+            ensure!(imported == Some(version), "the import has {imported:?}");
+            Ok(())
         };
         until(&format!("change {version} arrives"), limit, has_arrived).await?;
         Ok(began.elapsed())
@@ -71,75 +66,35 @@ pub(super) fn export(
     names: impl IntoIterator<Item = String>,
     pods: std::ops::Range<u32>,
 ) -> Result<()> {
-    let endpoint = |pod: u32| {
-        json!({
-            "addresses": [address_of(pod)],
-            "nodeName": format!("ip-10-0-{}-{}.ec2.internal", pod % 7, pod % 97),
-            "zone": "us-east-1a",
-        })
-    };
-    let endpoints = Vec::from_iter(pods.map(endpoint));
-    let items = Vec::from_iter(names.into_iter().flat_map(|name| objects(&name, &endpoints)));
-
-    // Release 0.1 reads no List.
-    let documents = Vec::from_iter(items.iter().map(Value::to_string));
-    layout.export(EXPORTER, file, &documents.join("\n---\n"))
+    let objects = names.into_iter().flat_map(|name| {
+        let service = Service {
+            pods: pods.clone().map(address_of).collect(),
+            is_headless: true,
+            is_from_kubernetes: true,
+            ..Service::new(&name, Port::new("http", 8080, Protocol::Http), 0)
+        };
+        service.objects()
+    });
+    layout.apply(EXPORTER, file, &Vec::from_iter(objects))
 }
 
-/// Whether the importer knows this pod of the service `name`.
-pub(super) async fn has_pod(name: &str, pod: u32) -> Result<bool> {
+/// Fails unless the importer knows this pod of the service `name`.
+pub(super) async fn check_pod(name: &str, pod: u32) -> Result<()> {
     let host = address_of(pod).to_string().replace('.', "-");
-    Ok(first_pod(&format!("{host}.{}.{name}", EXPORTER.name)).await? == Some(pod))
+    let found = first_pod(&format!("{host}.{}.{name}", EXPORTER.name)).await?;
+
+    ensure!(found == Some(pod), "pod {pod} of {name} is missing");
+    Ok(())
 }
 
 fn address_of(pod: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(FIRST_POD.to_bits() + pod)
 }
 
-fn objects(name: &str, endpoints: &[Value]) -> Vec<Value> {
-    let ports = json!([{ "name": "http", "port": 8080 }]);
-    let service = json!({
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": { "name": name, "namespace": "shop" },
-        "spec": { "clusterIP": "None", "ports": ports },
-    });
-    // With an identity as in Kubernetes, an export needs nothing from the agent's disk.
-    let export = json!({
-        "apiVersion": "multicluster.x-k8s.io/v1beta1",
-        "kind": "ServiceExport",
-        "metadata": { "name": name, "namespace": "shop", "uid": name, "creationTimestamp": "2026-01-01T00:00:00Z" },
-    });
-    let slice = |(number, endpoints)| {
-        json!({
-            "apiVersion": "discovery.k8s.io/v1",
-            "kind": "EndpointSlice",
-            "metadata": { "name": format!("{name}-{number}"), "namespace": "shop", "labels": { "kubernetes.io/service-name": name } },
-            "addressType": "IPv4",
-            "ports": ports,
-            "endpoints": endpoints,
-        })
-    };
-
-    let slices = endpoints.chunks(SLICE_PODS).enumerate().map(slice);
-    [service, export].into_iter().chain(slices).collect()
-}
-
 /// The pod in the first address record of `name`.
 async fn first_pod(name: &str) -> Result<Option<u32>> {
-    let mut question = Message::new(1, MessageType::Query, OpCode::Query);
-    let name = Name::from_ascii(format!("{name}.shop.svc.clusterset.local."))?;
-    question.add_query(Query::query(name, RecordType::A));
+    let response = dns::query(IMPORTER, name, QUERY_LIMIT).await.context(Fatal)?;
+    let mut addresses = response.addresses().iter();
 
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    let mut buffer = [0; 1_500];
-    socket.send_to(&question.to_vec()?, IMPORTER.at(DNS_PORT)).await?;
-    let answer = timeout(QUERY_LIMIT, socket.recv(&mut buffer)).await;
-    let len = answer.context("the DNS server does not answer")??;
-
-    let answers = Message::from_vec(&buffer[..len])?.answers;
-    Ok(answers.iter().find_map(|record| match record.data {
-        RData::A(address) => address.0.to_bits().checked_sub(FIRST_POD.to_bits()),
-        _ => None,
-    }))
+    Ok(addresses.find_map(|address| address.to_bits().checked_sub(FIRST_POD.to_bits())))
 }

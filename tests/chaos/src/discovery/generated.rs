@@ -3,16 +3,16 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use anyhow::{Context, Result, ensure};
 use tokio::time::{Instant, sleep};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::{Fatal, SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{Fault, GROUP, Node};
+use tombolo_lab::{Disk, Lab};
 
-use super::exports::{POD_BYTES, Probe, export, has_pod};
-use super::lab::{Disk, EXPORTER, GROUP, IMPORTER, Lab, until};
+use super::exports::{POD_BYTES, Probe, check_pod, export};
 use super::plan::{Failure, Load, Plan, Round};
-use crate::fleet::Role;
-use crate::wide_area::{Fault, Faults, Node};
+use super::{EXPORTER, IMPORTER, check_leases, clusterset};
 
 /// A failure lasts at least so long, which is more than a lease of the profile `lan`.
 const FAILURE_MIN: Duration = Duration::from_secs(5);
@@ -29,18 +29,19 @@ const BURST_PODS: u32 = 100;
 ///
 /// # Errors
 /// Names the first promise that was broken.
-pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<()> {
     let brokers = &GROUP[..plan.brokers];
-    lab.start(brokers, plan.profile()).await?;
-    lab.set_links(brokers, brokers, plan.peers);
-    lab.set_links(brokers, &[EXPORTER, IMPORTER], plan.clusters);
+    lab.start(clusterset(plan.brokers, plan.profile())).await?;
+    lab.network.set_link(brokers, brokers, plan.peers);
+    lab.network
+        .set_link(brokers, &[EXPORTER, IMPORTER], plan.clusters);
 
     let probe = Probe::new(&lab.layout);
     probe.change(plan.limit(0)).await?;
     until_healthy(lab).await?;
 
     for (number, round) in plan.rounds.iter().enumerate() {
-        let leader = lab.leader().await?;
+        let leader = lab.leader(SETTLE_LIMIT).await?;
         let mut order = brokers.to_vec();
         order.sort_by_key(|node| *node != leader);
         if !round.hits_leader && round.failure != Failure::Bridge {
@@ -60,11 +61,12 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<()> {
         .rounds
         .iter()
         .any(|round| round.failure == Failure::BrokerDisk(Disk::Full));
-    let exits = lab.fleet.unexpected_exits();
-    if let Some(exit) = exits.iter().find(|exit| !fills_disk || exit.id.1 != Role::Broker) {
-        bail!("{}", exit.describe());
-    }
-    lab.check_leases(brokers)
+    let excused = brokers
+        .iter()
+        .filter(|_| fills_disk)
+        .map(|node| (*node, Role::Broker));
+    lab.check_processes(&Vec::from_iter(excused))?;
+    check_leases(lab, brokers)
 }
 
 /// The failure hits the first of `brokers`.
@@ -80,7 +82,7 @@ async fn play(
     let is_named = Cell::new(false);
     let is_loaded = Cell::new(false);
     let goes_on = || !is_named.get() || began.elapsed() < FAILURE_MIN;
-    lab.failing.set(Some(brokers[0]));
+    lab.avoided_broker.set(Some(brokers[0]));
     begin(lab, round.failure, brokers).await?;
 
     let changes = async {
@@ -120,7 +122,7 @@ async fn load(lab: &Lab, plan: &Plan, number: usize, load: Load, goes_on: impl F
                 sleep(PACE).await;
             }
             until("the rollout arrives", plan.limit(pods * POD_BYTES), async || {
-                has_pod(&file, last).await
+                check_pod(&file, last).await
             })
             .await
         }
@@ -129,12 +131,11 @@ async fn load(lab: &Lab, plan: &Plan, number: usize, load: Load, goes_on: impl F
             export(&lab.layout, &file, missing.clone(), 0..BURST_PODS)?;
 
             let has_all = async || {
-                while let Some(name) = missing.last()
-                    && has_pod(name, 0).await?
-                {
+                while let Some(name) = missing.last() {
+                    check_pod(name, 0).await?;
                     missing.pop();
                 }
-                Ok(missing.is_empty())
+                Ok(())
             };
             until(
                 "the burst arrives",
@@ -149,12 +150,12 @@ async fn load(lab: &Lab, plan: &Plan, number: usize, load: Load, goes_on: impl F
 async fn begin(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
     let hit = brokers[0];
     let other = brokers[1];
-    let impose = |faults: &[Fault]| lab.network.impose(&Faults::none().and(faults.iter().copied()));
+    let impose = |faults: &[Fault]| lab.network.impose(faults);
 
     match failure {
         Failure::Stop => lab.stop_broker(hit).await,
         Failure::Kill => lab.fleet.kill((hit, Role::Broker)).await,
-        Failure::Pause => signal(lab, hit, Signal::SIGSTOP),
+        Failure::Pause => lab.fleet.pause((hit, Role::Broker)),
         Failure::Isolation => impose(&[Fault::Isolated(hit)]),
         Failure::Cut(true) => impose(&Fault::cut(hit, other)),
         Failure::Cut(false) => impose(&[Fault::OneWay { from: hit, to: other }]),
@@ -172,25 +173,17 @@ async fn begin(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
 
 fn end(lab: &Lab, failure: Failure, brokers: &[Node]) -> Result<()> {
     let hit = brokers[0];
-    lab.network.impose(&Faults::none())?;
+    lab.network.impose(&[])?;
 
     match failure {
-        Failure::Stop | Failure::Kill => lab.fleet.start((hit, Role::Broker), None),
-        Failure::Bridge => lab.fleet.start((brokers[1], Role::Broker), None),
-        Failure::Pause => signal(lab, hit, Signal::SIGCONT),
+        Failure::Stop | Failure::Kill => lab.fleet.start((hit, Role::Broker)),
+        Failure::Bridge => lab.fleet.start((brokers[1], Role::Broker)),
+        Failure::Pause => lab.fleet.resume((hit, Role::Broker)),
         Failure::BrokerDisk(_) => lab.set_disk(hit, Disk::Working),
         Failure::AgentDisk(cluster, _) => lab.set_disk(cluster, Disk::Working),
         Failure::Clock(_) => lab.set_clock(hit, "+0"),
         Failure::Isolation | Failure::Cut(_) | Failure::Balancer | Failure::ClusterCut(_) => Ok(()),
     }
-}
-
-fn signal(lab: &Lab, broker: Node, signal: Signal) -> Result<()> {
-    let pids = lab.fleet.pids();
-    let pid = pids
-        .get(&(broker, Role::Broker))
-        .context("the broker does not run")?;
-    Ok(kill(Pid::from_raw((*pid).try_into()?), signal)?)
 }
 
 /// Waits until `status` names a process that has the failure.
@@ -217,10 +210,9 @@ async fn until_healthy(lab: &Lab) -> Result<()> {
 }
 
 async fn until_findings(lab: &Lab, what: &str, holds: impl Fn(&[String]) -> bool) -> Result<()> {
-    let mut found = Vec::new();
-    let waited = until(what, STATUS_LIMIT, async || {
+    until(what, STATUS_LIMIT, async || {
         sleep(PACE).await;
-        let status = lab.status().await?;
+        let status = lab.status().await.context(Fatal)?;
         let findings = status["findings"].as_array().into_iter().flatten();
         let lines = findings.filter_map(|one| {
             Some(format!(
@@ -231,12 +223,9 @@ async fn until_findings(lab: &Lab, what: &str, holds: impl Fn(&[String]) -> bool
         });
 
         // The lab's clusters share a network without encryption.
-        found = lines
-            .filter(|line| !line.contains("share this network"))
-            .collect();
-        Ok(holds(&found))
-    });
-
-    let result = waited.await;
-    result.with_context(|| format!("the last findings were {found:?}"))
+        let found = Vec::from_iter(lines.filter(|line| !line.contains("share this network")));
+        ensure!(holds(&found), "the findings are {found:?}");
+        Ok(())
+    })
+    .await
 }

@@ -5,26 +5,17 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 use tokio::time::Instant;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::{SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{BROKERS, GROUP, Link, Node};
+use tombolo_lab::{Lab, Profile};
 
-use super::exports::{Probe, export, has_pod};
-use super::lab::{EXPORTER, GROUP, IMPORTER, Lab, START_LIMIT, until, until_ready};
-use crate::fleet::Role;
-use crate::http;
-use crate::layout::Profile;
-use crate::network::lab::Link;
-use crate::wide_area::{BROKERS, Node, Shape};
+use super::exports::{Probe, check_pod, export};
+use super::{EXPORTER, IMPORTER, check_leases, clusterset};
 
 /// Between brokers in different regions.
-const FAR: Link = Link {
-    rtt_ms: 80,
-    shape: Shape {
-        loss: 0.0,
-        megabits: Some(50),
-        queue: Duration::from_millis(50),
-    },
-};
+const FAR: Link = Link::clean(80).with_rate(50, 50);
 
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(2);
 
@@ -37,9 +28,9 @@ const PODS_PER_SERVICE: u32 = 25;
 ///
 /// # Errors
 /// A change took longer, or a lease has ended.
-pub async fn rolling_restart(lab: &Lab) -> Result<String> {
-    lab.start(&BROKERS, Profile::Wan).await?;
-    lab.set_links(&BROKERS, &BROKERS, FAR);
+pub async fn rolling_restart(lab: &mut Lab) -> Result<String> {
+    lab.start(clusterset(BROKERS.len(), Profile::Wan)).await?;
+    lab.network.set_link(&BROKERS, &BROKERS, FAR);
 
     let restarts = async {
         for broker in BROKERS {
@@ -51,7 +42,7 @@ pub async fn rolling_restart(lab: &Lab) -> Result<String> {
     let slowest = under_changes(lab, restarts).await?;
 
     ensure!(slowest <= RESTART_DELAY_MAX, "a change took {slowest:.2?}");
-    lab.check_leases(&BROKERS)?;
+    check_leases(lab, &BROKERS)?;
     Ok(format!("the slowest change took {slowest:.2?}"))
 }
 
@@ -59,28 +50,35 @@ pub async fn rolling_restart(lab: &Lab) -> Result<String> {
 ///
 /// # Errors
 /// It does not get the state.
-pub async fn new_broker(lab: &Lab) -> Result<String> {
+pub async fn new_broker(lab: &mut Lab) -> Result<String> {
     let [first, second, _] = BROKERS;
     let endpoints = FILES * SERVICES_PER_FILE * PODS_PER_SERVICE;
-    lab.found(Profile::Wan, lab.binaries.current()).await?;
-    lab.join(EXPORTER).await?;
+    let mut clusterset = clusterset(1, Profile::Wan);
+    clusterset.clusters.retain(|cluster| cluster.node == EXPORTER);
+    lab.start(clusterset).await?;
 
     for file in 0..FILES {
         let names = (0..SERVICES_PER_FILE).map(|service| format!("app-{file}-{service}"));
         export(&lab.layout, &format!("apps{file}"), names, 0..PODS_PER_SERVICE)?;
     }
-    let has_all = async || Ok(state(first).await?["endpoints"] == endpoints);
-    until("the first broker has all exports", 2 * START_LIMIT, has_all).await?;
+    let has_all = async |broker| {
+        let state = lab.state((broker, Role::Broker)).await?;
+        ensure!(state["endpoints"] == endpoints, "its state is {state}");
+        Ok(())
+    };
+    until("the first broker has all exports", 2 * SETTLE_LIMIT, async || {
+        has_all(first).await
+    })
+    .await?;
 
-    lab.set_links(&BROKERS, &BROKERS, FAR);
+    lab.network.set_link(&BROKERS, &BROKERS, FAR);
     let began = Instant::now();
-    lab.add_broker(second, lab.binaries.current()).await?;
+    lab.add_broker(second, second.broker_id(), lab.binaries.current())
+        .await?;
 
-    let state = state(second).await?;
-    ensure!(
-        state["endpoints"] == endpoints,
-        "the new broker is ready with {state}"
-    );
+    has_all(second)
+        .await
+        .context("the new broker is ready too early")?;
     Ok(format!(
         "it had {endpoints} endpoints after {:.1?}",
         began.elapsed()
@@ -92,7 +90,9 @@ pub async fn new_broker(lab: &Lab) -> Result<String> {
 ///
 /// # Errors
 /// Names the step that failed.
-pub async fn upgrade(lab: &Lab) -> Result<String> {
+pub async fn upgrade(lab: &mut Lab) -> Result<String> {
+    lab.prepare(clusterset(1, Profile::Lan)).await?;
+
     let earlier = lab
         .binaries
         .earlier()
@@ -100,23 +100,27 @@ pub async fn upgrade(lab: &Lab) -> Result<String> {
     let current = lab.binaries.current();
     let [first, second, third, fourth, _] = GROUP;
 
-    lab.found(Profile::Lan, earlier).await?;
+    lab.start_broker(first, earlier).await?;
     restore(lab).await?;
-    lab.add_broker(second, earlier).await?;
-    lab.add_broker(third, current).await?;
+    lab.add_broker(second, second.broker_id(), earlier).await?;
+    lab.add_broker(third, third.broker_id(), current).await?;
     lab.until_voters(3).await?;
-    lab.join(EXPORTER).await?;
-    lab.join(IMPORTER).await?;
+    for cluster in [EXPORTER, IMPORTER] {
+        lab.join(cluster, lab.binaries.of(cluster)).await?;
+    }
 
     let steps = async {
         elect(lab, third)
             .await
             .context("a new broker becomes the leader")?;
-        lab.add_broker(fourth, earlier).await?;
+        lab.add_broker(fourth, fourth.broker_id(), earlier).await?;
         lab.until_voters(4).await?;
 
         lab.stop_broker(third).await?;
-        ensure!(lab.leader().await? != third, "an old broker becomes the leader");
+        ensure!(
+            lab.leader(SETTLE_LIMIT).await? != third,
+            "an old broker becomes the leader"
+        );
         lab.start_broker(third, current).await?;
 
         for broker in [first, second, fourth] {
@@ -138,9 +142,7 @@ pub async fn upgrade(lab: &Lab) -> Result<String> {
 async fn restore(lab: &Lab) -> Result<()> {
     let broker = GROUP[0];
     let earlier = lab.binaries.earlier().context("there is no earlier release")?;
-    let backup = lab.layout.root.join("backup");
-    lab.tombolo(earlier, &format!("broker backup --out {}", backup.display()))
-        .await?;
+    lab.must_with(earlier, "broker backup --out backup").await?;
     lab.stop_broker(broker).await?;
 
     let data = lab.layout.data(broker);
@@ -150,22 +152,17 @@ async fn restore(lab: &Lab) -> Result<()> {
     fs::set_permissions(&data, lost.metadata()?.permissions())?;
     fs::copy(lost.join("kek"), data.join("kek"))?;
 
-    let config = lab.layout.config(broker);
-    lab.tombolo(
-        earlier,
-        &format!(
-            "broker restore --from {} --config {}",
-            backup.display(),
-            config.display()
-        ),
-    )
-    .await?;
+    let words = format!(
+        "broker restore --from backup --config {}/broker.toml",
+        broker.name
+    );
+    lab.must_with(earlier, &words).await?;
     lab.start_broker(broker, earlier).await
 }
 
 /// Makes `wanted` the leader of three brokers. It gets an entry that the only other voter lacks.
 async fn elect(lab: &Lab, wanted: Node) -> Result<()> {
-    let leader = lab.leader().await?;
+    let leader = lab.leader(SETTLE_LIMIT).await?;
     let Some(other) = BROKERS
         .into_iter()
         .find(|node| ![leader, wanted].contains(node))
@@ -175,15 +172,18 @@ async fn elect(lab: &Lab, wanted: Node) -> Result<()> {
     };
 
     lab.stop_broker(other).await?;
-    lab.tombolo(lab.binaries.current(), "token create --cluster unused")
-        .await?;
+    lab.must("token create --cluster unused").await?;
     lab.stop_broker(leader).await?;
 
     for broker in [other, leader] {
-        lab.fleet.start((broker, Role::Broker), None)?;
-        until_ready(broker, broker.broker_admin().port()).await?;
+        lab.fleet.start((broker, Role::Broker))?;
+        lab.until_ready((broker, Role::Broker)).await?;
     }
-    ensure!(lab.leader().await? == wanted, "{} is not the leader", wanted.name);
+    ensure!(
+        lab.leader(SETTLE_LIMIT).await? == wanted,
+        "{} is not the leader",
+        wanted.name
+    );
     Ok(())
 }
 
@@ -191,7 +191,7 @@ async fn elect(lab: &Lab, wanted: Node) -> Result<()> {
 async fn under_changes(lab: &Lab, work: impl Future<Output = Result<()>>) -> Result<Duration> {
     let probe = Probe::new(&lab.layout);
     let is_done = Cell::new(false);
-    probe.change(START_LIMIT).await?;
+    probe.change(SETTLE_LIMIT).await?;
 
     let working = async {
         work.await?;
@@ -203,23 +203,17 @@ async fn under_changes(lab: &Lab, work: impl Future<Output = Result<()>>) -> Res
         while !is_done.get() {
             let name = format!("app{}", times.len());
             export(&lab.layout, &name, [name.clone()], 0..1)?;
-            times.push(probe.change(START_LIMIT).await?);
+            times.push(probe.change(SETTLE_LIMIT).await?);
         }
         Ok::<_, anyhow::Error>(times)
     };
     let ((), times) = tokio::try_join!(working, changing)?;
 
     for name in (0..times.len()).map(|number| format!("app{number}")) {
-        until(&format!("{name} is imported"), START_LIMIT, async || {
-            has_pod(&name, 0).await
+        until(&format!("{name} is imported"), SETTLE_LIMIT, async || {
+            check_pod(&name, 0).await
         })
         .await?;
     }
     times.into_iter().max().context("nothing has changed")
-}
-
-async fn state(broker: Node) -> Result<Value> {
-    Ok(serde_json::from_str(
-        &http::get(broker.broker_admin(), "/state").await?.body,
-    )?)
 }

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tombolo_lab::wide_area::{Link, Node};
+use tombolo_lab::{Disk, Profile};
 
-use super::lab::{Disk, EXPORTER, IMPORTER};
-use crate::layout::Profile;
-use crate::network::lab::Link;
-use crate::network::plan::one_of;
-use crate::wide_area::{Node, Shape};
+use super::{EXPORTER, IMPORTER};
+use crate::choice::one_of;
 
 /// The longest round trip between brokers for which the guide allows the profile `lan`.
 const LAN_RTT_MAX_MS: u64 = 20;
@@ -108,7 +107,7 @@ impl Plan {
     /// How long a change of `bytes` may take.
     #[must_use]
     pub fn limit(&self, bytes: u32) -> Duration {
-        let rates = [self.peers, self.clusters].map(|link| link.shape.megabits);
+        let rates = [self.peers, self.clusters].map(|link| link.megabits);
         let slowest = rates.into_iter().flatten().min().unwrap_or(u32::MAX);
 
         Duration::from_secs(15) + 3 * Duration::from_micros(u64::from(bytes) * 8 / u64::from(slowest))
@@ -116,14 +115,9 @@ impl Plan {
 }
 
 fn link(rng: &mut StdRng, rtts_ms: &[u64], megabits: &[u32]) -> Link {
-    Link {
-        rtt_ms: one_of(rng, rtts_ms),
-        shape: Shape {
-            loss: one_of(rng, &[0.0, 0.0, 0.001]),
-            megabits: Some(one_of(rng, megabits)),
-            queue: Duration::from_millis(one_of(rng, &[20, 50, 200])),
-        },
-    }
+    Link::clean(one_of(rng, rtts_ms))
+        .with_loss(one_of(rng, &[0.0, 0.0, 0.001]))
+        .with_rate(one_of(rng, megabits), one_of(rng, &[20, 50, 200]))
 }
 
 fn round(rng: &mut StdRng, brokers: usize) -> Round {

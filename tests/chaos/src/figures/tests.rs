@@ -1,25 +1,11 @@
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::net::Ipv4Addr;
+
+use tombolo_lab::wide_area::{AKS, EKS, GKE};
 
 use super::*;
 use crate::load::NameSample;
-use crate::wide_area::{AKS, EKS, GKE};
 
 const SECOND: u64 = 1_000_000;
-
-fn sample(kind: Kind, started_us: u64, ended_us: u64, by: Option<&str>) -> Sample {
-    let outcome = match by {
-        Some(cluster) => Outcome::Served(Arc::from(cluster)),
-        None => Outcome::Failed("connect: refused".to_owned()),
-    };
-    Sample {
-        kind,
-        started_us,
-        ended_us,
-        outcome,
-    }
-}
 
 fn event(at_us: u64, effect: Effect) -> Event {
     Event {
@@ -39,10 +25,7 @@ fn figures(samples: Vec<Sample>) -> Figures {
         samples,
         names: vec![],
     };
-    let targets = Targets {
-        vips: BTreeMap::new(),
-        owners: BTreeMap::new(),
-    };
+    let owners = Owners::new();
     Figures::of(&Evidence {
         record: &record,
         events: &[
@@ -55,7 +38,7 @@ fn figures(samples: Vec<Sample>) -> Figures {
         state_changes: &[],
         propagation: &[],
         exempt: &[],
-        targets: &targets,
+        owners: &owners,
         affected: Affected::Cluster(AKS.name),
         end_us: 30 * SECOND,
     })
@@ -74,7 +57,7 @@ fn only_requests_in_flight_at_the_failure_count_as_interrupted() {
     ];
     for (started, ended, interrupted, failed) in table {
         for kind in [Kind::Gateway, Kind::Sidecar, Kind::Flow] {
-            let figures = figures(vec![sample(kind, started, ended, None)]);
+            let figures = figures(vec![Sample::new(kind, started, ended, None)]);
             let counted = (figures.requests_interrupted, figures.requests_failed);
             assert_eq!(counted, (interrupted, failed), "{kind:?} {started} to {ended}");
             assert_eq!(figures.requests_total, 1);
@@ -86,7 +69,7 @@ fn only_requests_in_flight_at_the_failure_count_as_interrupted() {
 fn failover_counts_requests_between_the_failure_and_the_first_answer() {
     let aks = Some(AKS.name);
     let eks = Some(EKS.name);
-    let gateway = |started, ended, by| sample(Kind::Gateway, started, ended, by);
+    let gateway = |started, ended, by| Sample::new(Kind::Gateway, started, ended, by);
     let at = 10 * SECOND;
     let found = figures(vec![
         gateway(SECOND, SECOND + 20_000, aks),
@@ -130,7 +113,7 @@ fn percentiles() {
 
 #[test]
 fn lost_datagrams_are_assigned_to_failures() {
-    let datagram = |started, by| sample(Kind::Datagram, started, started + 2 * SECOND, by);
+    let datagram = |started, by| Sample::new(Kind::Datagram, started, started + 2 * SECOND, by);
     let found = figures(vec![
         datagram(SECOND, None),
         datagram(9 * SECOND, None),
@@ -147,12 +130,9 @@ fn lost_datagrams_are_assigned_to_failures() {
 
 #[test]
 fn an_answer_is_stale_one_second_after_a_withdrawal() {
-    let address: IpAddr = "127.1.64.9".parse().unwrap();
-    let of_eks: IpAddr = "127.1.64.10".parse().unwrap();
-    let targets = Targets {
-        vips: BTreeMap::new(),
-        owners: BTreeMap::from([(address, AKS.name), (of_eks, EKS.name)]),
-    };
+    let address: Ipv4Addr = "127.1.64.9".parse().unwrap();
+    let of_eks: Ipv4Addr = "127.1.64.10".parse().unwrap();
+    let owners = Owners::from([(address, AKS.name), (of_eks, EKS.name)]);
     let verdict = |at_us, policy, verdict| StateChange {
         at_us,
         cluster: AKS.name.to_owned(),
@@ -180,7 +160,7 @@ fn an_answer_is_stale_one_second_after_a_withdrawal() {
             names: vec![NameSample {
                 service,
                 at_us,
-                addresses: Some(vec![address]),
+                addresses: vec![address],
             }],
         };
         let figures = Figures::of(&Evidence {
@@ -189,7 +169,7 @@ fn an_answer_is_stale_one_second_after_a_withdrawal() {
             state_changes: &state_changes,
             propagation: &[],
             exempt: &[],
-            targets: &targets,
+            owners: &owners,
             affected: Affected::Nothing,
             end_us: 30 * SECOND,
         });
@@ -216,10 +196,7 @@ fn exempt_exports_do_not_count_for_propagation() {
         export(29 * SECOND, None, EKS),
     ];
     let record = Record::default();
-    let targets = Targets {
-        vips: BTreeMap::new(),
-        owners: BTreeMap::new(),
-    };
+    let owners = Owners::new();
     let figures = Figures::of(&Evidence {
         record: &record,
         events: &[],
@@ -230,7 +207,7 @@ fn exempt_exports_do_not_count_for_propagation() {
             until_us: 20 * SECOND,
             node: Some(GKE.name),
         }],
-        targets: &targets,
+        owners: &owners,
         affected: Affected::Nothing,
         end_us: 30 * SECOND,
     });

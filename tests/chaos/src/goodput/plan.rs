@@ -1,9 +1,12 @@
 //! What a seed chooses. Times are seconds from the start of the load.
 
+use std::time::Duration;
+
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tombolo_lab::server::{Behaviour, Queue};
 
-use crate::network::plan::one_of;
+use crate::choice::one_of;
 
 /// The clusters. The primary fails.
 pub(super) const PRIMARY: usize = 0;
@@ -150,6 +153,27 @@ impl Plan {
             (Failure::Return(ready), PRIMARY, true) => (ready, ready),
             _ => (all, all),
         }
+    }
+
+    /// How the pods of `cluster` answer at `time`. A queue drops a call whose client has left.
+    pub(super) fn behaviour(&self, cluster: usize, time: f64) -> Behaviour {
+        let mut behaviour = Behaviour::HEALTHY;
+        let mut queue = Queue {
+            workers: 1,
+            shared_rate: None,
+            wait_max: Duration::from_secs_f64(self.deadline),
+            refusal: None,
+        };
+
+        match (self.failure, cluster) {
+            _ if time < FAILS_AT => {}
+            (Failure::SlowEverywhere, _) | (Failure::Hang, PRIMARY) => return Behaviour::HANGING,
+            (Failure::SlowPods(factor), PRIMARY) => behaviour.slowdown = factor,
+            (Failure::ThinLink(_), PRIMARY) => queue.shared_rate = Some(self.capacity(PRIMARY)),
+            _ => {}
+        }
+        behaviour.queue = Some(queue);
+        behaviour
     }
 
     /// The calls a second that `cluster` can serve after the failure.

@@ -1,27 +1,22 @@
-//! Runs a [`Plan`] with the processes of `tombolo up`.
+//! Runs a [`Plan`] with real processes.
 
-use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
-use futures_util::future::join_all;
-use serde_json::json;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use anyhow::{Result, anyhow};
+use tokio::time::sleep;
+use tombolo_lab::client::{self, Caller, ClientKind, Load, Outcome, Request};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::{SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{AKS, EKS, Node};
+use tombolo_lab::{Cluster, Clusterset, Lab, Port, Protocol, Service};
 
 use super::bounds::{self, Call};
-use super::http::{Clients, Servers};
 use super::load::{Arrival, arrivals};
-use super::plan::{FAILS_AT, NAMES, PRIMARY, Plan, STANDBY, Way};
-use super::pods::Pods;
+use super::plan::{FAILS_AT, Failure, PRIMARY, Plan, STANDBY, WORK, Way};
 use super::simulated::without_other_clusters;
-use crate::verdicts::lab::{Lab, PORT, network, object, until};
-use crate::verdicts::plan::Place;
 
-const PLACES: [Place; 2] = [Place::West, Place::East];
+const NODES: [Node; 2] = [AKS, EKS];
 
 /// The calls count for so long.
 const COUNTED_FOR: f64 = 20.0;
@@ -30,116 +25,101 @@ const COUNTED_FOR: f64 = 20.0;
 ///
 /// # Errors
 /// Names the bound that does not hold.
-pub async fn run(lab: &Lab, plan: &Plan) -> Result<String> {
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
     let plan = &plan.with_one_caller();
-    let servers = Arc::new(Servers {
-        arrivals: arrivals(plan, plan.settled_at() + COUNTED_FOR),
-        start: Default::default(),
-        pods: Pods::new(plan).into(),
-        reached: Default::default(),
-    });
+    let arrivals = arrivals(plan, plan.settled_at() + COUNTED_FOR);
+    start(lab, plan).await?;
 
-    let mut pods = JoinSet::new();
-    for cluster in [PRIMARY, STANDBY] {
-        for pod in 0..plan.pods[cluster] {
-            let listener = TcpListener::bind((address(cluster, pod), PORT)).await?;
-            pods.spawn(Arc::clone(&servers).accept(listener, cluster, pod));
+    let behave = |time| {
+        for cluster in [PRIMARY, STANDBY] {
+            lab.server(NODES[cluster], "web")
+                .behave(plan.behaviour(cluster, time));
         }
-    }
-
-    let clients = start(lab, plan).await?;
-    let start = *servers.start.get_or_init(Instant::now);
-    let failure = async {
-        sleep_until(start + Duration::from_secs_f64(FAILS_AT)).await;
-        scale(lab, plan, PRIMARY, plan.pods_at(PRIMARY, FAILS_AT))
     };
-    let (calls, failure) = tokio::join!(load(plan, &servers, &clients, start), failure);
-    failure?;
-    ensure!(pods.try_join_next().is_none(), "a pod has stopped accepting");
+    let failure = async {
+        sleep(Duration::from_secs_f64(FAILS_AT)).await;
+        behave(FAILS_AT);
+        scale_primary(lab, plan, plan.pods_at(PRIMARY, FAILS_AT))
+    };
 
-    let alone = without_other_clusters(plan, &servers.arrivals);
-    bounds::check(plan, &calls, &alone).map_err(|fault| anyhow!(fault))
+    behave(0.0);
+    let [of_primary, of_standby] = [PRIMARY, STANDBY].map(|from| counted_calls(lab, plan, from, &arrivals));
+    let (of_primary, of_standby, ()) = tokio::try_join!(of_primary, of_standby, failure)?;
+
+    let alone = without_other_clusters(plan, &arrivals);
+    bounds::check(plan, &[of_primary, of_standby].concat(), &alone).map_err(|fault| anyhow!(fault))
 }
 
 /// Starts the clusters. The primary begins without pods, so that a call shows the way to the standby.
-async fn start(lab: &Lab, plan: &Plan) -> Result<Vec<Clients>> {
-    for (cluster, ready) in [(PRIMARY, 0), (STANDBY, plan.pods[STANDBY])] {
-        lab.add_cluster(PLACES[cluster])?;
-        scale(lab, plan, cluster, (ready, ready))?;
-    }
-    lab.must("up --clusters sites --brokers 1 --detach").await?;
+async fn start(lab: &mut Lab, plan: &Plan) -> Result<()> {
+    let cluster = |at: usize, pods| {
+        Cluster::new(NODES[at])
+            .with(Role::Sidecar)
+            .exporting([web(plan, pods)])
+    };
+    lab.serve(NODES[PRIMARY], &web(plan, plan.pods[PRIMARY])).await?;
+    lab.start(Clusterset::of([
+        cluster(PRIMARY, 0),
+        cluster(STANDBY, plan.pods[STANDBY]),
+    ]))
+    .await?;
 
-    let mut clients = Vec::new();
-    for place in PLACES {
-        let address = lab.address_in(place, plan.way == Way::Sidecar).await?;
-        clients.push(Clients {
-            address,
-            idle: Default::default(),
-        });
-    }
+    let caller = caller(lab, plan, PRIMARY).await?;
+    let probe = Request::quick(Duration::from_secs_f64(plan.deadline));
 
     for ready in [0, plan.pods[PRIMARY], plan.pods_at(PRIMARY, 0.0).0] {
-        scale(lab, plan, PRIMARY, (ready, ready))?;
+        scale_primary(lab, plan, (ready, ready))?;
 
-        let expected = NAMES[if ready > 0 { PRIMARY } else { STANDBY }];
-        let answered = until("the right cluster answers", async || {
-            let head = clients[PRIMARY].call(plan, "ready").await?;
-            clients[PRIMARY].idle.lock().await.clear();
-            ensure!(head.contains(expected), "{head}");
-            Ok(())
-        });
-        answered.await?;
+        let expected = NODES[if ready > 0 { PRIMARY } else { STANDBY }];
+        let is_served = async || caller.check_served_by(expected, Load::of([probe])).await;
+        until("the right cluster answers", SETTLE_LIMIT, is_served).await?;
     }
-    Ok(clients)
+    Ok(())
 }
 
-/// Makes all calls, and returns those that count.
-async fn load(plan: &Plan, servers: &Servers, clients: &[Clients], start: Instant) -> Vec<Call> {
-    let running = [AtomicUsize::new(0), AtomicUsize::new(0)];
+/// Makes the calls that begin in the cluster `from`, and returns those that count.
+async fn counted_calls(lab: &Lab, plan: &Plan, from: usize, arrivals: &[Arrival]) -> Result<Vec<Call>> {
+    let own = Vec::from_iter(arrivals.iter().filter(|arrival| arrival.from == from));
+    let requests = Vec::from_iter(own.iter().map(|arrival| Request {
+        at: Duration::from_secs_f64(arrival.time),
+        work: (!arrival.is_long_poll).then(|| Duration::from_secs_f64(WORK)),
+        deadline: Some(Duration::from_secs_f64(plan.deadline)),
+    }));
+    let clients = own.first().map_or(0, |arrival| arrival.running_max);
+    let calls = caller(lab, plan, from)
+        .await?
+        .call(Load::of(requests).closed(clients))
+        .await?;
 
-    let call = async |(number, arrival): (usize, &Arrival)| {
-        sleep_until(start + Duration::from_secs_f64(arrival.time)).await;
-        let running = &running[arrival.from];
-        if running.load(Ordering::Relaxed) >= arrival.running_max {
-            return None;
-        }
+    let other = lab.server(NODES[1 - from], "web");
+    let moved = BTreeSet::from_iter(other.visits().iter().map(|visit| visit.call));
+    let counts = |call: &&client::Call| call.request.at.as_secs_f64() >= plan.settled_at();
 
-        running.fetch_add(1, Ordering::Relaxed);
-        let answer = clients[arrival.from].call(plan, &number.to_string()).await;
-        running.fetch_sub(1, Ordering::Relaxed);
-
-        let reached = servers.reached.lock().await.remove(&number);
-        (arrival.time >= plan.settled_at()).then_some(Call {
-            from: arrival.from,
-            has_left: reached.is_some_and(|cluster| cluster != arrival.from),
-            is_served: answer.is_ok() || arrival.is_long_poll,
-        })
-    };
-
-    join_all(servers.arrivals.iter().enumerate().map(call))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    Ok(Vec::from_iter(calls.iter().filter(counts).map(|call| Call {
+        from,
+        has_left: moved.contains(&call.id),
+        is_served: call.outcome == Outcome::Served || call.request.work.is_none(),
+    })))
 }
 
-fn scale(lab: &Lab, plan: &Plan, cluster: usize, (ready, listed): (usize, usize)) -> Result<()> {
-    let ports = json!([{"name": plan.protocol(), "port": PORT}]);
-    let endpoint = |pod| json!({"addresses": [address(cluster, pod)], "conditions": {"ready": pod < ready}});
-    let slice = json!({
-        "apiVersion": "discovery.k8s.io/v1",
-        "kind": "EndpointSlice",
-        "metadata": {"name": "web", "namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}},
-        "addressType": "IPv4",
-        "ports": ports,
-        "endpoints": (0..listed).map(endpoint).collect::<Vec<_>>(),
-    });
-
-    let service = object("v1", "Service", "web", json!({"ports": ports}));
-    let export = object("multicluster.x-k8s.io/v1beta1", "ServiceExport", "web", json!({}));
-    lab.apply(PLACES[cluster], "web", &[service, slice, export])
+async fn caller(lab: &Lab, plan: &Plan, from: usize) -> Result<Caller> {
+    Ok(Caller {
+        node: NODES[from],
+        address: lab.address(NODES[from], "web", plan.way == Way::Sidecar).await?,
+        kind: match (plan.way, plan.failure) {
+            (Way::NewConnections, Failure::None) => ClientKind::HalfClosing,
+            (Way::NewConnections, _) => ClientKind::NewConnections,
+            (Way::Sidecar | Way::KeptConnections, _) => ClientKind::Pool,
+        },
+    })
 }
 
-fn address(cluster: usize, pod: usize) -> Ipv4Addr {
-    Ipv4Addr::new(127, network(PLACES[cluster]), 1, 1 + pod as u8)
+fn scale_primary(lab: &Lab, plan: &Plan, (ready, listed): (usize, usize)) -> Result<()> {
+    let mut service = web(plan, listed);
+    service.unready = listed - ready;
+    lab.layout.export(NODES[PRIMARY], &service)
+}
+
+fn web(plan: &Plan, pods: usize) -> Service {
+    Service::new("web", Port::new(plan.protocol(), 9000, Protocol::Http), pods)
 }

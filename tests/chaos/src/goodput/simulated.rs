@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tombolo_clusterset::overflow::{Ending, Overflow, Sample};
+use tombolo_lab::server::Pods;
 
 use super::bounds::{self, Call};
 use super::load::{Arrival, arrivals};
-use super::plan::{FAILS_AT, OUTCOMES_MIN, PRIMARY, Plan, STANDBY, Way};
-use super::pods::Pods;
+use super::plan::{FAILS_AT, OUTCOMES_MIN, PRIMARY, Plan, STANDBY, WORK, Way};
 use super::view::View;
 
 /// The round trip between the clusters.
@@ -25,7 +26,7 @@ struct Simulation<'p> {
     is_alone: bool,
     start: Instant,
     rng: StdRng,
-    pods: Pods,
+    pods: [Pods; 2],
     views: [View; 2],
     callers: Vec<Caller>,
     /// By their end and their start.
@@ -53,11 +54,19 @@ struct RunningCall {
     sample: Sample,
 }
 
-/// Returns the figures.
+/// Runs the first `count` seeds.
 ///
 /// # Errors
-/// Names the bound that does not hold.
-pub fn run(plan: &Plan) -> Result<String, String> {
+/// Names each bound that does not hold, with its plan.
+pub fn run_seeds(count: u64) -> Result<()> {
+    let fault = |plan| Some(format!("\n{}\n  {plan:?}", run(&plan).err()?));
+    let faults: String = (0..count).map(Plan::of).filter_map(fault).collect();
+
+    ensure!(faults.is_empty(), faults);
+    Ok(())
+}
+
+fn run(plan: &Plan) -> Result<String, String> {
     let end = plan.settled_at() + COUNTED_FOR.max(CALLS_MIN / plan.rates[PRIMARY]);
     let arrivals = arrivals(plan, end);
 
@@ -77,7 +86,7 @@ impl<'p> Simulation<'p> {
             is_alone,
             start: Instant::now(),
             rng: StdRng::seed_from_u64(plan.seed),
-            pods: Pods::new(plan),
+            pods: [PRIMARY, STANDBY].map(|_| Pods::new(plan.seed)),
             views: [PRIMARY, STANDBY].map(|cluster| View::new(plan, cluster)),
             callers: (0..=plan.callers).map(|_| Caller::default()).collect(),
             running: BTreeMap::new(),
@@ -110,13 +119,12 @@ impl<'p> Simulation<'p> {
         let connection = kept.or_else(|| self.connect(arrival, now))?;
         let has_left = connection.cluster != arrival.from;
 
-        let answer = (!arrival.is_long_poll).then(|| {
-            self.pods
-                .answer_at(connection.cluster, connection.pod, arrival.time)
-        });
-        let took = answer
-            .flatten()
-            .map(|at| at - arrival.time + if has_left { RTT } else { 0.0 });
+        let pods = &mut self.pods[connection.cluster];
+        pods.behaviour = plan.behaviour(connection.cluster, arrival.time);
+        let work = (!arrival.is_long_poll).then(|| Duration::from_secs_f64(WORK));
+        let answer = work.and_then(|work| pods.answer(connection.pod, arrival.time, work));
+
+        let took = answer.map(|answer| answer.at - arrival.time + if has_left { RTT } else { 0.0 });
         let took = took.filter(|took| *took < plan.deadline);
         let sample = Sample {
             ending: took.map_or(Ending::Loss, |_| Ending::Answer),
@@ -168,5 +176,13 @@ impl<'p> Simulation<'p> {
                 caller.idle.push(call.connection);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_failover_keeps_its_bounds_in_200_seeds() {
+        super::run_seeds(200).unwrap();
     }
 }

@@ -3,25 +3,20 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
-use tokio::time::{Instant, sleep};
+use anyhow::{Context, Result, ensure};
+use tokio::time::Instant;
 use tombolo_clusterset::LinkState;
 use tombolo_clusterset::reachability::{Lease, Verdict};
+use tombolo_lab::dns::{QUERY_LIMIT, Response, query};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::{SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{CLUSTERS, Node};
 use tombolo_trust::shell::files::IdentityDir;
 
 use super::Harness;
 use crate::cluster_observer::Change;
-use crate::fleet::Role;
+use crate::clusterset::temporary_export;
 use crate::load::Kind;
-use crate::load::names::{Response, query_until};
-use crate::services::{dns_name, temporary_export};
-use crate::wide_area::{CLUSTERS, Node};
-
-/// Timeout until a cluster or broker is connected again. After that the story is broken.
-const BACK_DEADLINE: Duration = Duration::from_secs(60);
-
-/// Interval of repeated checks.
-const POLL: Duration = Duration::from_millis(50);
 
 /// Number of last requests that must be served by the expected cluster.
 const LAST_REQUESTS: usize = 20;
@@ -37,9 +32,7 @@ impl Harness {
     /// The manifest cannot be written.
     pub fn export(&self, exporter: Node, what: &str) -> Result<String> {
         let name = format!("{what}-{}", self.now_us() / 1000);
-        self.testbed
-            .layout
-            .export(exporter, &name, &temporary_export(&name))?;
+        self.lab.layout.export(exporter, &temporary_export(&name))?;
         Ok(name)
     }
 
@@ -54,77 +47,50 @@ impl Harness {
         limit: Duration,
     ) -> Result<()> {
         let name = self.export(exporter, "written")?;
-        self.check_visible(observer, &name, limit).await
+        self.check_visible(observer, &name, limit).await;
+        Ok(())
     }
 
     /// Checks that `name` resolves in `observer` within `limit`.
-    ///
-    /// # Errors
-    /// The check cannot run.
-    pub async fn check_visible(&mut self, observer: Node, name: &str, limit: Duration) -> Result<()> {
-        let appears = |said: &Response| matches!(said, Response::Addresses(_));
-        let found = query_until(observer, dns_name(name), BACK_DEADLINE, appears).await?;
+    pub async fn check_visible(&mut self, observer: Node, name: &str, limit: Duration) {
         let what = format!("an export is visible in {}", observer.name);
-        match found {
-            Some(took) => self.check_time(&what, took, limit),
-            None => self.check(what, false, format!("not within {} s", BACK_DEADLINE.as_secs())),
+        let began = Instant::now();
+
+        match self.lab.resolve(observer, name).await {
+            Ok(_) => self.check_time(&what, began.elapsed(), limit),
+            Err(error) => self.check(what, false, format!("{error:#}")),
         }
-        Ok(())
     }
 
     /// Checks that `name` does not resolve in `observer`.
-    ///
-    /// # Errors
-    /// The check cannot run.
-    pub async fn check_absent(&mut self, observer: Node, name: &str) -> Result<()> {
-        let appears = |said: &Response| matches!(said, Response::Addresses(_));
-        let found = query_until(observer, dns_name(name), Duration::ZERO, appears).await?;
+    pub async fn check_absent(&mut self, observer: Node, name: &str) {
+        let response = query(observer, name, QUERY_LIMIT).await;
+        let is_visible = matches!(response, Ok(Response::Addresses(_)));
         self.check(
             "a write without a quorum is not visible",
-            found.is_none(),
-            format!("{name}: {found:?}"),
+            !is_visible,
+            format!("{name}: {response:?}"),
         );
-        Ok(())
-    }
-
-    /// Waits for a leader and returns it.
-    ///
-    /// # Errors
-    /// There is no leader within `limit`.
-    pub async fn leader(&self, limit: Duration) -> Result<Node> {
-        let until = Instant::now() + limit;
-        loop {
-            if let Some(leader) = self.testbed.leader().await {
-                return Ok(leader);
-            }
-            if Instant::now() >= until {
-                bail!("no leader after {} ms", limit.as_millis());
-            }
-            sleep(POLL).await;
-        }
     }
 
     /// Waits until the agent of `cluster` is connected to a quorum and has published everything.
     ///
     /// # Errors
     /// The state of the agent.
-    pub async fn wait_for_control_plane(&mut self, cluster: Node) -> Result<Duration> {
-        let began = Instant::now();
-        loop {
-            let state = self
-                .testbed
-                .state((cluster, Role::Agent))
-                .await
-                .unwrap_or_default();
-            if state["snapshot"]["fresh"] == true && state["publish"]["settled"] == true {
-                self.mark(format!("{} is connected to the brokers", cluster.name));
-                return Ok(began.elapsed());
-            }
-            if began.elapsed() > BACK_DEADLINE {
-                bail!("{} is not connected to the brokers: {state}", cluster.name);
-            }
-            sleep(POLL).await;
-        }
+    pub async fn wait_for_control_plane(&mut self, cluster: Node) -> Result<()> {
+        let what = format!("{} is connected to the brokers", cluster.name);
+        let is_connected = async || {
+            let state = self.lab.state((cluster, Role::Agent)).await?;
+            ensure!(
+                state["snapshot"]["fresh"] == true && state["publish"]["settled"] == true,
+                "{state}"
+            );
+            Ok(())
+        };
+
+        until(&what, SETTLE_LIMIT, is_connected).await?;
+        self.mark(what);
+        Ok(())
     }
 
     /// Checks that broker `node` has applied all entries of the leader.
@@ -132,26 +98,23 @@ impl Harness {
     /// # Errors
     /// There is no leader.
     pub async fn check_caught_up(&mut self, node: Node) -> Result<()> {
-        let leader = self.leader(BACK_DEADLINE).await?;
-        let wanted = self.testbed.state((leader, Role::Broker)).await?["applied"]
-            .as_u64()
-            .context("the leader's state has no applied entry")?;
-        let began = Instant::now();
-        let applied = loop {
-            let state = self.testbed.state((node, Role::Broker)).await.unwrap_or_default();
-            let applied = state["applied"].as_u64().unwrap_or_default();
-            if applied >= wanted || began.elapsed() > BACK_DEADLINE {
-                break applied;
-            }
-            sleep(POLL).await;
+        let applied = async |broker| {
+            let state = self.lab.state((broker, Role::Broker)).await?;
+            state["applied"].as_u64().context("no entry is applied")
         };
+        let wanted = applied(self.lab.leader(SETTLE_LIMIT).await?).await?;
+
+        let what = format!("{} catches up", node.name);
+        let caught_up = until(&what, SETTLE_LIMIT, async || {
+            let entry = applied(node).await?;
+            ensure!(entry >= wanted, "it has entry {entry} of {wanted}");
+            Ok(format!("entry {entry} of {wanted}"))
+        })
+        .await;
         self.check(
-            format!("{} catches up", node.name),
-            applied >= wanted,
-            format!(
-                "entry {applied} of {wanted} after {} ms",
-                began.elapsed().as_millis()
-            ),
+            what,
+            caught_up.is_ok(),
+            caught_up.unwrap_or_else(|error| format!("{error:#}")),
         );
         Ok(())
     }
@@ -231,9 +194,8 @@ impl Harness {
 
     /// Checks that `cluster` served the last requests.
     pub fn check_serves_again(&mut self, cluster: Node) {
-        let seen = self.record();
-        let last: Vec<_> = seen
-            .samples
+        let samples = self.traffic.samples();
+        let last: Vec<_> = samples
             .iter()
             .rev()
             .filter(|sample| matches!(sample.kind, Kind::Gateway | Kind::Sidecar))
@@ -258,7 +220,7 @@ impl Harness {
         let now = SystemTime::now() + ahead;
         let mut left = Vec::new();
         for cluster in CLUSTERS {
-            let leaves = self.testbed.layout.data(cluster).join("leaf");
+            let leaves = self.lab.layout.data(cluster).join("leaf");
             let roles = fs::read_dir(&leaves).with_context(|| format!("cannot read {}", leaves.display()))?;
             for role in roles {
                 let path = role?.path();

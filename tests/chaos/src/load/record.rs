@@ -1,7 +1,10 @@
 //! The record of the clients' calls.
 
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::Ipv4Addr;
+
+use tombolo_lab::client::{Call, Outcome};
+
+use crate::clock::Epoch;
 
 /// Kind of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,15 +19,6 @@ pub enum Kind {
     Datagram,
 }
 
-/// Result of a call.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    /// Answered completely by an endpoint of this cluster.
-    Served(Arc<str>),
-    /// Failed, with the reason.
-    Failed(String),
-}
-
 /// One call. Clients never retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
@@ -36,9 +30,40 @@ pub struct Sample {
     pub ended_us: u64,
     /// The result.
     pub outcome: Outcome,
+    /// The cluster that has answered. A datagram does not name it.
+    pub server: Option<&'static str>,
 }
 
 impl Sample {
+    /// The calls of all clients, in the order in which they ended.
+    pub(super) fn all(clients: impl IntoIterator<Item = (Kind, Vec<Call>)>, epoch: Epoch) -> Vec<Self> {
+        let mut samples = Vec::new();
+        for (kind, calls) in clients {
+            samples.extend(calls.into_iter().map(|call| Self {
+                kind,
+                started_us: epoch.us(call.began.into()),
+                ended_us: epoch.us((call.began + call.wait).into()),
+                outcome: call.outcome,
+                server: call.server.map(|node| node.name),
+            }));
+        }
+
+        samples.sort_by_key(|sample| sample.ended_us);
+        samples
+    }
+
+    /// A call that the cluster `by` has served, or else one that was abandoned.
+    #[cfg(test)]
+    pub(crate) fn new(kind: Kind, started_us: u64, ended_us: u64, by: Option<&'static str>) -> Self {
+        Self {
+            kind,
+            started_us,
+            ended_us,
+            outcome: by.map_or(Outcome::Abandoned, |_| Outcome::Served),
+            server: by,
+        }
+    }
+
     /// Whether the call was in flight between these times.
     #[must_use]
     pub fn in_flight_within(&self, from_us: u64, until_us: u64) -> bool {
@@ -48,16 +73,13 @@ impl Sample {
     /// Whether the call failed.
     #[must_use]
     pub fn failed(&self) -> bool {
-        matches!(self.outcome, Outcome::Failed(_))
+        self.outcome != Outcome::Served
     }
 
     /// The cluster that served the call.
     #[must_use]
     pub fn served_by(&self) -> Option<&str> {
-        match &self.outcome {
-            Outcome::Served(cluster) => Some(cluster),
-            Outcome::Failed(_) => None,
-        }
+        self.server.filter(|_| !self.failed())
     }
 }
 
@@ -68,8 +90,8 @@ pub struct NameSample {
     pub service: &'static str,
     /// When the answer arrived or the query timed out.
     pub at_us: u64,
-    /// The addresses. None without a NOERROR answer.
-    pub addresses: Option<Vec<IpAddr>>,
+    /// The addresses. Empty without a NOERROR answer.
+    pub addresses: Vec<Ipv4Addr>,
 }
 
 /// The record of all clients of a story.
@@ -79,30 +101,4 @@ pub struct Record {
     pub samples: Vec<Sample>,
     /// DNS answers.
     pub names: Vec<NameSample>,
-}
-
-/// A record for several tasks.
-#[derive(Debug, Clone, Default)]
-pub struct Recorder(Arc<Mutex<Record>>);
-
-impl Recorder {
-    /// Adds a call.
-    pub fn sample(&self, sample: Sample) {
-        self.record().samples.push(sample);
-    }
-
-    /// Adds a DNS answer.
-    pub fn name(&self, sample: NameSample) {
-        self.record().names.push(sample);
-    }
-
-    /// The record until now.
-    #[must_use]
-    pub fn so_far(&self) -> Record {
-        self.record().clone()
-    }
-
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }

@@ -6,8 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::idle::POOLED_LINK_GB;
-use super::lab::WireBytes;
+use tombolo_lab::pair::WireBytes;
+use tombolo_lab::pair::idle::POOLED_LINK_GB;
 
 /// What four proxies without optimisation add to a call on a busy machine.
 const PROCESSING: Duration = Duration::from_millis(50);

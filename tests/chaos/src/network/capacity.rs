@@ -5,12 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
+use tombolo_lab::Lab;
+use tombolo_lab::exchange::call;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::manifests::object;
+use tombolo_lab::pair::{self, CALLER, Gateways, PORT, SERVER, Way, as_client};
+use tombolo_lab::wide_area::Link;
 
 use super::bounds::percentile;
-use super::exchange::call;
-use super::lab::{CALLER, Gateways, Lab, Link, SERVER, Way, as_client};
+use super::gateways::{link_metric, resets};
 
 const HELD: usize = 10_000;
 
@@ -38,33 +44,50 @@ const CALL_LIMIT: Duration = Duration::from_secs(5);
 /// Names what did not hold.
 pub async fn run(lab: &mut Lab, way: Way) -> Result<String> {
     // The server's cluster only dials out, so the only way leads through the caller's gateway, as in Kubernetes.
-    lab.set_link(Link::clean(10), &[]);
-    lab.start(Gateways {
+    let gateways = Gateways {
         is_reversed: true,
         ..Gateways::DEFAULT
-    })
-    .await?;
+    };
+    let mut clusterset = gateways.clusterset();
     if way == Way::Edge {
-        lab.start_edge().await?;
+        clusterset.clusters[0].roles.push(Role::Edge);
+        lab.layout.apply(CALLER, "edge", &ingress())?;
     }
+    pair::start(lab, clusterset, Link::clean(10)).await?;
 
-    let address = lab.address(way).await?;
+    let address = way.address(lab).await?;
+    pair::until_served(address).await?;
     let (_held, times) = as_client(move || fill_and_churn(address)).await?;
 
-    let flows = lab.link_metric(CALLER, SERVER, "flows_open").await?;
+    let flows = link_metric(lab, CALLER, SERVER, "flows_open").await?;
     ensure!(
         flows >= HELD as u64,
         "the caller's gateway has only {flows} flows"
     );
 
-    let resets = lab.resets().await?;
+    let resets = resets(lab).await?;
     ensure!(resets.is_empty(), "{resets:?}");
-    lab.check_processes()?;
+    lab.check_processes(&[])?;
 
     let p99 = percentile(&times, 99);
     let figures = format!("the gateway has {flows} flows, and 99 of 100 connections opened within {p99:.2?}");
     ensure!(p99 < OPEN_MAX, "{figures}; the limit is {OPEN_MAX:?}");
     Ok(figures)
+}
+
+/// A Gateway that passes TCP connections to the server.
+fn ingress() -> [Value; 2] {
+    let listener = json!({ "name": "tcp", "protocol": "TCP", "port": PORT });
+    let gateway = json!({ "gatewayClassName": "tombolo", "listeners": [listener] });
+
+    let backend =
+        json!({ "group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": "bare", "port": PORT });
+    let route = json!({ "parentRefs": [{ "name": "public" }], "rules": [{ "backendRefs": [backend] }] });
+
+    [
+        object("gateway.networking.k8s.io/v1", "Gateway", "public", gateway),
+        object("gateway.networking.k8s.io/v1", "TCPRoute", "public", route),
+    ]
 }
 
 /// Returns the open connections, and the time that each new one took.

@@ -8,14 +8,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tombolo_lab::exchange::{ENDLESS, RESET_KEY, call, connect, request, timed};
 
-use super::exchange::{RESET_KEY, call, connect, request, timed};
 use super::plan::Client;
 
 const KB: u32 = 1_000;
-
-/// A download that never ends within a test.
-pub(super) const ENDLESS: u32 = u32::MAX;
 
 /// The pause of clients that do not send all the time.
 const PAUSE: Duration = Duration::from_millis(100);

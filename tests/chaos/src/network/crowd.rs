@@ -7,13 +7,15 @@ use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, interval};
+use tombolo_lab::exchange::{ENDLESS, call, connect, request};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way, as_client};
+use tombolo_lab::wide_area::Link;
+use tombolo_lab::{Lab, command};
 
-use super::clients::{ENDLESS, is_open};
-use super::exchange::{call, connect, request};
-use super::lab::{CALLER, Gateways, Lab, Link, SERVER, Way, as_client};
-use crate::command;
-use crate::fleet::Role;
-use crate::wide_area::Shape;
+use super::clients::is_open;
+use super::gateways::resets;
+use crate::resources::memory_kib;
 
 const IDLE: usize = 10_000;
 const STOPPED: usize = 1_000;
@@ -34,35 +36,29 @@ const CALL_MAX: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Names what did not hold.
-pub async fn run(lab: &Lab, transport: &'static str) -> Result<String> {
+pub async fn run(lab: &mut Lab, transport: &'static str) -> Result<String> {
     // With the usual limits, the readers would stop only after the link has carried several gigabytes into the kernel.
     for node in [CALLER, SERVER] {
         let limit = "echo 4096 65536 262144 | tee /proc/sys/net/ipv4/tcp_rmem /proc/sys/net/ipv4/tcp_wmem";
         command::run("ip", &["netns", "exec", node.name, "sh", "-c", limit])?;
     }
 
-    lab.set_link(
-        Link {
-            rtt_ms: 10,
-            shape: Shape::default(),
-        },
-        &[],
-    );
-    lab.start(Gateways {
+    let gateways = Gateways {
         transport,
-        has_replicas: false,
-        is_reversed: false,
-    })
-    .await?;
-    let address = lab.address(Way::Gateways).await?;
+        ..Gateways::DEFAULT
+    };
+    pair::start(lab, gateways.clusterset(), Link::clean(10)).await?;
+    let address = Way::Gateways.address(lab).await?;
 
     let longest = as_client(move || crowd(address)).await?;
     ensure!(longest <= CALL_MAX, "a call beside the crowd took {longest:?}");
-    let resets = lab.resets().await?;
+    let resets = resets(lab).await?;
     ensure!(resets.is_empty(), "{resets:?}");
 
-    let caller = peak_memory_mib(lab.pid((CALLER, Role::Gateway))?)?;
-    let server = peak_memory_mib(lab.pid((SERVER, Role::Gateway))?)?;
+    let peak_mib =
+        |node| anyhow::Ok(memory_kib(lab.fleet.pid((node, Role::Gateway))?, "VmHWM:")? as usize / 1024);
+    let caller = peak_mib(CALLER)?;
+    let server = peak_mib(SERVER)?;
     let figures = format!(
         "{transport}: the gateways took {caller} and {server} MiB, and another call at most {longest:.0?}"
     );
@@ -115,13 +111,4 @@ async fn open(address: SocketAddr, count: usize) -> Result<Vec<TcpStream>> {
         .buffer_unordered(AT_ONCE)
         .try_collect()
         .await
-}
-
-fn peak_memory_mib(pid: nix::unistd::Pid) -> Result<usize> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))
-        .context("no VmHWM")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<usize>()? / 1024)
 }

@@ -8,13 +8,14 @@ use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tombolo_lab::pair::{self, CALLER, Way, as_client};
+use tombolo_lab::{Lab, command};
 
 use super::bounds::{Bound, Twins};
 use super::clients::{self, Running};
-use super::lab::{CALLER, Lab, Way, as_client};
+use super::gateways::resets;
 use super::overhead;
 use super::plan::{Client, Disturbance, Plan};
-use crate::command;
 
 /// The time before, between and after the disturbances.
 const QUIET: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ const CALLS_MIN: usize = 20;
 ///
 /// # Errors
 /// Names the clients that failed only with Tombolo and the resets that the gateways have counted, or the exceeded bounds.
-pub async fn run(lab: &Lab, plan: &Plan) -> Result<Vec<String>> {
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<Vec<String>> {
     // With the packets of a pod's network, the kernel holds little for a reader that stops. With those of loopback, it holds megabytes.
     command::ip(Some(CALLER), "link set lo mtu 1500\n")?;
 
@@ -57,18 +58,17 @@ pub async fn run(lab: &Lab, plan: &Plan) -> Result<Vec<String>> {
 }
 
 /// Runs the clients and disturbances. Returns the times of the chatty clients' calls.
-async fn run_load(lab: &Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
-    lab.set_link(plan.link, &[]);
-    lab.start(plan.gateways).await?;
+async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
+    pair::start(lab, plan.gateways.clusterset(), plan.link).await?;
 
-    let plain = lab.address(Way::Plain).await?;
+    let plain = Way::Plain.address(lab).await?;
     let tcp = Twins {
         plain,
-        tombolo: lab.address(plan.way).await?,
+        tombolo: plan.way.address(lab).await?,
     };
     let udp = Twins {
         plain,
-        tombolo: lab.address(Way::Gateways).await?,
+        tombolo: Way::Gateways.address(lab).await?,
     };
     let (goes_on, running) = watch::channel(true);
     let kinds = plan.clients.clone();
@@ -81,7 +81,7 @@ async fn run_load(lab: &Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
     };
     let (outcomes, disturbed) = tokio::join!(clients, disturbed);
     disturbed?;
-    lab.check_processes()?;
+    lab.check_processes(&[])?;
 
     let outcomes = outcomes?;
     let compared: Vec<&Outcome> = outcomes.iter().filter(|outcome| outcome.plain.is_ok()).collect();
@@ -98,7 +98,7 @@ async fn run_load(lab: &Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
         ))
     };
     let failures: Vec<String> = compared.iter().filter_map(failure).collect();
-    let resets = lab.resets().await?;
+    let resets = resets(lab).await?;
     ensure!(
         failures.is_empty(),
         "{} of {} clients have failed only with Tombolo; the first ones: {:?}; resets: {resets:?}",
@@ -127,11 +127,15 @@ async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
     for (disturbance, time) in &plan.disturbances {
         sleep(QUIET).await;
         match disturbance {
-            Disturbance::Pause(process) => lab.pause(*process, *time).await?,
-            Disturbance::Gap(senders) => {
-                lab.set_link(plan.link, senders);
+            Disturbance::Pause(process) => {
+                lab.fleet.pause(*process)?;
                 sleep(*time).await;
-                lab.set_link(plan.link, &[]);
+                lab.fleet.resume(*process)?;
+            }
+            Disturbance::Gap(senders) => {
+                pair::set_link(lab, plan.link, senders);
+                sleep(*time).await;
+                pair::set_link(lab, plan.link, &[]);
             }
         }
     }

@@ -1,19 +1,22 @@
 //! Calls leave a cluster that has vanished within a second, but packet loss does not take a link down. They also leave
 //! a replica that answers its peers and cannot reach the pods.
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
+use tombolo_lab::Lab;
+use tombolo_lab::client::{Call, Load, Outcome, Request};
+use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
+use tombolo_lab::wait::{SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{EKS, Fault, Link, Node};
 
 use super::bounds::percentile;
-use super::exchange::serving_node;
-use super::lab::{
-    CALLER, Gateways, Lab, Link, SERVER, STANDBY, Way, as_client, filter_replica, has_replica_dialled, until,
-};
+use super::gateways::{filter_replica, has_replica_dialled, link_metric, mark_replica};
+
+/// A further cluster with the same services.
+const STANDBY: Node = EKS;
 
 /// The round trip to the cluster that vanishes, and from then on to the standby.
 const RTT_MS: u64 = 100;
@@ -57,21 +60,11 @@ enum Activity {
     Idle,
 }
 
-/// A call on a new connection.
-#[derive(Debug)]
-struct Call {
-    began: Instant,
-    took: Duration,
-    /// The number of the node that has answered.
-    answer: io::Result<u8>,
-}
-
 /// Lets the serving cluster vanish, with and without sidecars and traffic. Returns a line with figures for each run.
 ///
 /// # Errors
 /// Too many calls were late or have failed.
 pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
-    lab.add_standby()?;
     let mut lines = Vec::new();
     let mut is_in_time = true;
 
@@ -81,11 +74,11 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
             let calls = calls_after_failure(lab, way, activity)
                 .await
                 .context(name.clone())?;
-            lab.check_processes()?;
+            lab.check_processes(&[])?;
             lab.stop().await?;
 
-            let answered = calls.iter().filter(|call| call.answer.is_ok());
-            let times: Vec<Duration> = answered.map(|call| call.took).collect();
+            let answered = calls.iter().filter(|call| call.outcome == Outcome::Served);
+            let times: Vec<Duration> = answered.map(|call| call.wait).collect();
             let in_time = times.iter().filter(|took| **took <= FAILOVER_MAX).count();
 
             is_in_time &= 100 * in_time >= 99 * JUDGED_CALLS;
@@ -107,22 +100,23 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
 /// # Errors
 /// The link was not always up, or a call has failed.
 pub async fn lossy_link(lab: &mut Lab) -> Result<String> {
-    lab.add_standby()?;
     let address = start(lab, Way::Gateways, LOSSY_LINK.rtt_ms).await?;
-    lab.set_link(LOSSY_LINK, &[]);
+    pair::set_link(lab, LOSSY_LINK, &[]);
 
     stays_up(lab).await.context("the idle link")?;
 
     let (calls, watched) = tokio::join!(calls(address, LOSSY_TIME), stays_up(lab));
     watched.context("the busy link")?;
-    lab.check_processes()?;
+    lab.check_processes(&[])?;
 
-    let answers = calls?.into_iter().map(|call| call.answer);
-    let answers: Vec<u8> = answers.collect::<io::Result<_>>().context("a call")?;
-    let moved = answers.iter().filter(|node| **node != SERVER.number).count();
+    let calls = calls?;
+    let failed = calls.iter().find(|call| call.outcome != Outcome::Served);
+    ensure!(failed.is_none(), "a call has failed: {failed:?}");
+
+    let moved = calls.iter().filter(|call| !call.is_served_by(SERVER)).count();
     Ok(format!(
         "the link stayed up, and {moved} of {} calls went to another cluster",
-        answers.len()
+        calls.len()
     ))
 }
 
@@ -130,37 +124,40 @@ pub async fn lossy_link(lab: &mut Lab) -> Result<String> {
 ///
 /// # Errors
 /// A call has failed.
-pub async fn sick_replica(lab: &Lab) -> Result<String> {
+pub async fn sick_replica(lab: &mut Lab) -> Result<String> {
     let mut lines = Vec::new();
-    lab.set_link(Link::clean(RTT_MS), &[]);
+    let gateways = Gateways {
+        has_replicas: true,
+        ..Gateways::DEFAULT
+    };
 
     for (way, verdict) in [
         (Way::Gateways, "reject with tcp reset"),
         (Way::CallerSidecar, "drop"),
     ] {
         filter_replica("accept")?;
-        lab.start(Gateways {
-            has_replicas: true,
-            ..Gateways::DEFAULT
-        })
-        .await?;
-        lab.mark_replica().await?;
+        pair::start(lab, gateways.clusterset(), Link::clean(RTT_MS)).await?;
+        mark_replica(lab).await?;
 
-        let address = lab.address(way).await?;
-        until("the second replica carries calls", async || {
+        let address = way.address(lab).await?;
+        until("the second replica carries calls", SETTLE_LIMIT, async || {
             calls(address, 20 * CALL_INTERVAL).await?;
-            has_replica_dialled()
+            ensure!(has_replica_dialled()?, "it has not dialled");
+            Ok(())
         })
         .await?;
 
         filter_replica(verdict)?;
         let calls = calls(address, AFTER_FAILURE).await?;
         ensure!(has_replica_dialled()?, "the sick replica has got no call");
-        lab.check_processes()?;
+        lab.check_processes(&[])?;
         lab.stop().await?;
 
-        let failed = calls.iter().filter(|call| call.answer.is_err()).count();
-        let slowest = calls.iter().map(|call| call.took).max().unwrap_or_default();
+        let failed = calls
+            .iter()
+            .filter(|call| call.outcome != Outcome::Served)
+            .count();
+        let slowest = calls.iter().map(|call| call.wait).max().unwrap_or_default();
         let line = format!(
             "{way:?}, {verdict}: {failed} of {} calls failed, the slowest took {slowest:.1?}",
             calls.len()
@@ -172,35 +169,32 @@ pub async fn sick_replica(lab: &Lab) -> Result<String> {
 }
 
 /// Starts the lab, and waits until the standby is ready but gets no calls. Returns the address for clients.
-async fn start(lab: &Lab, way: Way, rtt_ms: u64) -> Result<SocketAddr> {
-    lab.set_link(Link::clean(rtt_ms), &[]);
-    lab.set_standby_rtt(DISTANT_RTT_MS);
-    lab.isolate(None)?;
-    lab.start(Gateways::DEFAULT).await?;
+async fn start(lab: &mut Lab, way: Way, rtt_ms: u64) -> Result<SocketAddr> {
+    let mut clusterset = Gateways::DEFAULT.clusterset();
+    clusterset.clusters.push(pair::exporter(STANDBY));
+    clusterset
+        .links
+        .push((CALLER, STANDBY, Link::clean(DISTANT_RTT_MS)));
 
-    until("the link to the standby is up", async || {
-        Ok(lab.link_metric(CALLER, STANDBY, "state").await? == UP)
-    })
-    .await?;
+    lab.network.impose(&[])?;
+    pair::start(lab, clusterset, Link::clean(rtt_ms)).await?;
 
-    let address = lab.address(way).await?;
-    until("the nearer cluster gets all calls", async || {
-        let calls = calls(address, 10 * CALL_INTERVAL).await?;
-        Ok(calls
-            .iter()
-            .all(|call| call.answer.as_ref().is_ok_and(|node| *node == SERVER.number)))
-    })
-    .await?;
-
+    let address = way.address(lab).await?;
+    let is_preferred = async || {
+        pair::caller(address)
+            .check_served_by(SERVER, load(10 * CALL_INTERVAL))
+            .await
+    };
+    until("the nearer cluster gets all calls", SETTLE_LIMIT, is_preferred).await?;
     Ok(address)
 }
 
-async fn calls_after_failure(lab: &Lab, way: Way, activity: Activity) -> Result<Vec<Call>> {
+async fn calls_after_failure(lab: &mut Lab, way: Way, activity: Activity) -> Result<Vec<Call>> {
     let address = start(lab, way, RTT_MS).await?;
     let failure = async {
         sleep(BEFORE_FAILURE).await;
-        lab.isolate(Some(SERVER))?;
-        lab.set_standby_rtt(RTT_MS);
+        lab.network.impose(&[Fault::Isolated(SERVER)])?;
+        lab.network.set_link(&[CALLER], &[STANDBY], Link::clean(RTT_MS));
         anyhow::Ok(Instant::now())
     };
 
@@ -221,25 +215,12 @@ async fn calls_after_failure(lab: &Lab, way: Way, activity: Activity) -> Result<
 
 /// Begins calls for `time`. Returns them in that order.
 async fn calls(address: SocketAddr, time: Duration) -> Result<Vec<Call>> {
-    let delays = (0..)
-        .map(|number| number * CALL_INTERVAL)
-        .take_while(move |delay| *delay < time);
-    let calls = delays.map(move |delay| call_after(delay, address));
-
-    as_client(move || async move { Ok(join_all(calls).await) }).await
+    pair::caller(address).call(load(time)).await
 }
 
-async fn call_after(delay: Duration, address: SocketAddr) -> Call {
-    sleep(delay).await;
-
-    let began = Instant::now();
-    let answer = timeout(CALL_LIMIT, serving_node(address)).await;
-
-    Call {
-        began,
-        took: began.elapsed(),
-        answer: answer.unwrap_or_else(|elapsed| Err(elapsed.into())),
-    }
+fn load(time: Duration) -> Load {
+    let load = Load::steady(1.0 / CALL_INTERVAL.as_secs_f64(), Request::quick(CALL_LIMIT));
+    load.take(time.div_duration_f64(CALL_INTERVAL).round() as usize)
 }
 
 async fn stays_up(lab: &Lab) -> Result<()> {
@@ -247,7 +228,7 @@ async fn stays_up(lab: &Lab) -> Result<()> {
 
     while began.elapsed() < LOSSY_TIME {
         for [node, peer] in [[CALLER, SERVER], [SERVER, CALLER]] {
-            let state = lab.link_metric(node, peer, "state").await?;
+            let state = link_metric(lab, node, peer, "state").await?;
             ensure!(
                 state == UP,
                 "after {:.1?}, {} has the link in state {state}",

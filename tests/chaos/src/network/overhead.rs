@@ -10,11 +10,13 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use tombolo_lab::Lab;
+use tombolo_lab::exchange::{call, connect, timed};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::pair::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb, open_pool};
+use tombolo_lab::pair::{self, CALLER, SERVER, Way, WireBytes, as_client};
 
 use super::bounds::{Bound, Twins};
-use super::exchange::{call, connect, timed};
-use super::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb, open_pool};
-use super::lab::{CALLER, Lab, SERVER, Way, WireBytes, as_client};
 use super::plan::Plan;
 
 /// Connections count as idle after this time without calls and without loss.
@@ -61,10 +63,9 @@ struct Cost {
 }
 
 /// Measures in `lab`, which is not started yet.
-pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
+pub(super) async fn measure(lab: &mut Lab, plan: &Plan) -> Result<Vec<Bound>> {
     let lossless = plan.link.with_loss(0.0);
-    lab.set_link(lossless, &[]);
-    lab.start(plan.gateways).await?;
+    pair::start(lab, plan.gateways.clusterset(), lossless).await?;
 
     let mut pools = Twins {
         plain: open_pool(lab, Way::Plain, POOL_SIZE).await?,
@@ -74,18 +75,18 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
         .await
         .context("an idle link keeps dialling")??;
 
-    lab.set_link(plan.link, &[]);
+    pair::set_link(lab, plan.link, &[]);
     let small = SMALL_CALLS.cost(&mut pools).await.context("small calls")?;
     let downloads = DOWNLOADS.cost(&mut pools).await.context("downloads")?;
     let new = new_connections(lab, plan.way).await.context("new connections")?;
 
     // Without loss around the gap, even the slowest answer has a bound.
-    lab.set_link(lossless, &[]);
+    pair::set_link(lab, lossless, &[]);
     sleep(IDLE_AFTER).await;
-    lab.set_link(lossless, &[CALLER, SERVER]);
+    pair::set_link(lab, lossless, &[CALLER, SERVER]);
     sleep(plan.idle_gap).await;
 
-    lab.set_link(lossless, &[]);
+    pair::set_link(lab, lossless, &[]);
     let first = FIRST_CALLS
         .cost(&mut pools)
         .await
@@ -103,8 +104,10 @@ pub(super) async fn measure(lab: &Lab, plan: &Plan) -> Result<Vec<Bound>> {
 
 /// Measures once the gateways have dialled the tunnels for the pool.
 async fn idle_bytes(lab: &Lab, plan: &Plan) -> Result<Bound> {
+    let tunnels_opened = || lab.metric((CALLER, Role::Gateway), "tombolo_gateway_tunnel_tunnels_total");
+
     let without_dials = loop {
-        let before = lab.tunnels_opened().await?;
+        let before = tunnels_opened().await?;
 
         // A new QUIC tunnel finishes its search for the MTU after its first keepalive.
         sleep(if plan.gateways.transport == "quic" {
@@ -114,7 +117,7 @@ async fn idle_bytes(lab: &Lab, plan: &Plan) -> Result<Bound> {
         })
         .await;
         let gb = monthly_gb(KEEPALIVE_PERIOD).await?;
-        if lab.tunnels_opened().await? == before {
+        if tunnels_opened().await? == before {
             break gb;
         }
     };
@@ -164,8 +167,8 @@ impl Calls {
 }
 
 async fn new_connections(lab: &Lab, way: Way) -> Result<Twins<Vec<Duration>>> {
-    let plain = lab.address(Way::Plain).await?;
-    let tombolo = lab.address(way).await?;
+    let plain = Way::Plain.address(lab).await?;
+    let tombolo = way.address(lab).await?;
 
     as_client(move || both(connect_in_turn(plain), connect_in_turn(tombolo))).await
 }

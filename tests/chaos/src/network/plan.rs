@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tombolo_lab::fleet::{Id, Role};
+use tombolo_lab::pair::{CALLER, Gateways, SERVER, Way};
+use tombolo_lab::wide_area::{Link, Node};
 
-use super::lab::{CALLER, Gateways, Link, SERVER, Way};
-use crate::fleet::{Id, Role};
-use crate::wide_area::{Node, Shape};
+use crate::choice::one_of;
 
 /// A gateway that is silent for 5 s loses its flows to a replica. Until then, no rule allows a reset.
 const PAUSE_WITH_REPLICA_MAX_MS: u64 = 3_000;
@@ -77,14 +78,9 @@ impl Plan {
             has_replicas: rng.random_bool(0.4),
             is_reversed: rng.random_bool(0.2),
         };
-        let link = Link {
-            rtt_ms: one_of(rng, &[2, 10, 30, 80, 150]),
-            shape: Shape {
-                loss: one_of(rng, &[0.0, 0.0, 0.001, 0.01, 0.03]),
-                megabits: Some(one_of(rng, &[20, 50, 100])),
-                queue: Duration::from_millis(one_of(rng, &[20, 100, 500])),
-            },
-        };
+        let link = Link::clean(one_of(rng, &[2, 10, 30, 80, 150]))
+            .with_loss(one_of(rng, &[0.0, 0.0, 0.001, 0.01, 0.03]))
+            .with_rate(one_of(rng, &[20, 50, 100]), one_of(rng, &[20, 100, 500]));
         let mut disturbances: Vec<_> = (0..rng.random_range(1..=2))
             .map(|_| disturbance(rng, gateways))
             .collect();
@@ -126,7 +122,7 @@ impl Plan {
     pub fn calm(mut self) -> Self {
         self.has_bounds = false;
         self.disturbances.clear();
-        self.link.shape = Shape::default();
+        self.link = Link::clean(self.link.rtt_ms);
         self.gateways.has_replicas = false;
         self.clients.retain(|(client, _)| *client != Client::Reset);
         for (_, count) in &mut self.clients {
@@ -155,8 +151,4 @@ fn disturbance(rng: &mut StdRng, gateways: Gateways) -> (Disturbance, Duration) 
         ms = ms.min(PAUSE_WITH_REPLICA_MAX_MS);
     }
     (what, Duration::from_millis(ms))
-}
-
-pub(crate) fn one_of<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
-    choices[rng.random_range(0..choices.len())]
 }

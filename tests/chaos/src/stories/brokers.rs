@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, Fault, Faults, GKE};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// Time for an election. A follower starts one after 560 to 740 ms without a leader (`Profile::Lan`), and then agents
 /// reconnect. The requirement after the kill of a leader is 3 s.
@@ -37,15 +36,15 @@ pub(super) const MINORITY: Story = Story {
 
 async fn minority(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    let leader = harness.testbed.leader().await.context("no leader")?;
+    let leader = harness.lab.leader(ELECTION).await?;
     let followers = BROKERS.into_iter().filter(|broker| *broker != leader);
     for lost in followers.chain([leader]) {
         let what = format!("{} becomes unreachable", lost.name);
-        harness.apply_faults(&what, &Faults::none().and([Fault::Isolated(lost)]))?;
+        harness.apply_faults(&what, &[Fault::Isolated(lost)])?;
         harness.check_writes_resume(AKS, GKE, OTHER_BROKER).await?;
         harness.wait(Duration::from_secs(6)).await;
         harness.clear_faults(&format!("{} is back", lost.name))?;
-        harness.testbed.wait_ready((lost, Role::Broker)).await?;
+        harness.lab.until_ready((lost, Role::Broker)).await?;
         harness.wait(COOLDOWN).await;
     }
     harness.check_leases_kept();
@@ -69,17 +68,17 @@ async fn majority(harness: &mut Harness) -> Result<()> {
     let [first, second, _] = BROKERS;
     let at = harness.mark_failure("broker-1 and broker-2 are killed");
     for broker in [first, second] {
-        harness.testbed.fleet.kill((broker, Role::Broker)).await?;
+        harness.lab.fleet.kill((broker, Role::Broker)).await?;
     }
     let kept = harness.export(AKS, "written-without-quorum")?;
     harness.wait(Duration::from_secs(15)).await;
-    harness.check_absent(GKE, &kept).await?;
+    harness.check_absent(GKE, &kept).await;
     harness.mark_recovery("they are started again");
     for broker in [first, second] {
-        harness.testbed.fleet.start((broker, Role::Broker), None)?;
+        harness.lab.fleet.start((broker, Role::Broker))?;
     }
-    harness.testbed.ready().await?;
-    harness.check_visible(GKE, &kept, Duration::from_secs(10)).await?;
+    harness.lab.until_all_ready().await?;
+    harness.check_visible(GKE, &kept, Duration::from_secs(10)).await;
     for cluster in [AKS, GKE] {
         harness.wait_for_control_plane(cluster).await?;
     }
@@ -109,7 +108,7 @@ async fn leaders(harness: &mut Harness) -> Result<()> {
     const KILLS: u32 = 12;
     harness.wait(BASELINE).await;
     for _ in 0..KILLS {
-        let leader = harness.leader(ELECTION).await?;
+        let leader = harness.lab.leader(ELECTION).await?;
         harness
             .kill(
                 format!("the leader {} is killed", leader.name),
@@ -118,10 +117,10 @@ async fn leaders(harness: &mut Harness) -> Result<()> {
             .await?;
         harness.wait(Duration::from_secs(1)).await;
         harness.mark_recovery(format!("{} is started again", leader.name));
-        harness.testbed.fleet.start((leader, Role::Broker), None)?;
+        harness.lab.fleet.start((leader, Role::Broker))?;
         harness.wait(Duration::from_secs(4)).await;
     }
-    harness.testbed.ready().await?;
+    harness.lab.until_all_ready().await?;
     harness.wait(COOLDOWN).await;
     harness.check_leases_kept();
     harness.check_writes_resume(AKS, GKE, ELECTION).await

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, Fault, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, Fault, Faults, GKE};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// How long each failure lasts.
 const FAILURE: Duration = Duration::from_secs(5);
@@ -36,20 +35,17 @@ pub(super) const CHURN: Story = Story {
 async fn churn(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
 
-    let at = harness.apply_faults(
-        "aks-westeurope becomes unreachable",
-        &Faults::none().and([Fault::Isolated(AKS)]),
-    )?;
+    let at = harness.apply_faults("aks-westeurope becomes unreachable", &[Fault::Isolated(AKS)])?;
     harness.wait(FAILURE).await;
     harness.clear_faults("it is back")?;
     settle(harness, at).await?;
 
-    let leader = harness.leader(FAILURE).await?;
+    let leader = harness.lab.leader(FAILURE).await?;
     let at = harness.mark(format!("the leader {} is killed", leader.name));
-    harness.testbed.fleet.kill((leader, Role::Broker)).await?;
+    harness.lab.fleet.kill((leader, Role::Broker)).await?;
     harness.wait(FAILURE).await;
-    harness.testbed.fleet.start((leader, Role::Broker), None)?;
-    harness.testbed.wait_ready((leader, Role::Broker)).await?;
+    harness.lab.fleet.start((leader, Role::Broker))?;
+    harness.lab.until_ready((leader, Role::Broker)).await?;
     settle(harness, at).await?;
 
     let at = harness
@@ -57,14 +53,11 @@ async fn churn(harness: &mut Harness) -> Result<()> {
         .await?;
     harness.wait(FAILURE).await;
     harness.mark_recovery("it is started again");
-    harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+    harness.lab.fleet.start((AKS, Role::Gateway))?;
     settle(harness, at).await?;
 
     let way = Fault::OneWay { from: AKS, to: GKE };
-    let at = harness.apply_faults(
-        "packets from aks-westeurope are dropped",
-        &Faults::none().and([way]),
-    )?;
+    let at = harness.apply_faults("packets from aks-westeurope are dropped", &[way])?;
     harness.wait(FAILURE).await;
     harness.clear_faults("the path is back")?;
     settle(harness, at).await?;

@@ -4,14 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, BROKERS, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, GKE};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 pub(super) const OFF: Story = Story {
     name: "clock-off",
@@ -29,8 +28,8 @@ pub(super) const OFF: Story = Story {
 
 async fn off(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    harness.testbed.set_clock(AKS, "+10m")?;
-    harness.testbed.set_clock(BROKERS[1], "-10m")?;
+    harness.lab.set_clock(AKS, "+10m")?;
+    harness.lab.set_clock(BROKERS[1], "-10m")?;
     harness.mark("aks-westeurope is 10 minutes ahead, broker-2 10 minutes behind");
     harness.wait(Duration::from_secs(10)).await;
 
@@ -41,12 +40,12 @@ async fn off(harness: &mut Harness) -> Result<()> {
             (AKS, Role::Gateway),
         )
         .await?;
-    let cached = harness.testbed.layout.data(AKS).join("leaf/gateway");
+    let cached = harness.lab.layout.data(AKS).join("leaf/gateway");
     fs::remove_dir_all(&cached).with_context(|| format!("cannot remove {}", cached.display()))?;
     // Calls wait for a gateway that is back at once, and no failover could be measured.
     harness.wait(Duration::from_secs(2)).await;
     let back = harness.mark_recovery("it is started again");
-    harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+    harness.lab.fleet.start((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
     let took = Duration::from_micros(harness.now_us() - back);
     harness.check_time(
@@ -56,16 +55,15 @@ async fn off(harness: &mut Harness) -> Result<()> {
     );
 
     let at = harness.now_us();
-    harness.testbed.fleet.kill((BROKERS[1], Role::Broker)).await?;
-    harness.testbed.fleet.start((BROKERS[1], Role::Broker), None)?;
-    harness.testbed.wait_ready((BROKERS[1], Role::Broker)).await?;
+    harness.lab.fleet.restart((BROKERS[1], Role::Broker)).await?;
+    harness.lab.until_ready((BROKERS[1], Role::Broker)).await?;
     harness.exempt_propagation(at, None);
     harness.mark("broker-2 was killed and is back");
     harness
         .check_writes_resume(AKS, GKE, Duration::from_secs(5))
         .await?;
     for node in [AKS, BROKERS[1]] {
-        harness.testbed.set_clock(node, "+0")?;
+        harness.lab.set_clock(node, "+0")?;
     }
     harness.mark("all clocks are right");
     harness.wait(COOLDOWN).await;

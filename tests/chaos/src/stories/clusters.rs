@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
+use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE, Node};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, Fault, Faults, GKE, Node};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// Duration of a long failure. It is longer than the lease (3 s), the grace period after both signals are lost, and the
 /// second after which DNS answers count as stale.
@@ -37,7 +36,7 @@ async fn vanishes(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     for hold in [LONG, SHORT, SHORT] {
         let what = format!("{} becomes unreachable", AKS.name);
-        let at = harness.apply_faults(&what, &Faults::none().and([Fault::Isolated(AKS)]))?;
+        let at = harness.apply_faults(&what, &[Fault::Isolated(AKS)])?;
         harness.wait(hold).await;
         harness.clear_faults(&format!("{} is back", AKS.name))?;
         harness.wait_for_links().await?;
@@ -66,7 +65,7 @@ async fn control_path(harness: &mut Harness) -> Result<()> {
     for cluster in [AKS, GKE] {
         let faults = BROKERS.iter().flat_map(|broker| Fault::cut(cluster, *broker));
         let what = format!("{} cannot reach the brokers", cluster.name);
-        let at = harness.apply_faults(&what, &Faults::none().and(faults))?;
+        let at = harness.apply_faults(&what, &Vec::from_iter(faults))?;
         harness.wait(LONG).await;
         if cluster == AKS {
             harness.check_lease_lost(AKS);
@@ -92,12 +91,7 @@ pub(super) const DATA_PATH: Story = Story {
 
 async fn data_path(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    lose(
-        harness,
-        "no path to aks-westeurope",
-        Faults::none().and(Fault::cut(AKS, GKE)),
-    )
-    .await
+    lose(harness, "no path to aks-westeurope", &Fault::cut(AKS, GKE)).await
 }
 
 pub(super) const ONE_WAY: Story = Story {
@@ -113,13 +107,13 @@ pub(super) const ONE_WAY: Story = Story {
 
 async fn one_way(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    let way = |from: Node, to: Node| Faults::none().and([Fault::OneWay { from, to }]);
-    lose(harness, "packets from aks-westeurope are dropped", way(AKS, GKE)).await?;
-    lose(harness, "packets to aks-westeurope are dropped", way(GKE, AKS)).await
+    let way = |from: Node, to: Node| [Fault::OneWay { from, to }];
+    lose(harness, "packets from aks-westeurope are dropped", &way(AKS, GKE)).await?;
+    lose(harness, "packets to aks-westeurope are dropped", &way(GKE, AKS)).await
 }
 
-async fn lose(harness: &mut Harness, what: &str, faults: Faults) -> Result<()> {
-    harness.apply_faults(what, &faults)?;
+async fn lose(harness: &mut Harness, what: &str, faults: &[Fault]) -> Result<()> {
+    harness.apply_faults(what, faults)?;
     harness.wait(SHORT * 2).await;
     harness.clear_faults("the path is back")?;
     harness.wait_for_links().await?;

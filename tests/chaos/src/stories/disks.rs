@@ -5,14 +5,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, BROKERS, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, GKE};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// Size of the small disk: enough for the first log entries and a minute of writes.
 const SMALL_DISK_MIB: u32 = 32;
@@ -37,14 +36,14 @@ pub(super) const FULL: Story = Story {
 async fn full(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     let broker = (BROKERS[0], Role::Broker);
-    let leader = harness.leader(RESUME).await?;
+    let leader = harness.lab.leader(RESUME).await?;
     harness.check(
         "the first broker is the leader",
         leader == BROKERS[0],
         leader.name,
     );
     harness.expect_exit(broker);
-    let filler = harness.testbed.layout.data(BROKERS[0]).join("filler");
+    let filler = harness.lab.layout.data(BROKERS[0]).join("filler");
     let at = harness.mark_failure("the disk of broker-1 is full");
     fill(&filler)?;
     harness.check_writes_resume(AKS, GKE, RESUME).await?;
@@ -52,7 +51,7 @@ async fn full(harness: &mut Harness) -> Result<()> {
     harness.wait(Duration::from_secs(15)).await;
     let back = harness.mark_recovery("the disk has free space again");
     fs::remove_file(&filler).with_context(|| format!("cannot remove {}", filler.display()))?;
-    harness.testbed.wait_ready(broker).await?;
+    harness.lab.until_ready(broker).await?;
     harness.check_caught_up(BROKERS[0]).await?;
     harness.exempt_propagation(back, None);
     harness.wait(COOLDOWN).await;
@@ -87,15 +86,15 @@ async fn corrupt(harness: &mut Harness) -> Result<()> {
     let at = harness
         .kill("broker-3 is killed, and its log is damaged", broker)
         .await?;
-    damage(&harness.testbed.layout.data(node).join("log"))?;
+    damage(&harness.lab.layout.data(node).join("log"))?;
     harness.expect_exit(broker);
     harness.mark("broker-3 is started");
-    harness.testbed.fleet.start(broker, None)?;
+    harness.lab.fleet.start(broker)?;
     harness.wait(Duration::from_secs(5)).await;
-    let log = harness.testbed.log_tail(broker);
+    let log = harness.lab.log_tail(broker);
     harness.check(
         "a broker with a damaged log does not start, and logs a solution",
-        !harness.testbed.answers(broker).await
+        harness.lab.state(broker).await.is_err()
             && ["is damaged", "broker remove", "broker add"]
                 .iter()
                 .all(|words| log.contains(words)),
@@ -106,17 +105,14 @@ async fn corrupt(harness: &mut Harness) -> Result<()> {
 
     // The operator's steps: a broker with a new disk gets a new id.
     let began = harness.mark("the operator replaces broker-3 with broker-4");
-    harness.testbed.fleet.remove(broker).await?;
-    harness
-        .testbed
-        .operator(&["broker", "remove", "--id", "3"])
-        .await?;
-    let folder = harness.testbed.layout.node(node);
+    harness.lab.fleet.remove(broker).await?;
+    harness.lab.must("broker remove --id 3").await?;
+    let folder = harness.lab.layout.node(node);
     fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
-    let kek = harness.testbed.layout.data(BROKERS[0]).join("kek");
-    harness.testbed.add_broker_as(node, 4, &kek).await?;
-    harness.testbed.start_role(broker)?;
-    harness.testbed.wait_ready(broker).await?;
+    harness
+        .lab
+        .add_broker(node, 4, harness.lab.binaries.current())
+        .await?;
     harness.check_caught_up(node).await?;
     harness.mark_recovery("broker-4 is ready");
     harness.exempt_propagation(began, None);

@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
-use crate::layout::{cluster_toml, put};
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, GKE};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// Timeout of a drain, which may take 25 s. The flows of these stories take at most 6 s.
 const DRAIN: Duration = Duration::from_secs(26);
@@ -38,7 +36,7 @@ async fn killed(harness: &mut Harness) -> Result<()> {
             .await?;
         harness.wait(Duration::from_secs(3)).await;
         harness.mark_recovery("it is started again");
-        harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+        harness.lab.fleet.start((AKS, Role::Gateway))?;
         harness.wait_for_links().await?;
         harness.wait(PAUSE).await;
         harness.check_serves_again(AKS);
@@ -74,7 +72,7 @@ async fn own_killed(harness: &mut Harness) -> Result<()> {
         .await?;
     harness.wait(Duration::from_secs(5)).await;
     harness.mark_recovery("it is started again");
-    harness.testbed.fleet.start((GKE, Role::Gateway), None)?;
+    harness.lab.fleet.start((GKE, Role::Gateway))?;
     harness.wait_for_links().await?;
     harness.wait(COOLDOWN).await;
     Ok(())
@@ -99,7 +97,7 @@ pub(super) const DRAINED: Story = Story {
 async fn drained(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     harness.mark_failure("the gateway of aks-westeurope gets SIGTERM");
-    let (status, took) = harness.testbed.fleet.stop((AKS, Role::Gateway), DRAIN).await?;
+    let (status, took) = harness.lab.fleet.stop((AKS, Role::Gateway), DRAIN).await?;
     harness.mark(format!("the drain took {} ms", took.as_millis()));
     harness.check(
         "the gateway exits successfully",
@@ -113,7 +111,7 @@ async fn drained(harness: &mut Harness) -> Result<()> {
     );
     harness.check_time("the gateway exits", took, Duration::from_secs(10));
     harness.mark_recovery("a new gateway is started");
-    harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+    harness.lab.fleet.start((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
     harness.wait(PAUSE).await;
     harness.check_serves_again(AKS);
@@ -137,29 +135,24 @@ pub(super) const MOVED: Story = Story {
 async fn moved(harness: &mut Harness) -> Result<()> {
     const HOST: u8 = 2;
     harness.wait(BASELINE).await;
-    harness.testbed.network.add_address(AKS, HOST)?;
     let at = harness.mark_failure("gateway and agent of aks-westeurope get SIGTERM");
     for role in [Role::Gateway, Role::Agent] {
-        harness.testbed.fleet.stop((AKS, role), DRAIN).await?;
+        harness.lab.fleet.stop((AKS, role), DRAIN).await?;
     }
-    put(
-        &harness.testbed.layout.config(AKS),
-        &cluster_toml(AKS, harness.testbed.profile(), HOST),
-    )?;
+
+    let mut cluster = harness.lab.cluster(AKS)?.clone();
+    cluster.gateway.host = HOST;
+    harness.lab.configure(&cluster)?;
+
     let back = harness.mark_recovery("both are back, the gateway at 10.90.1.2");
     for role in [Role::Agent, Role::Gateway] {
-        harness.testbed.fleet.start((AKS, role), None)?;
+        harness.lab.fleet.start((AKS, role))?;
     }
     harness.wait_for_links().await?;
     let took_ms = (harness.now_us() - back) / 1000;
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(at, Some(AKS));
-    let state = harness.testbed.state((GKE, Role::Gateway)).await?;
-    let peer = state["links"]
-        .as_array()
-        .and_then(|links| links.iter().find(|link| link["cluster"] == AKS.name))
-        .map(|link| link["peer"].to_string())
-        .unwrap_or_default();
+    let peer = harness.lab.link(GKE, AKS).await?["peer"].to_string();
     harness.check(
         "peers use the new address",
         peer.contains(&AKS.address(HOST).to_string()),

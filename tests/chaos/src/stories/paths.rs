@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tombolo_lab::Profile;
+use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, Fault, GKE, Link};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
-use crate::layout::Profile;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, Fault, Faults, GKE, Latency};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 pub(super) const UDP_BLOCKED: Story = Story {
     name: "udp-blocked",
@@ -29,10 +27,7 @@ pub(super) const UDP_BLOCKED: Story = Story {
 
 async fn udp_blocked(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    harness.apply_faults(
-        "UDP to aks-westeurope is dropped",
-        &Faults::none().and([Fault::Udp(AKS, GKE)]),
-    )?;
+    harness.apply_faults("UDP to aks-westeurope is dropped", &[Fault::Udp(AKS, GKE)])?;
     harness.wait(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
     harness.clear_faults("UDP is allowed again")?;
@@ -56,10 +51,7 @@ async fn tcp_blocked(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
 
-    harness.apply_faults(
-        "TCP to aks-westeurope is dropped",
-        &Faults::none().and([Fault::Tcp(AKS, GKE)]),
-    )?;
+    harness.apply_faults("TCP to aks-westeurope is dropped", &[Fault::Tcp(AKS, GKE)])?;
     harness.wait(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over QUIC", "quic").await?;
 
@@ -70,12 +62,7 @@ async fn tcp_blocked(harness: &mut Harness) -> Result<()> {
 
 /// Checks the transport of the link from the clients' cluster to AKS.
 async fn check_transport(harness: &mut Harness, what: &str, transport: &str) -> Result<()> {
-    let state = harness.testbed.state((GKE, Role::Gateway)).await?;
-    let link = state["links"]
-        .as_array()
-        .and_then(|links| links.iter().find(|link| link["cluster"] == AKS.name))
-        .cloned()
-        .unwrap_or_default();
+    let link = harness.lab.link(GKE, AKS).await?;
     harness.check(
         what,
         link["state"] == "up" && link["transport"] == transport,
@@ -109,12 +96,13 @@ pub(super) const LOSSY: Story = Story {
 
 async fn lossy(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
-    harness.testbed.network.slow_down(Latency::of_rtt_ms(80, 4));
+    let nodes = [CLUSTERS, BROKERS].concat();
+    harness
+        .lab
+        .network
+        .set_link(&nodes, &nodes, Link::clean(80).with_jitter(4));
     harness.mark("round trips take 80 ms");
-    let losses = harness.apply_faults(
-        "5 % of all packets are lost",
-        &Faults::none().and([Fault::Loss(50)]),
-    )?;
+    let losses = harness.apply_faults("5 % of all packets are lost", &[Fault::Loss(50)])?;
     harness.wait(Duration::from_secs(40)).await;
     harness.check_link_flaps(AKS, losses, 2);
     harness.clear_faults("no more losses")?;

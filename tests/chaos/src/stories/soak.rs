@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
+use tombolo_lab::fleet::{Id, Role};
+use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, EKS};
 
 use crate::budget::Budget;
-use crate::fleet::{Id, Role};
 use crate::harness::Harness;
 use crate::load::Load;
 use crate::propagation::Pace;
-use crate::story::{Affected, BASELINE, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, CLUSTERS, EKS};
+use crate::story::{Affected, BASELINE, Needs, Running, Share, Story};
 
 /// Default length.
 pub const LENGTH: Duration = Duration::from_secs(20 * 60);
@@ -65,21 +65,27 @@ pub(super) const SOAK: Story = Story {
 };
 
 /// Sidecars log and trace every request. Nothing listens at the collector's address, so they must drop the spans.
-const TELEMETRY: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: TelemetryPolicy, metadata: {name: all, namespace: tombolo-system}, \
-                         spec: {accessLog: {}, tracing: {collector: '127.0.0.1:4317', percent: 100}}}";
+fn telemetry() -> Value {
+    json!({
+        "apiVersion": "mesh.tombolo.io/v1alpha1",
+        "kind": "TelemetryPolicy",
+        "metadata": {"name": "all", "namespace": "tombolo-system"},
+        "spec": {"accessLog": {}, "tracing": {"collector": "127.0.0.1:4317", "percent": 100}},
+    })
+}
 
 async fn soak(harness: &mut Harness) -> Result<()> {
     for cluster in CLUSTERS {
         harness
-            .testbed
+            .lab
             .layout
-            .export(cluster, "telemetry-policy", TELEMETRY)?;
+            .apply(cluster, "telemetry-policy", &[telemetry()])?;
     }
     harness.wait(BASELINE).await;
     let length = harness.soak_for();
     let restarted = [AKS, EKS];
     harness.measure_resources(&restarted.map(|cluster| (cluster, Role::Gateway)));
-    let fleet = harness.testbed.fleet.clone();
+    let fleet = harness.lab.fleet.clone();
     let began = Instant::now();
     let mut clock = began;
     // Time passed on the wall clocks. The speed is the same for shorter and longer soaks.
@@ -94,7 +100,7 @@ async fn soak(harness: &mut Harness) -> Result<()> {
                 clock += CLOCK_INTERVAL;
                 passed = DAY.mul_f64(began.elapsed().as_secs_f64() / LENGTH.as_secs_f64());
                 for node in CLUSTERS.iter().chain(&BROKERS) {
-                    harness.testbed.set_clock(*node, &format!("+{}", passed.as_secs()))?;
+                    harness.lab.set_clock(*node, &format!("+{}", passed.as_secs()))?;
                 }
             }
             () = sleep_until(restart), if draining.is_none() => {
@@ -141,7 +147,7 @@ async fn soak(harness: &mut Harness) -> Result<()> {
 }
 
 fn start_again(harness: &mut Harness, gateway: Id) -> Result<()> {
-    harness.testbed.fleet.start(gateway, None)?;
+    harness.lab.fleet.start(gateway)?;
     harness.mark_recovery("it is started again");
     Ok(())
 }

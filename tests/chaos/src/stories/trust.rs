@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::until;
+use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, CLUSTERS};
+use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
 
 /// Time until processes notice a new wall clock, which they check every minute, and renew their certificates.
 const RENEWAL_TIME: Duration = Duration::from_secs(70);
@@ -42,7 +42,7 @@ pub(super) const EXPIRED: Story = Story {
 async fn expired(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     for node in CLUSTERS.iter().chain(&BROKERS) {
-        harness.testbed.set_clock(*node, "+13h")?;
+        harness.lab.set_clock(*node, "+13h")?;
     }
     harness.mark("every wall clock jumps 13 hours ahead");
     harness.wait(RENEWAL_TIME).await;
@@ -51,7 +51,7 @@ async fn expired(harness: &mut Harness) -> Result<()> {
         .kill("the gateway of aks-westeurope is killed", (AKS, Role::Gateway))
         .await?;
     harness.mark_recovery("it is started again");
-    harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+    harness.lab.fleet.start((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
     let took = Duration::from_micros(harness.now_us() - at);
     harness.check_time(
@@ -61,14 +61,13 @@ async fn expired(harness: &mut Harness) -> Result<()> {
     );
     for broker in BROKERS {
         let at = harness.now_us();
-        harness.testbed.fleet.kill((broker, Role::Broker)).await?;
-        harness.testbed.fleet.start((broker, Role::Broker), None)?;
-        harness.testbed.wait_ready((broker, Role::Broker)).await?;
+        harness.lab.fleet.restart((broker, Role::Broker)).await?;
+        harness.lab.until_ready((broker, Role::Broker)).await?;
         harness.exempt_propagation(at, None);
     }
     harness.mark("each broker was killed and is back");
     harness
-        .check_writes_resume(AKS, crate::wide_area::GKE, Duration::from_secs(5))
+        .check_writes_resume(AKS, GKE, Duration::from_secs(5))
         .await?;
     harness.wait(COOLDOWN).await;
     Ok(())
@@ -89,9 +88,8 @@ async fn rotated(harness: &mut Harness) -> Result<()> {
     harness.wait(BASELINE).await;
     for expected in ["staged", "switched", "steady"] {
         let took = advance(harness).await?;
-        let status: Value =
-            serde_json::from_str(&harness.testbed.operator(&["ca", "status", "-o", "json"]).await?)
-                .context("`ca status` prints JSON")?;
+        let status: Value = serde_json::from_str(&harness.lab.must("ca status -o json").await?)
+            .context("`ca status` prints JSON")?;
         harness.mark(format!("the rotation is {}", status["stage"]));
         harness.check(
             format!("the rotation becomes {expected}"),
@@ -101,8 +99,7 @@ async fn rotated(harness: &mut Harness) -> Result<()> {
         harness.wait(Duration::from_secs(5)).await;
     }
     // No part may still need the old root.
-    harness.testbed.fleet.kill((AKS, Role::Agent)).await?;
-    harness.testbed.fleet.start((AKS, Role::Agent), None)?;
+    harness.lab.fleet.restart((AKS, Role::Agent)).await?;
     let at = harness.mark("the agent of aks-westeurope was killed and is back");
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(at, Some(AKS));
@@ -113,12 +110,9 @@ async fn rotated(harness: &mut Harness) -> Result<()> {
 /// Repeats `ca rotate` until all clusters are ready. Returns how long that took.
 pub(super) async fn advance(harness: &Harness) -> Result<Duration> {
     let began = Instant::now();
-    loop {
-        match harness.testbed.operator_at(BROKERS[0], &["ca", "rotate"]).await {
-            Ok(_) => return Ok(began.elapsed()),
-            Err(error) if began.elapsed() > STAGE_DEADLINE => return Err(error),
-            // Some clusters are not ready yet; the command names them.
-            Err(_) => sleep(Duration::from_millis(200)).await,
-        }
-    }
+    until("the rotation advances", STAGE_DEADLINE, async || {
+        harness.lab.must("ca rotate").await
+    })
+    .await?;
+    Ok(began.elapsed())
 }

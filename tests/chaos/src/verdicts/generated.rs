@@ -5,23 +5,28 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures_util::future::try_join_all;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tombolo_lab::client::{self, Client, ClientKind, Load, Request};
+use tombolo_lab::server::{Behaviour, Share};
+use tombolo_lab::wait::until;
+use tombolo_lab::{Lab, Report};
 
-use super::clients::{Client, Outcome, call_once};
-use super::distance;
-use super::lab::{Lab, Report, gateway_addresses, server_address, until};
-use super::plan::{Breakage, Caller, Operation, Place, Plan, Restriction};
-use super::servers::{SILENT, SLOW, SOME_MISSING, Server};
+use super::clusterset;
+use super::plan::{Breakage, Caller, DELAY, EAST, Operation, Plan, Restriction, WEST};
 use super::truth::{Observation, judge};
+
+/// The time for the first calls to reach west.
+const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// What clients ask for, and when they give up.
+const REQUEST: Request = Request::quick(Duration::from_millis(1_500));
 
 /// How long the calls are counted before a command, and after it.
 const WINDOW: Duration = Duration::from_secs(1);
 
 const STEPS: &str = "--step-duration 1500ms";
 
-const PHASES: &str = "--service shop/web --baseline 1500ms --duration 3s --recovery 500ms";
+const PHASES: &str = "--yes --service shop/web --baseline 1500ms --duration 3s --recovery 500ms";
 
 /// The calls a second of each client and of a drill, with the whole traffic.
 const CLIENT_RATE: u32 = 50;
@@ -34,52 +39,61 @@ const FAILURE: Range<Duration> = Duration::from_millis(2_800)..Duration::from_mi
 const HEALTHY_DRAINS: usize = 50;
 const BACKGROUND_ERRORS: f64 = 0.02;
 
-/// A running clusterset with its servers.
+/// A running clusterset.
 struct Stage<'a> {
     lab: &'a Lab,
     plan: &'a Plan,
     traffic_percent: u8,
-    /// Those of west and east.
-    servers: [Server; 2],
-    _relays: JoinSet<std::io::Result<()>>,
 }
 
 /// Runs `plan` in `lab`, which is not started yet. Returns a summary.
 ///
 /// # Errors
 /// Says how the report differs from the counts.
-pub async fn run(lab: &Lab, plan: &Plan, traffic_percent: u8) -> Result<String> {
-    let stage = Stage::start(lab, plan, traffic_percent, 0.0).await?;
+pub async fn run(lab: &mut Lab, plan: &Plan, traffic_percent: u8) -> Result<String> {
+    let stage = Stage::start(lab, plan, traffic_percent).await?;
+    let lab = stage.lab;
+    let west = WEST.name;
+
     if plan.restriction == Some(Restriction::Canary) {
-        let preview = lab.must("drain west --dry-run").await?;
+        let preview = lab.must(&format!("drain {west} --dry-run")).await?;
         ensure!(
             preview.contains("(subset west)") && !preview.contains("(subset any)"),
             "the preview misses the route:\n{preview}"
         );
     }
     if plan.operation == Operation::Undrain {
-        lab.must("drain west --steps 0 --step-duration 1s").await?;
+        lab.must(&format!("drain {west} --steps 0 --step-duration 1s"))
+            .await?;
     }
     if let Some(breakage) = plan.breakage {
         stage.break_receiver(breakage)?;
     }
     if plan.is_rescue {
-        stage.server(Place::West).answer_with(500);
-        stage.server(Place::East).answer_with(SOME_MISSING);
+        lab.server(WEST, "web")
+            .behave(Behaviour::failing(Share::All, 500));
+        lab.server(EAST, "web")
+            .behave(Behaviour::failing(Share::Every(10), 404));
     }
 
     let clients = stage.start_clients().await?;
     let started = Instant::now();
     sleep(WINDOW).await;
 
-    let (report, after, in_west) = stage.operate().await?;
+    let (report, after) = stage.operate().await?;
+    let stopped = try_join_all(clients.into_iter().map(Client::stop)).await?;
+    let calls = plan
+        .callers
+        .iter()
+        .zip(stopped)
+        .flat_map(|(caller, calls)| calls.into_iter().map(|call| (*caller, call)));
+
+    let visits = lab.server(WEST, "web").visits();
     let seen = Observation {
-        calls: try_join_all(clients.into_iter().map(Client::stop))
-            .await?
-            .concat(),
+        calls: calls.collect(),
+        in_west: visits.iter().filter(|visit| after.contains(&visit.at)).count(),
         before: started..started + WINDOW,
         after,
-        in_west,
     };
 
     judge(plan, &report, &seen).map_err(|error| anyhow!("{error}\n{}", report.text))?;
@@ -100,16 +114,23 @@ pub async fn run(lab: &Lab, plan: &Plan, traffic_percent: u8) -> Result<String> 
 ///
 /// # Errors
 /// If more than one drain does.
-pub async fn healthy_drains(lab: &Lab, traffic_percent: u8) -> Result<String> {
+pub async fn healthy_drains(lab: &mut Lab, traffic_percent: u8) -> Result<String> {
     let plan = Plan::healthy();
-    let stage = Stage::start(lab, &plan, traffic_percent, BACKGROUND_ERRORS).await?;
+    let stage = Stage::start(lab, &plan, traffic_percent).await?;
+    let lab = stage.lab;
+    let west = WEST.name;
+    for node in [WEST, EAST] {
+        lab.server(node, "web")
+            .behave(Behaviour::failing(Share::Random(BACKGROUND_ERRORS), 500));
+    }
+
     let _clients = stage.start_clients().await?;
     let mut rolled_back = Vec::new();
 
     for _ in 0..HEALTHY_DRAINS {
-        let report = lab.run(&format!("drain west --steps 50,0 {STEPS}")).await?;
+        let report = lab.run(&format!("drain {west} --steps 50,0 {STEPS}")).await?;
         rolled_back.extend((report.code != 0).then_some(report.text));
-        lab.must("undrain west --now").await?;
+        lab.must(&format!("undrain {west} --now")).await?;
     }
 
     ensure!(rolled_back.len() <= 1, "{}", rolled_back.join("\n"));
@@ -121,47 +142,40 @@ pub async fn healthy_drains(lab: &Lab, traffic_percent: u8) -> Result<String> {
 
 impl<'a> Stage<'a> {
     /// Returns when the calls of all clusters go to west.
-    async fn start(lab: &'a Lab, plan: &'a Plan, traffic_percent: u8, error_share: f64) -> Result<Self> {
-        let start = |place| Server::start(server_address(place), error_share);
-        let servers = [start(Place::West).await?, start(Place::East).await?];
-
-        let mut relays = JoinSet::new();
-        for place in plan.places().into_iter().filter(|_| plan.is_distant) {
-            let [gateway, relay] = gateway_addresses(place);
-            relays.spawn(distance::relay(TcpListener::bind(relay).await?, gateway));
-        }
-        lab.start(plan).await?;
-
+    async fn start(lab: &'a mut Lab, plan: &'a Plan, traffic_percent: u8) -> Result<Self> {
+        clusterset::start(lab, plan).await?;
         let stage = Self {
             lab,
             plan,
             traffic_percent,
-            servers,
-            _relays: relays,
         };
+
         for caller in &plan.callers {
-            let address = lab.address(*caller).await?;
-            until("the calls go to west", async || {
-                let in_east = stage.server(Place::East).requests();
-                for _ in 0..5 {
-                    ensure!(
-                        call_once(address).await == Outcome::Status(200),
-                        "a call has failed"
-                    );
-                }
-                ensure!(
-                    stage.server(Place::East).requests() == in_east,
-                    "east has got a call"
-                );
-                Ok(())
+            let caller = stage
+                .caller(Caller {
+                    has_pool: false,
+                    ..*caller
+                })
+                .await?;
+            let load = || Load::steady(CLIENT_RATE.into(), REQUEST).take(5);
+            until("the calls go to west", START_LIMIT, async || {
+                caller.check_served_by(WEST, load()).await
             })
             .await?;
         }
         Ok(stage)
     }
 
-    fn server(&self, place: Place) -> &Server {
-        &self.servers[place as usize]
+    async fn caller(&self, caller: Caller) -> Result<client::Caller> {
+        Ok(client::Caller {
+            node: caller.place,
+            address: self.lab.address(caller.place, "web", caller.has_sidecar).await?,
+            kind: if caller.has_pool {
+                ClientKind::Pool
+            } else {
+                ClientKind::NewConnections
+            },
+        })
     }
 
     fn rate(&self, whole: u32) -> u32 {
@@ -169,67 +183,60 @@ impl<'a> Stage<'a> {
     }
 
     async fn start_clients(&self) -> Result<Vec<Client>> {
-        let rate = self.rate(CLIENT_RATE);
-        let start =
-            async |caller: &Caller| Ok(Client::start(*caller, self.lab.address(*caller).await?, rate));
+        let load = || Load::steady(self.rate(CLIENT_RATE).into(), REQUEST);
+        let start = async |caller: &Caller| Client::start(self.caller(*caller).await?, load());
         try_join_all(self.plan.callers.iter().map(start)).await
     }
 
     fn break_receiver(&self, breakage: Breakage) -> Result<()> {
         let receiver = self.plan.receiver();
+        let server = self.lab.server(receiver, "web");
 
         match breakage {
-            Breakage::Status(status) => self.server(receiver).answer_with(status),
-            Breakage::Silence => self.server(receiver).answer_with(SILENT),
-            Breakage::Slowness => self.server(receiver).answer_with(SLOW),
-            Breakage::Stop => self.server(receiver).stop(),
-            Breakage::Denial | Breakage::Limit => self.lab.apply_policy(receiver, breakage)?,
+            Breakage::Status(status) => server.behave(Behaviour::failing(Share::All, status)),
+            Breakage::Silence => server.behave(Behaviour::HANGING),
+            Breakage::Slowness => server.behave(Behaviour {
+                delay: DELAY,
+                ..Behaviour::HEALTHY
+            }),
+            Breakage::Stop => server.stop(),
+            Breakage::Denial => self
+                .lab
+                .layout
+                .apply(receiver, "breakage", &[clusterset::denial()])?,
+            Breakage::Limit => self
+                .lab
+                .layout
+                .apply(receiver, "breakage", &[clusterset::limit()])?,
         }
         Ok(())
     }
 
-    /// The report, the time in which its promise must hold, and the requests that west got then.
-    async fn operate(&self) -> Result<(Report, Range<Instant>, u64)> {
+    /// The report, and the time in which its promise must hold.
+    async fn operate(&self) -> Result<(Report, Range<Instant>)> {
+        let west = WEST.name;
         let words = match self.plan.operation {
-            Operation::Drain => format!("drain west --steps 50,0 {STEPS}"),
-            Operation::DrainAndClose => format!("drain west --steps 50,0 {STEPS} --close-after 1s"),
-            Operation::Undrain => format!("undrain west --steps 50,100 {STEPS}"),
+            Operation::Drain => format!("drain {west} --steps 50,0 {STEPS}"),
+            Operation::DrainAndClose => format!("drain {west} --steps 50,0 {STEPS} --close-after 1s"),
+            Operation::Undrain => format!("undrain {west} --steps 50,100 {STEPS}"),
             Operation::Drill(kind) => return self.drill(kind).await,
         };
         let report = self.lab.run(&words).await?;
 
         let ended = Instant::now();
-        let before = self.server(Place::West).requests();
         sleep(WINDOW).await;
-        Ok((
-            report,
-            ended..ended + WINDOW,
-            self.server(Place::West).requests() - before,
-        ))
+        Ok((report, ended..ended + WINDOW))
     }
 
-    async fn drill(&self, kind: &str) -> Result<(Report, Range<Instant>, u64)> {
-        let mut samples = Vec::new();
-        let sampling = async {
-            loop {
-                samples.push((Instant::now(), self.server(Place::West).requests()));
-                sleep(WINDOW / 50).await;
-            }
-        };
+    async fn drill(&self, kind: &str) -> Result<(Report, Range<Instant>)> {
         let rate = self.rate(DRILL_RATE);
-        let words = format!("drill run --kind {kind} --target west {PHASES} --rate {rate}");
-        let report = tokio::select! {
-            report = self.lab.run(&words) => report?,
-            never = sampling => never,
-        };
+        let words = format!(
+            "drill run --kind {kind} --target {} {PHASES} --rate {rate}",
+            WEST.name
+        );
+        let report = self.lab.run(&words).await?;
 
         let began = report.announced.context("the drill has printed no progress")?;
-        let failure = began + FAILURE.start..began + FAILURE.end;
-        samples.retain(|(at, _)| failure.contains(at));
-        let in_west = samples
-            .last()
-            .zip(samples.first())
-            .map_or(0, |(last, first)| last.1 - first.1);
-        Ok((report, failure, in_west))
+        Ok((report, began + FAILURE.start..began + FAILURE.end))
     }
 }

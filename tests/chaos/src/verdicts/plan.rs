@@ -1,9 +1,22 @@
 //! What a seed of the test of verdicts chooses.
 
+use std::time::Duration;
+
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tombolo_lab::wide_area::{AKS, EKS, GKE, Node};
 
-use crate::network::plan::one_of;
+use crate::choice::one_of;
+
+/// The target of the command.
+pub(super) const WEST: Node = AKS;
+/// The other exporter.
+pub(super) const EAST: Node = EKS;
+/// It exports nothing.
+pub(super) const HOME: Node = GKE;
+
+/// The time of a slow server. It is above the default latency budget, and below the patience of the shortest step.
+pub(super) const DELAY: Duration = Duration::from_millis(420);
 
 /// One run. West and east export the service. All callers prefer west, which is the target of the command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,22 +41,11 @@ pub struct Plan {
     pub operation: Operation,
 }
 
-/// A cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
-    /// The target.
-    West,
-    /// The other exporter.
-    East,
-    /// It exports nothing.
-    Home,
-}
-
 /// A client that sends requests at a fixed rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller {
     /// Its cluster.
-    pub place: Place,
+    pub place: Node,
     /// Whether it calls through a sidecar.
     pub has_sidecar: bool,
     /// Whether it uses a connection for many requests.
@@ -89,18 +91,6 @@ pub enum Operation {
     Drill(&'static str),
 }
 
-impl Place {
-    /// The id of the cluster.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::West => "west",
-            Self::East => "east",
-            Self::Home => "home",
-        }
-    }
-}
-
 impl Plan {
     /// The plan of `seed`.
     #[must_use]
@@ -133,7 +123,7 @@ impl Plan {
 
         // The callers in a cluster that is cut off are a part of the failure.
         let mut places = plan.places();
-        places.retain(|place| *place != Place::West || operation != Drill("cluster-down"));
+        places.retain(|place| *place != WEST || operation != Drill("cluster-down"));
         for _ in 0..rng.random_range(1..=3) {
             plan.callers.push(Caller {
                 place: one_of(rng, &places),
@@ -169,7 +159,7 @@ impl Plan {
     #[must_use]
     pub fn healthy() -> Self {
         let caller = |has_sidecar| Caller {
-            place: Place::West,
+            place: WEST,
             has_sidecar,
             has_pool: has_sidecar,
         };
@@ -195,17 +185,17 @@ impl Plan {
 
     /// Its clusters.
     #[must_use]
-    pub fn places(&self) -> Vec<Place> {
-        let home = self.has_home.then_some(Place::Home);
-        [Place::West, Place::East].into_iter().chain(home).collect()
+    pub fn places(&self) -> Vec<Node> {
+        let home = self.has_home.then_some(HOME);
+        [WEST, EAST].into_iter().chain(home).collect()
     }
 
     /// The cluster to which the command moves calls.
     #[must_use]
-    pub fn receiver(&self) -> Place {
+    pub fn receiver(&self) -> Node {
         match self.operation {
-            Operation::Undrain => Place::West,
-            _ => Place::East,
+            Operation::Undrain => WEST,
+            _ => EAST,
         }
     }
 }

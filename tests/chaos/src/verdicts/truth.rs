@@ -5,11 +5,10 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use tokio::time::Instant;
+use tombolo_lab::Report;
+use tombolo_lab::client::{Call, Outcome};
 
-use super::clients::{Call, Outcome};
-use super::lab::Report;
-use super::plan::{Breakage, Caller, Operation, Plan, Restriction};
-use super::servers::DELAY;
+use super::plan::{Breakage, Caller, DELAY, Operation, Plan, Restriction, WEST};
 
 /// Calls got worse if the share of unsuccessful ones has risen by more than this.
 const TOLERANCE: f64 = 0.05;
@@ -20,20 +19,21 @@ const BLIND: &str = "cannot see errors inside these connections";
 /// The counts of one run.
 #[derive(Debug)]
 pub(super) struct Observation {
-    pub(super) calls: Vec<Call>,
+    pub(super) calls: Vec<(Caller, Call)>,
     /// The calls that began in this time show the state before the command.
     pub(super) before: Range<Instant>,
     /// The same after the failover time, for a command that has reported a success.
     pub(super) after: Range<Instant>,
     /// The requests that west has got in that time.
-    pub(super) in_west: u64,
+    pub(super) in_west: usize,
 }
 
 /// # Errors
 /// Names what is false.
 pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<()> {
-    let calls =
-        |time: &Range<Instant>| Vec::from_iter(seen.calls.iter().filter(|call| time.contains(&call.began)));
+    let calls = |time: &Range<Instant>| {
+        Vec::from_iter(seen.calls.iter().filter(|(_, call)| time.contains(&call.began)))
+    };
     let before = calls(&seen.before);
 
     if report.code != 0 {
@@ -43,7 +43,7 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
     // A pool without a sidecar shows only its first calls. Calls that time out before the command
     // leave nothing to compare with.
     let is_visible = |caller: Caller| plan.reads(caller) || !caller.has_pool;
-    let lacks_baseline = before.iter().any(|call| call.outcome == Outcome::Late);
+    let lacks_baseline = before.iter().any(|(_, call)| call.outcome == Outcome::Abandoned);
     let is_inconclusive = report.text.contains("inconclusive: ");
     ensure!(
         !is_inconclusive || lacks_baseline || !plan.callers.iter().copied().any(is_visible),
@@ -51,18 +51,18 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
     );
 
     let after = calls(&seen.after);
-    let is_hidden = |call: &Call| {
+    let is_hidden = |caller: Caller, call: &Call| {
         let is_inside = match call.outcome {
-            Outcome::Status(200) => !is_visible(call.caller),
-            Outcome::Status(_) => !plan.reads(call.caller),
-            Outcome::Broken | Outcome::Late => false,
+            Outcome::Served => !is_visible(caller),
+            Outcome::Failed(_) => !plan.reads(caller),
+            Outcome::Broken(_) | Outcome::Abandoned => false,
         };
         is_inside && report.text.contains(BLIND)
     };
     let [was, is] = [&before, &after].map(|calls| {
         let unsuccessful = calls
             .iter()
-            .filter(|call| !is_good(plan, call) && !is_hidden(call));
+            .filter(|(caller, call)| !is_good(plan, call) && !is_hidden(*caller, call));
         unsuccessful.count() as f64 / calls.len() as f64
     });
     ensure!(
@@ -73,7 +73,8 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
     );
 
     let is_named = report.text.contains("  shop/web from ");
-    let claims_empty = plan.operation == Operation::DrainAndClose || report.text.contains("west is drained");
+    let claims_empty = plan.operation == Operation::DrainAndClose
+        || report.text.contains(&format!("{} is drained", WEST.name));
     let is_excepted = is_named && plan.restriction == Some(Restriction::Canary);
     let may_arrive = match plan.operation {
         Operation::Drain | Operation::DrainAndClose => is_excepted || (is_named && !claims_empty),
@@ -91,7 +92,7 @@ pub(super) fn judge(plan: &Plan, report: &Report, seen: &Observation) -> Result<
 /// A command may fail if calls got worse, or if they could not move.
 fn judge_failure(plan: &Plan, report: &Report, seen: &Observation) -> Result<()> {
     let has_cause = plan.breakage.is_some() || plan.restriction.is_some();
-    let is_worse = has_cause && seen.calls.iter().any(|call| !is_good(plan, call));
+    let is_worse = has_cause && seen.calls.iter().any(|(_, call)| !is_good(plan, call));
     let is_stranded = plan.restriction == Some(Restriction::Grant);
 
     // Callers avoid a receiver that refuses connections, so none of their calls fails.
@@ -108,14 +109,14 @@ fn judge_failure(plan: &Plan, report: &Report, seen: &Observation) -> Result<()>
 
 /// A busy machine delays calls too, so only the delay of a slow server counts.
 fn is_good(plan: &Plan, call: &Call) -> bool {
-    let is_slow = plan.breakage == Some(Breakage::Slowness) && call.took >= DELAY;
-    call.outcome == Outcome::Status(200) && !is_slow
+    let is_slow = plan.breakage == Some(Breakage::Slowness) && call.wait >= DELAY;
+    call.outcome == Outcome::Served && !is_slow
 }
 
-fn outcomes(calls: &[&Call]) -> BTreeMap<Outcome, usize> {
+fn outcomes(calls: &[&(Caller, Call)]) -> BTreeMap<Outcome, usize> {
     let mut counts = BTreeMap::new();
-    for call in calls {
-        *counts.entry(call.outcome).or_default() += 1;
+    for (_, call) in calls {
+        *counts.entry(call.outcome.clone()).or_default() += 1;
     }
     counts
 }

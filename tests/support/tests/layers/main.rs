@@ -75,8 +75,11 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("openraft", &["broker"]),
     ("quinn", &["lib/tunnel"]),
     ("h2", &["lib/tunnel", "lib/proxy", "tests/bench"]),
-    // The CLI and the chaos tests send DNS queries, and the fuzz tests parse DNS answers.
-    ("hickory-proto", &["dns", "cli", "tests/chaos", "tests/fuzz"]),
+    // The CLI and the lab send DNS queries, and the fuzz tests parse DNS answers.
+    (
+        "hickory-proto",
+        &["dns", "cli", "tests/support/lab", "tests/fuzz"],
+    ),
     (
         "kube",
         &["discovery/kubernetes", "clusters/install", "edge/controller"],
@@ -98,6 +101,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
             "cli",
             "clusters/image",
             "tests/support",
+            "tests/support/lab",
             "tests/chaos",
             "tests/kubernetes",
             "tests/conformance",
