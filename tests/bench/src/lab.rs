@@ -46,7 +46,7 @@ pub(crate) fn run_child<T: DeserializeOwned>(
 
     let runtime = Builder::new_current_thread().enable_all().build()?;
     if let Some(why) = runtime.block_on(sandbox::run(&arguments, CHILD_LIMIT))? {
-        bail!("{why}");
+        bail!("`{command}` {why}");
     }
 
     Ok(serde_json::from_slice(&fs::read(folder.join(FIGURES))?)?)

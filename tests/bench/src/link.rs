@@ -70,7 +70,7 @@ pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Resu
 
     let mut costs = Vec::new();
     for case in &CASES {
-        let _pool = idle::open_pool(&lab, Way::Gateways, case.connections).await?;
+        let _pool = pair::open_pool(Way::Gateways.address(&lab).await?, case.connections).await?;
         // The handshakes of new tunnels do not count.
         tokio::time::sleep(time).await;
 

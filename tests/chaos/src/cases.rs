@@ -1,6 +1,7 @@
 //! The commands for the generated tests.
 //! Each case has its own sandbox.
 
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -16,6 +17,31 @@ use tombolo_test_support::repository;
 /// Time limit of one case. Its parts have shorter limits, with better messages.
 const CASE_LIMIT: Duration = Duration::from_secs(400);
 
+/// What the cases test.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Subject {
+    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `sick-replica` and `lossy`
+    Network {
+        /// Leave out what earlier releases do not survive
+        #[arg(long)]
+        calm: bool,
+        #[command(flatten)]
+        args: Args,
+    },
+    /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
+    Discovery(Args),
+    /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
+    Verdicts {
+        /// Send this part of the clients' and the drills' calls
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(50..=100))]
+        traffic_percent: u8,
+        #[command(flatten)]
+        args: Args,
+    },
+    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes, and `combined` has several faults at once
+    Goodput(Args),
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Seeds, or names of cases
@@ -24,89 +50,59 @@ pub(crate) struct Args {
     /// Folder for the logs of cases that failed; default: target/ and the name of the command
     #[arg(long)]
     out: Option<PathBuf>,
-    /// This process is in the namespaces of its only case
+    /// This process is in the namespaces of this case, and runs only that
     #[arg(long, hide = true)]
-    in_sandbox: bool,
-}
-
-/// What the cases test.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Subject {
-    Network { is_calm: bool },
-    Discovery,
-    Verdicts { traffic_percent: u8 },
-    Goodput,
-}
-
-impl Subject {
-    fn command(self) -> &'static str {
-        match self {
-            Self::Network { .. } => "network",
-            Self::Discovery => "discovery",
-            Self::Verdicts { .. } => "verdicts",
-            Self::Goodput => "goodput",
-        }
-    }
-
-    /// Its option, as the command in the sandbox gets it.
-    fn option(self) -> Option<String> {
-        match self {
-            Self::Network { is_calm } => is_calm.then(|| "--calm".to_owned()),
-            Self::Verdicts { traffic_percent } => Some(format!("--traffic-percent={traffic_percent}")),
-            Self::Discovery | Self::Goodput => None,
-        }
-    }
+    in_sandbox: Option<String>,
 }
 
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn run(subject: Subject, args: Args) -> Result<ExitCode> {
-    let out = repository().join(
-        args.out
-            .unwrap_or_else(|| Path::new("target").join(subject.command())),
-    );
-    let mut failed = 0;
-
-    for case in &args.cases {
-        let passed = match args.in_sandbox {
-            true => run_case(subject, case, &out).await?,
-            false => {
-                let out = out.to_string_lossy();
-                let option = subject.option();
-                let mut words = vec![subject.command(), "--in-sandbox", "--out", &out, case];
-                words.extend(option.as_deref());
-                let failure = sandbox::run(&words, CASE_LIMIT).await?;
-                failure.inspect(|why| println!("{why}")).is_none()
-            }
-        };
-        failed += usize::from(!passed);
-    }
-
-    if !args.in_sandbox {
-        println!("{} passed, {failed} failed", args.cases.len() - failed);
-    }
-    Ok(if failed == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
-}
-
-async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
-    sandbox::prepare()?;
-    let folder = tempfile::Builder::new().prefix("tombolo-case-").tempdir()?;
-    let lab = &mut Lab::new(folder.path(), case.parse().unwrap_or_default())?;
-    let began = Instant::now();
-
-    let result = match subject {
-        Subject::Network { is_calm } => network_case(case, is_calm, lab).await,
-        Subject::Discovery => discovery_case(case, lab).await,
-        Subject::Goodput => goodput_case(case, lab).await,
-        Subject::Verdicts { traffic_percent } => verdicts_case(case, traffic_percent, lab).await,
+pub(crate) async fn run(subject: &Subject) -> Result<ExitCode> {
+    let (command, args) = match subject {
+        Subject::Network { args, .. } => ("network", args),
+        Subject::Discovery(args) => ("discovery", args),
+        Subject::Verdicts { args, .. } => ("verdicts", args),
+        Subject::Goodput(args) => ("goodput", args),
     };
 
-    let command = subject.command();
+    let has_passed = match &args.in_sandbox {
+        Some(case) => {
+            let out = args.out.clone().unwrap_or(Path::new("target").join(command));
+            run_in_lab(subject, command, case, &repository().join(out)).await?
+        }
+        None => run_in_sandboxes(&args.cases).await?,
+    };
+    Ok(ExitCode::from(u8::from(!has_passed)))
+}
+
+/// Repeats this command line in a new sandbox for each case.
+async fn run_in_sandboxes(cases: &[String]) -> Result<bool> {
+    let own = Vec::from_iter(std::env::args().skip(1));
+    let mut failed = 0;
+
+    for case in cases {
+        let words = Vec::from_iter(own.iter().map(String::as_str).chain(["--in-sandbox", case]));
+        if let Some(why) = sandbox::run(&words, CASE_LIMIT).await? {
+            println!("case {case} {why}");
+            failed += 1;
+        }
+    }
+
+    println!("{} passed, {failed} failed", cases.len() - failed);
+    Ok(failed == 0)
+}
+
+async fn run_in_lab(subject: &Subject, command: &str, case: &str, out: &Path) -> Result<bool> {
+    sandbox::prepare()?;
+    let folder = tempfile::Builder::new().prefix("tombolo-case-").tempdir()?;
+    let mut lab = Lab::new(folder.path(), case.parse().unwrap_or_default())?;
+    let began = Instant::now();
+
+    let result = run_case(subject, case, &mut lab).await;
     match &result {
-        Ok(()) => println!("{command} {case}: passed in {} s", began.elapsed().as_secs()),
+        Ok(summary) => println!(
+            "{command} {case}: passed in {} s: {summary}",
+            began.elapsed().as_secs()
+        ),
         Err(error) => {
             let logs = out.join(case);
             println!("{command} {case}: FAILED: {error:#}\n  logs: {}", logs.display());
@@ -117,76 +113,55 @@ async fn run_case(subject: Subject, case: &str, out: &Path) -> Result<bool> {
     Ok(result.is_ok())
 }
 
-async fn network_case(case: &str, is_calm: bool, lab: &mut Lab) -> Result<()> {
-    match case {
-        "crowd" => {
-            for transport in ["quic", "h2"] {
-                println!("{}", crowd::run(lab, transport).await?);
-                lab.stop().await?;
-            }
-        }
-        "full-sidecar" => println!("{}", capacity::run(lab, Way::CallerSidecar).await?),
-        "full-edge" => println!("{}", capacity::run(lab, Way::Edge).await?),
-        "vanishing" => println!("{}", liveness::vanishing_cluster(lab).await?),
-        "sick-replica" => println!("{}", liveness::sick_replica(lab).await?),
-        "lossy" => println!("{}", liveness::lossy_link(lab).await?),
-        _ => {
+/// Returns a summary.
+async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String> {
+    match (subject, case) {
+        (Subject::Network { .. }, "crowd") => crowd::run(lab).await,
+        (Subject::Network { .. }, "full-sidecar") => capacity::run(lab, Way::CallerSidecar).await,
+        (Subject::Network { .. }, "full-edge") => capacity::run(lab, Way::Edge).await,
+        (Subject::Network { .. }, "vanishing") => liveness::vanishing_cluster(lab).await,
+        (Subject::Network { .. }, "sick-replica") => liveness::sick_replica(lab).await,
+        (Subject::Network { .. }, "lossy") => liveness::lossy_link(lab).await,
+        (Subject::Network { calm, .. }, _) => {
             let plan = network::plan::Plan::of(seed(case)?);
-            let plan = if is_calm { plan.calm() } else { plan };
-
-            let result = differential::run(lab, &plan).await;
-            for line in result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))? {
-                println!("  {line}");
-            }
+            let plan = if *calm { plan.calm() } else { plan };
+            with_plan(differential::run(lab, &plan).await, &plan)
         }
-    }
-    Ok(())
-}
 
-async fn discovery_case(case: &str, lab: &mut Lab) -> Result<()> {
-    let measured = match case {
-        "restart" => operations::rolling_restart(lab).await?,
-        "new-broker" => operations::new_broker(lab).await?,
-        "upgrade" => operations::upgrade(lab).await?,
-        _ => {
+        (Subject::Discovery(_), "restart") => operations::rolling_restart(lab).await,
+        (Subject::Discovery(_), "new-broker") => operations::new_broker(lab).await,
+        (Subject::Discovery(_), "upgrade") => operations::upgrade(lab).await,
+        (Subject::Discovery(_), _) => {
             let plan = discovery::plan::Plan::of(seed(case)?);
-            let result = generated::run(lab, &plan).await;
-            return result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"));
+            with_plan(generated::run(lab, &plan).await, &plan)
         }
-    };
-    println!("{case}: {measured}");
-    Ok(())
-}
 
-async fn verdicts_case(case: &str, traffic_percent: u8, lab: &mut Lab) -> Result<()> {
-    let summary = match case {
-        "healthy" => verdicts::generated::healthy_drains(lab, traffic_percent).await?,
-        _ => {
+        (Subject::Verdicts { traffic_percent, .. }, "healthy") => {
+            verdicts::generated::healthy_drains(lab, *traffic_percent).await
+        }
+        (Subject::Verdicts { traffic_percent, .. }, _) => {
             let plan = verdicts::plan::Plan::of(seed(case)?);
-            let result = verdicts::generated::run(lab, &plan, traffic_percent).await;
-            result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
+            with_plan(
+                verdicts::generated::run(lab, &plan, *traffic_percent).await,
+                &plan,
+            )
         }
-    };
-    println!("{case}: {summary}");
-    Ok(())
+
+        (Subject::Goodput(_), "combined") => combined::run(lab).await,
+        (Subject::Goodput(_), _) if let Some(count) = case.strip_prefix("simulated-") => {
+            goodput::simulated::run_seeds(seed(count)?)
+        }
+        (Subject::Goodput(_), _) => {
+            let plan = goodput::plan::Plan::of(seed(case)?);
+            with_plan(goodput::real::run(lab, &plan).await, &plan)
+        }
+    }
 }
 
-async fn goodput_case(case: &str, lab: &mut Lab) -> Result<()> {
-    if case == "combined" {
-        println!("{case}: {}", combined::run(lab).await?);
-        return Ok(());
-    }
-    if let Some(count) = case.strip_prefix("simulated-") {
-        return goodput::simulated::run_seeds(seed(count)?);
-    }
-
-    let plan = goodput::plan::Plan::of(seed(case)?);
-    let result = goodput::real::run(lab, &plan).await;
-    println!(
-        "{case}: {}\n  {plan:?}",
-        result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?
-    );
-    Ok(())
+/// Adds the plan of a seed to its result.
+fn with_plan(result: Result<String>, plan: &impl Debug) -> Result<String> {
+    let summary = result.map_err(|error| anyhow!("{error:#}\n  {plan:?}"))?;
+    Ok(format!("{summary}\n  {plan:?}"))
 }
 
 fn seed(case: &str) -> Result<u64> {

@@ -37,3 +37,12 @@ pub fn micros(duration: Duration) -> u64 {
 pub fn ms(us: u64) -> f64 {
     us as f64 / 1000.0
 }
+
+/// The time that `percent` of the times do not exceed. Zero without any.
+pub(crate) fn percentile<Time: Ord + Copy + Default>(times: &[Time], percent: usize) -> Time {
+    let mut sorted = times.to_vec();
+    sorted.sort();
+
+    let rank = (sorted.len() * percent).div_ceil(100);
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+}

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tombolo_clusterset::LossPolicy;
 use tombolo_clusterset::reachability::Verdict;
 
-use crate::clock::ms;
+use crate::clock::{ms, percentile};
 use crate::cluster_observer::{Change, StateChange};
 use crate::clusterset::HEADLESS;
 use crate::load::{Kind, Owners, Record, Sample};
@@ -25,7 +25,7 @@ const OUTAGE_US: u64 = 5_000_000;
 const REASONS_MAX: usize = 8;
 
 /// An event of a story.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// When it began.
     pub at_us: u64,
@@ -97,14 +97,12 @@ pub struct Times {
 impl Times {
     /// The percentiles of `us`. None if it is empty.
     #[must_use]
-    pub fn of(mut us: Vec<u64>) -> Option<Self> {
-        us.sort_unstable();
-        let last = *us.last()?;
-        let rank = |percent: usize| us[(us.len() * percent).div_ceil(100).clamp(1, us.len()) - 1];
+    pub fn of(us: Vec<u64>) -> Option<Self> {
+        let last = *us.iter().max()?;
         Some(Self {
             count: count(us.len()),
-            p50_ms: ms(rank(50)),
-            p99_ms: ms(rank(99)),
+            p50_ms: ms(percentile(&us, 50)),
+            p99_ms: ms(percentile(&us, 99)),
             max_ms: ms(last),
         })
     }
@@ -205,10 +203,7 @@ impl Figures {
 }
 
 fn is_request(sample: &Sample) -> bool {
-    match sample.kind {
-        Kind::Gateway | Kind::Sidecar | Kind::Flow => true,
-        Kind::Datagram => false,
-    }
+    sample.kind != Kind::Datagram
 }
 
 /// A failure, from its start until it was complete.

@@ -16,10 +16,10 @@ use crate::cluster_observer::ClusterObserver;
 use crate::clusterset::clusterset;
 use crate::figures::{Effect, Event, Evidence, Exempt, Figures};
 use crate::load::{self, Owners, Traffic};
-use crate::outcome::{self, Check, Machine, Mark, Outcome, Verdict};
+use crate::outcome::{self, Check, Machine, Outcome, Verdict};
 use crate::propagation::Propagation;
 use crate::resources::{Meter, Series};
-use crate::story::Story;
+use crate::story::{BASELINE, Story};
 
 /// A clusterset with traffic, and the records of a story.
 #[derive(Debug)]
@@ -29,7 +29,8 @@ pub struct Harness {
     epoch: Epoch,
     owners: Owners,
     traffic: Traffic,
-    propagation: Propagation,
+    /// The temporary exports.
+    pub propagation: Propagation,
     cluster_observer: ClusterObserver,
     events: Vec<Event>,
     exempt: Vec<Exempt>,
@@ -38,7 +39,8 @@ pub struct Harness {
     expected_exits: Vec<Id>,
     /// The resource use of the processes, and the processes that the story restarts.
     meter: Option<(Meter, Vec<Id>)>,
-    soak_for: Duration,
+    /// Length of a soak.
+    pub soak_for: Duration,
 }
 
 impl Harness {
@@ -83,11 +85,6 @@ impl Harness {
         })
     }
 
-    /// Waits while the traffic continues.
-    pub async fn wait(&self, time: Duration) {
-        sleep(time).await;
-    }
-
     /// Microseconds since the start of the traffic.
     #[must_use]
     pub fn now_us(&self) -> u64 {
@@ -108,14 +105,17 @@ impl Harness {
     }
 
     /// Kills a process and waits for its exit.
-    ///
-    /// # Errors
-    /// The process is not running.
     pub async fn kill(&mut self, what: impl Into<String>, id: Id) -> Result<u64> {
         let at_us = self.mark_failure(what);
         self.lab.fleet.kill(id).await?;
         self.failure_complete();
         Ok(at_us)
+    }
+
+    /// Starts a process that the story has ended, and records that.
+    pub fn start_again(&mut self, id: Id) -> Result<()> {
+        self.mark_recovery("it is started again");
+        self.lab.fleet.start(id)
     }
 
     /// Records that a failure ends now.
@@ -140,9 +140,6 @@ impl Harness {
     }
 
     /// Applies `faults` to the network.
-    ///
-    /// # Errors
-    /// The error of `nft`.
     pub fn apply_faults(&mut self, what: &str, faults: &[Fault]) -> Result<u64> {
         let at_us = self.mark_failure(what);
         self.lab.network.impose(faults)?;
@@ -151,9 +148,6 @@ impl Harness {
     }
 
     /// Removes all faults from the network.
-    ///
-    /// # Errors
-    /// The error of `nft`.
     pub fn clear_faults(&mut self, what: &str) -> Result<u64> {
         self.lab.network.impose(&[])?;
         Ok(self.mark_recovery(what))
@@ -187,18 +181,6 @@ impl Harness {
     /// Allows `id` to exit by itself.
     pub fn expect_exit(&mut self, id: Id) {
         self.expected_exits.push(id);
-    }
-
-    /// Length of a soak.
-    #[must_use]
-    pub fn soak_for(&self) -> Duration {
-        self.soak_for
-    }
-
-    /// Number of temporary exports until now.
-    #[must_use]
-    pub fn exported(&self) -> u64 {
-        self.propagation.exported()
     }
 
     /// Starts to measure the resource use of each process. At the end, the harness checks that it does not grow.
@@ -242,15 +224,10 @@ impl Harness {
             affected: story.affected,
             end_us,
         });
-        let marks = self.events.into_iter().map(|event| Mark {
-            at_ms: crate::clock::ms(event.at_us),
-            effect: event.effect,
-            what: event.what,
-        });
 
         (outcome.verdict, outcome.why) = evaluate(story, &figures, &self.checks);
         outcome.figures = Some(figures);
-        outcome.marks = marks.collect();
+        outcome.marks = self.events;
         outcome.timeline = outcome::timeline(&record);
         outcome.states = outcome::states(&state_changes, end_us);
         outcome.checks = self.checks;
@@ -267,6 +244,8 @@ pub async fn run(story: &Story, root: &Path, soak_for: Duration) -> Outcome {
         let mut harness = Harness::start(story, root, soak_for)
             .await
             .context("the clusterset does not start")?;
+        sleep(BASELINE).await;
+
         let steps = (story.run)(&mut harness).await;
         let ended = harness.end(story, &mut outcome).await;
         steps.and(ended)

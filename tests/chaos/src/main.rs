@@ -49,26 +49,8 @@ enum Command {
         #[command(flatten)]
         scale: Scale,
     },
-    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `sick-replica` and `lossy`
-    Network {
-        /// Leave out what earlier releases do not survive
-        #[arg(long)]
-        calm: bool,
-        #[command(flatten)]
-        cases: cases::Args,
-    },
-    /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
-    Discovery(cases::Args),
-    /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
-    Verdicts {
-        /// Send this part of the clients' and the drills' calls
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(50..=100))]
-        traffic_percent: u8,
-        #[command(flatten)]
-        cases: cases::Args,
-    },
-    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes, and `combined` has several faults at once
-    Goodput(cases::Args),
+    #[command(flatten)]
+    Cases(Subject),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -117,13 +99,7 @@ fn main() -> Result<ExitCode> {
             out,
             scale,
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
-        Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
-        Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
-        Command::Verdicts {
-            traffic_percent,
-            cases,
-        } => cases::run(Subject::Verdicts { traffic_percent }, cases),
-        Command::Goodput(cases) => cases::run(Subject::Goodput, cases),
+        Command::Cases(subject) => cases::run(&subject),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }
@@ -205,7 +181,7 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
         None => report::saved(folder)?,
         // The other stories still run.
         Some(why) => Outcome {
-            why: vec![why],
+            why: vec![format!("the story {why}")],
             ..Outcome::failed(story, began.elapsed(), Machine::now(load_before))
         },
     };

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::budget::Budget;
 use crate::clock::ms;
 use crate::cluster_observer::{Change, StateChange};
-use crate::figures::{Effect, Figures};
+use crate::figures::{Event, Figures};
 use crate::load::{Kind, Record};
 use crate::resources::Series;
 use crate::story::Story;
@@ -39,17 +39,6 @@ pub struct Check {
     pub holds: bool,
     /// The observed value.
     pub found: String,
-}
-
-/// An event in the timeline.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Mark {
-    /// Time since the start of the story.
-    pub at_ms: f64,
-    /// The kind of event.
-    pub effect: Effect,
-    /// A description.
-    pub what: String,
 }
 
 /// A bar of the timeline, with the requests and datagrams that ended in it.
@@ -130,7 +119,7 @@ pub struct Outcome {
     /// The other checks.
     pub checks: Vec<Check>,
     /// The events.
-    pub marks: Vec<Mark>,
+    pub marks: Vec<Event>,
     /// Bars of [`BUCKET_MS`].
     pub timeline: Vec<Bucket>,
     /// States of links and leases, as seen in the clients' cluster.
@@ -194,19 +183,14 @@ impl Outcome {
 /// The timeline of `record`.
 #[must_use]
 pub fn timeline(record: &Record) -> Vec<Bucket> {
-    let mut bars: Vec<Bucket> = Vec::new();
-    let mut bar = |at_us: u64| {
-        let at = usize::try_from(at_us / (BUCKET_MS * 1000)).unwrap_or(usize::MAX);
-        if bars.len() <= at {
-            bars.resize_with(at + 1, Bucket::default);
-        }
-        at
-    };
-    let mut positions = Vec::new();
+    let bar = |at_us: u64| (at_us / (BUCKET_MS * 1000)) as usize;
+    let last = record.samples.iter().map(|sample| bar(sample.ended_us)).max();
+    let mut bars = vec![Bucket::default(); last.map_or(0, |last| last + 1)];
+
     for sample in &record.samples {
-        positions.push((bar(sample.started_us), bar(sample.ended_us), sample));
-    }
-    for (began, ended, sample) in positions {
+        let began = bar(sample.started_us);
+        let ended = bar(sample.ended_us);
+
         match (sample.kind, sample.served_by()) {
             (Kind::Datagram, _) => bars[began].datagrams_lost += u32::from(sample.failed()),
             (_, None) => bars[ended].failed += 1,

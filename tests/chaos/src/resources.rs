@@ -64,24 +64,6 @@ pub struct Series {
 }
 
 impl Series {
-    /// Memory over time.
-    #[must_use]
-    pub fn memory(&self) -> Vec<(f64, f64)> {
-        self.over_time(|reading| Some(reading.rss_kib))
-    }
-
-    /// File descriptors over time.
-    #[must_use]
-    pub fn descriptors(&self) -> Vec<(f64, f64)> {
-        self.over_time(|reading| Some(reading.descriptors))
-    }
-
-    /// Disk use over time. Empty if another role reports it.
-    #[must_use]
-    pub fn disk(&self) -> Vec<(f64, f64)> {
-        self.over_time(|reading| reading.disk_kib)
-    }
-
     fn over_time(&self, of: impl Fn(&Reading) -> Option<u64>) -> Vec<(f64, f64)> {
         let point = |reading: &Reading| Some((reading.at_us as f64, of(reading)? as f64));
         self.readings.iter().filter_map(point).collect()
@@ -91,9 +73,24 @@ impl Series {
     #[must_use]
     pub fn checks(&self) -> Vec<Check> {
         let table = [
-            ("memory", "KiB", self.memory(), MEMORY_FLAT),
-            ("file descriptors", "", self.descriptors(), DESCRIPTORS_FLAT),
-            ("disk", "KiB", self.disk(), DISK_FLAT),
+            (
+                "memory",
+                "KiB",
+                self.over_time(|reading| Some(reading.rss_kib)),
+                MEMORY_FLAT,
+            ),
+            (
+                "file descriptors",
+                "",
+                self.over_time(|reading| Some(reading.descriptors)),
+                DESCRIPTORS_FLAT,
+            ),
+            (
+                "disk",
+                "KiB",
+                self.over_time(|reading| reading.disk_kib),
+                DISK_FLAT,
+            ),
         ];
         let checked = table
             .into_iter()

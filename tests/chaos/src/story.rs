@@ -55,8 +55,22 @@ pub struct Story {
     pub affected: Affected,
     /// The error budget.
     pub budget: Budget,
-    /// The steps.
+    /// The steps. They begin after [`BASELINE`].
     pub run: for<'a> fn(&'a mut Harness) -> Running<'a>,
+}
+
+impl Story {
+    /// What most stories have in common: they run every night, under steady traffic that must not notice them.
+    pub(crate) const USUAL: Self = Self {
+        name: "",
+        title: "",
+        share: Share::Nightly,
+        load: Load::STEADY,
+        needs: Needs::USUAL,
+        affected: Affected::Nothing,
+        budget: Budget::NOTHING,
+        run: |_| Box::pin(async { Ok(()) }),
+    };
 }
 
 /// The requirements of a story.

@@ -10,8 +10,8 @@ use futures_util::future::try_join_all;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tombolo_lab::Lab;
-use tombolo_lab::exchange::{ENDLESS, call, open_all, request};
-use tombolo_lab::pair::{self, as_client};
+use tombolo_lab::exchange::{ENDLESS, call, request};
+use tombolo_lab::pair;
 use tombolo_lab::wide_area::Link;
 
 /// The pause of a client between two calls.
@@ -46,32 +46,22 @@ pub(super) async fn measure(
         Load::Download => 1,
         Load::CallsBesideDownloads => 17,
     };
-    let streams = as_client(move || async move { Ok(open_all(address, count).await?) }).await?;
+    let mut streams = pair::open_pool(address, count).await?;
     pair::set_link(lab, link, &[]);
 
-    as_client(move || async move {
-        let mut streams = streams
-            .into_iter()
-            .map(TcpStream::from_std)
-            .collect::<io::Result<Vec<_>>>()?;
-        let period = Period::after(time);
+    let period = Period::after(time);
 
-        match load {
-            Load::Calls => Ok(calls(&mut streams, 20_000, period).await?.len() as f64 / time.as_secs_f64()),
-            Load::Download => {
-                Ok(downloads(&mut streams, period).await? as f64 * 8.0 / 1e6 / time.as_secs_f64())
-            }
-            Load::CallsBesideDownloads => {
-                let (small, large) = streams.split_at_mut(1);
-                let (mut times, _) =
-                    tokio::try_join!(calls(small, 10_000, period), downloads(large, period))?;
-                ensure!(!times.is_empty(), "no call was answered");
-                times.sort();
-                Ok(1.0 / times[times.len() / 2].as_secs_f64())
-            }
+    match load {
+        Load::Calls => Ok(calls(&mut streams, 20_000, period).await?.len() as f64 / time.as_secs_f64()),
+        Load::Download => Ok(downloads(&mut streams, period).await? as f64 * 8.0 / 1e6 / time.as_secs_f64()),
+        Load::CallsBesideDownloads => {
+            let (small, large) = streams.split_at_mut(1);
+            let (mut times, _) = tokio::try_join!(calls(small, 10_000, period), downloads(large, period))?;
+            ensure!(!times.is_empty(), "no call was answered");
+            times.sort();
+            Ok(1.0 / times[times.len() / 2].as_secs_f64())
         }
-    })
-    .await
+    }
 }
 
 /// The time that counts.

@@ -25,11 +25,11 @@ const PACE: Duration = Duration::from_millis(200);
 
 const BURST_PODS: u32 = 100;
 
-/// Runs `plan` in `lab`, which is not started yet.
+/// Runs `plan` in `lab`, which is not started yet. Returns a summary.
 ///
 /// # Errors
 /// Names the first promise that was broken.
-pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<()> {
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
     let brokers = &GROUP[..plan.brokers];
     lab.start(clusterset(plan.brokers, plan.profile())).await?;
     lab.network.set_link(brokers, brokers, plan.peers);
@@ -66,7 +66,8 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<()> {
         .filter(|_| fills_disk)
         .map(|node| (*node, Role::Broker));
     lab.check_processes(&Vec::from_iter(excused))?;
-    check_leases(lab, brokers)
+    check_leases(lab, brokers)?;
+    Ok("all changes have arrived in time".to_owned())
 }
 
 /// The failure hits the first of `brokers`.

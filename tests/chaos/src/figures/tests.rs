@@ -10,9 +10,25 @@ const SECOND: u64 = 1_000_000;
 fn event(at_us: u64, effect: Effect) -> Event {
     Event {
         at_us,
-        done_us: at_us,
+        done_us: at_us + FAILURE_TIME,
         effect,
         what: String::new(),
+    }
+}
+
+/// A story of 30 s in which nothing else has happened.
+fn evidence(record: &Record) -> Evidence<'_> {
+    static OWNERS: Owners = Owners::new();
+
+    Evidence {
+        record,
+        events: &[],
+        state_changes: &[],
+        propagation: &[],
+        exempt: &[],
+        owners: &OWNERS,
+        affected: Affected::Nothing,
+        end_us: 30 * SECOND,
     }
 }
 
@@ -25,22 +41,13 @@ fn figures(samples: Vec<Sample>) -> Figures {
         samples,
         names: vec![],
     };
-    let owners = Owners::new();
     Figures::of(&Evidence {
-        record: &record,
         events: &[
-            Event {
-                done_us: 10 * SECOND + FAILURE_TIME,
-                ..event(10 * SECOND, Effect::Fails)
-            },
+            event(10 * SECOND, Effect::Fails),
             event(20 * SECOND, Effect::Heals),
         ],
-        state_changes: &[],
-        propagation: &[],
-        exempt: &[],
-        owners: &owners,
         affected: Affected::Cluster(AKS.name),
-        end_us: 30 * SECOND,
+        ..evidence(&record)
     })
 }
 
@@ -164,14 +171,9 @@ fn an_answer_is_stale_one_second_after_a_withdrawal() {
             }],
         };
         let figures = Figures::of(&Evidence {
-            record: &record,
-            events: &[],
             state_changes: &state_changes,
-            propagation: &[],
-            exempt: &[],
             owners: &owners,
-            affected: Affected::Nothing,
-            end_us: 30 * SECOND,
+            ..evidence(&record)
         });
         assert_eq!(figures.dns_stale, expected, "{service} at {at_us}");
         assert_eq!(figures.withdrawals, 1);
@@ -196,20 +198,14 @@ fn exempt_exports_do_not_count_for_propagation() {
         export(29 * SECOND, None, EKS),
     ];
     let record = Record::default();
-    let owners = Owners::new();
     let figures = Figures::of(&Evidence {
-        record: &record,
-        events: &[],
-        state_changes: &[],
         propagation: &seen,
         exempt: &[Exempt {
             from_us: 10 * SECOND,
             until_us: 20 * SECOND,
             node: Some(GKE.name),
         }],
-        owners: &owners,
-        affected: Affected::Nothing,
-        end_us: 30 * SECOND,
+        ..evidence(&record)
     });
     let times = figures.propagation.unwrap();
     assert_eq!((times.count, times.max_ms), (2, 400.0));

@@ -58,12 +58,12 @@ struct RunningCall {
 ///
 /// # Errors
 /// Names each bound that does not hold, with its plan.
-pub fn run_seeds(count: u64) -> Result<()> {
+pub fn run_seeds(count: u64) -> Result<String> {
     let fault = |plan| Some(format!("\n{}\n  {plan:?}", run(&plan).err()?));
     let faults: String = (0..count).map(Plan::of).filter_map(fault).collect();
 
     ensure!(faults.is_empty(), faults);
-    Ok(())
+    Ok("all seeds keep their bounds".to_owned())
 }
 
 fn run(plan: &Plan) -> Result<String, String> {

@@ -27,9 +27,6 @@ const LIFE_LEFT: f64 = 0.38;
 
 impl Harness {
     /// Adds a permanent export in `exporter`. Returns its name.
-    ///
-    /// # Errors
-    /// The manifest cannot be written.
     pub fn export(&self, exporter: Node, what: &str) -> Result<String> {
         let name = format!("{what}-{}", self.now_us() / 1000);
         self.lab.layout.export(exporter, &temporary_export(&name))?;
@@ -37,9 +34,6 @@ impl Harness {
     }
 
     /// Checks that a new export of `exporter` is visible in `observer` within `limit`.
-    ///
-    /// # Errors
-    /// The check cannot run.
     pub async fn check_writes_resume(
         &mut self,
         exporter: Node,

@@ -9,6 +9,8 @@ use std::time::Duration;
 use tombolo_lab::pair::WireBytes;
 use tombolo_lab::pair::idle::POOLED_LINK_GB;
 
+use crate::clock::percentile;
+
 /// What four proxies without optimisation add to a call on a busy machine.
 const PROCESSING: Duration = Duration::from_millis(50);
 
@@ -136,15 +138,6 @@ impl fmt::Display for Bound {
             "{name}: {tombolo:.1} {unit} (plain TCP {plain:.1}, limit {limit:.1})"
         )
     }
-}
-
-/// The time that `percent` of the times do not exceed. Zero without any.
-pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
-    let mut sorted = times.to_vec();
-    sorted.sort();
-
-    let rank = (sorted.len() * percent).div_ceil(100);
-    sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 impl Twins<Vec<Duration>> {

@@ -15,8 +15,8 @@ use tombolo_lab::manifests::object;
 use tombolo_lab::pair::{self, CALLER, Gateways, PORT, SERVER, Way, as_client};
 use tombolo_lab::wide_area::Link;
 
-use super::bounds::percentile;
 use super::gateways::{link_metric, resets};
+use crate::clock::percentile;
 
 const HELD: usize = 10_000;
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, interval};
-use tombolo_lab::exchange::{ENDLESS, call, connect, request};
+use tombolo_lab::exchange::{ENDLESS, call, connect, open_all, request};
 use tombolo_lab::fleet::Role;
 use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way, as_client};
 use tombolo_lab::wide_area::Link;
@@ -32,11 +31,17 @@ const CALLING: Duration = Duration::from_secs(20);
 /// The longest call of the other client in the second half of that time.
 const CALL_MAX: Duration = Duration::from_secs(1);
 
-/// Runs the test in `lab`, which is not started yet. Returns a line with the figures.
+/// Runs the test in `lab`, which is not started yet. Returns a line with figures for each transport.
 ///
 /// # Errors
 /// Names what did not hold.
-pub async fn run(lab: &mut Lab, transport: &'static str) -> Result<String> {
+pub async fn run(lab: &mut Lab) -> Result<String> {
+    let quic = run_over(lab, "quic").await?;
+    lab.stop().await?;
+    Ok(format!("{quic}\n{}", run_over(lab, "h2").await?))
+}
+
+async fn run_over(lab: &mut Lab, transport: &'static str) -> Result<String> {
     // With the usual limits, the readers would stop only after the link has carried several gigabytes into the kernel.
     for node in [CALLER, SERVER] {
         let limit = "echo 4096 65536 262144 | tee /proc/sys/net/ipv4/tcp_rmem /proc/sys/net/ipv4/tcp_wmem";
@@ -71,8 +76,12 @@ pub async fn run(lab: &mut Lab, transport: &'static str) -> Result<String> {
 
 /// Returns the longest call of another client.
 async fn crowd(address: SocketAddr) -> Result<Duration> {
-    let mut idle = open(address, IDLE).await?;
-    let mut stopped = open(address, STOPPED).await?;
+    let mut idle = open_all(address, IDLE, AT_ONCE)
+        .await
+        .context("a new connection")?;
+    let mut stopped = open_all(address, STOPPED, AT_ONCE)
+        .await
+        .context("a new connection")?;
     for stream in &mut stopped {
         request(stream, 0, 0, ENDLESS).await?;
     }
@@ -97,18 +106,4 @@ async fn crowd(address: SocketAddr) -> Result<Duration> {
         .await
         .context("an idle connection")?;
     Ok(longest)
-}
-
-/// Connections that have been used once.
-async fn open(address: SocketAddr, count: usize) -> Result<Vec<TcpStream>> {
-    let one = async |_| {
-        let mut stream = connect(address).await?;
-        call(&mut stream, 0, 1, 1).await.context("a new connection")?;
-        Ok(stream)
-    };
-    stream::iter(0..count)
-        .map(one)
-        .buffer_unordered(AT_ONCE)
-        .try_collect()
-        .await
 }

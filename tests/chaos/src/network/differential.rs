@@ -30,13 +30,13 @@ const CALLS_MIN: usize = 20;
 ///
 /// # Errors
 /// Names the clients that failed only with Tombolo and the resets that the gateways have counted, or the exceeded bounds.
-pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<Vec<String>> {
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
     // With the packets of a pod's network, the kernel holds little for a reader that stops. With those of loopback, it holds megabytes.
     command::ip(Some(CALLER), "link set lo mtu 1500\n")?;
 
     if !plan.has_bounds {
         run_load(lab, plan).await?;
-        return Ok(Vec::new());
+        return Ok("no client has failed".to_owned());
     }
 
     let mut bounds = overhead::measure(lab, plan).await?;
@@ -54,7 +54,7 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<Vec<String>> {
         .map(Bound::to_string)
         .collect();
     ensure!(exceeded.is_empty(), "{}", exceeded.join("; "));
-    Ok(bounds.iter().map(Bound::to_string).collect())
+    Ok(bounds.iter().map(|bound| format!("\n  {bound}")).collect())
 }
 
 /// Runs the clients and disturbances. Returns the times of the chatty clients' calls.

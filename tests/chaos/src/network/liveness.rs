@@ -12,8 +12,8 @@ use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
 use tombolo_lab::wait::{SETTLE_LIMIT, until};
 use tombolo_lab::wide_area::{EKS, Fault, Link, Node};
 
-use super::bounds::percentile;
 use super::gateways::{filter_replica, has_replica_dialled, link_metric, mark_replica};
+use crate::clock::percentile;
 
 /// A further cluster with the same services.
 const STANDBY: Node = EKS;

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tombolo_lab::Lab;
 use tombolo_lab::exchange::{call, connect, timed};
 use tombolo_lab::fleet::Role;
-use tombolo_lab::pair::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb, open_pool};
-use tombolo_lab::pair::{self, CALLER, SERVER, Way, WireBytes, as_client};
+use tombolo_lab::pair::idle::{KEEPALIVE_PERIOD, POOL_SIZE, monthly_gb};
+use tombolo_lab::pair::{self, CALLER, SERVER, Way, WireBytes, as_client, open_pool};
 
 use super::bounds::{Bound, Twins};
 use super::plan::Plan;
@@ -68,8 +68,8 @@ pub(super) async fn measure(lab: &mut Lab, plan: &Plan) -> Result<Vec<Bound>> {
     pair::start(lab, plan.gateways.clusterset(), lossless).await?;
 
     let mut pools = Twins {
-        plain: open_pool(lab, Way::Plain, POOL_SIZE).await?,
-        tombolo: open_pool(lab, plan.way, POOL_SIZE).await?,
+        plain: open_pool(Way::Plain.address(lab).await?, POOL_SIZE).await?,
+        tombolo: open_pool(plan.way.address(lab).await?, POOL_SIZE).await?,
     };
     let idle = timeout(STEP_LIMIT, idle_bytes(lab, plan))
         .await

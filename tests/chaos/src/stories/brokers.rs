@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{COOLDOWN, Share, Story};
 
 /// Time for an election. A follower starts one after 560 to 740 ms without a leader (`Profile::Lan`), and then agents
 /// reconnect. The requirement after the kill of a leader is 3 s.
@@ -22,30 +22,26 @@ const OTHER_BROKER: Duration = Duration::from_secs(4);
 pub(super) const MINORITY: Story = Story {
     name: "broker-minority-lost",
     title: "each of three brokers becomes unreachable in turn, the leader last",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         // Agents of the lost broker first need to find another one.
         propagation_p99_ms: Some(4_000.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(minority(harness)) },
+    run: |harness| Box::pin(minority(harness)),
+    ..Story::USUAL
 };
 
 async fn minority(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let leader = harness.lab.leader(ELECTION).await?;
     let followers = BROKERS.into_iter().filter(|broker| *broker != leader);
     for lost in followers.chain([leader]) {
         let what = format!("{} becomes unreachable", lost.name);
         harness.apply_faults(&what, &[Fault::Isolated(lost)])?;
         harness.check_writes_resume(AKS, GKE, OTHER_BROKER).await?;
-        harness.wait(Duration::from_secs(6)).await;
+        sleep(Duration::from_secs(6)).await;
         harness.clear_faults(&format!("{} is back", lost.name))?;
         harness.lab.until_ready((lost, Role::Broker)).await?;
-        harness.wait(COOLDOWN).await;
+        sleep(COOLDOWN).await;
     }
     harness.check_leases_kept();
     Ok(())
@@ -55,23 +51,20 @@ pub(super) const MAJORITY: Story = Story {
     name: "broker-majority-lost",
     title: "two of three brokers are killed for 15 s: writes stop, and everything else continues",
     share: Share::Every,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(majority(harness)) },
+    run: |harness| Box::pin(majority(harness)),
+    ..Story::USUAL
 };
 
 async fn majority(harness: &mut Harness) -> Result<()> {
     harness.check_writes_resume(AKS, GKE, ELECTION).await?;
-    harness.wait(BASELINE).await;
+
     let [first, second, _] = BROKERS;
     let at = harness.mark_failure("broker-1 and broker-2 are killed");
     for broker in [first, second] {
         harness.lab.fleet.kill((broker, Role::Broker)).await?;
     }
     let kept = harness.export(AKS, "written-without-quorum")?;
-    harness.wait(Duration::from_secs(15)).await;
+    sleep(Duration::from_secs(15)).await;
     harness.check_absent(GKE, &kept).await;
     harness.mark_recovery("they are started again");
     for broker in [first, second] {
@@ -83,7 +76,7 @@ async fn majority(harness: &mut Harness) -> Result<()> {
         harness.wait_for_control_plane(cluster).await?;
     }
     harness.exempt_propagation(at, None);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     // A new leader extends all leases by a full term, which has passed by now.
     harness.check_leases_kept();
     Ok(())
@@ -92,21 +85,17 @@ async fn majority(harness: &mut Harness) -> Result<()> {
 pub(super) const LEADERS: Story = Story {
     name: "leaders-killed",
     title: "the leader is killed every 5 s for a minute",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         // Each kill delays writes by an election.
         propagation_p99_ms: Some(3_000.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(leaders(harness)) },
+    run: |harness| Box::pin(leaders(harness)),
+    ..Story::USUAL
 };
 
 async fn leaders(harness: &mut Harness) -> Result<()> {
     const KILLS: u32 = 12;
-    harness.wait(BASELINE).await;
     for _ in 0..KILLS {
         let leader = harness.lab.leader(ELECTION).await?;
         harness
@@ -115,13 +104,13 @@ async fn leaders(harness: &mut Harness) -> Result<()> {
                 (leader, Role::Broker),
             )
             .await?;
-        harness.wait(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
         harness.mark_recovery(format!("{} is started again", leader.name));
         harness.lab.fleet.start((leader, Role::Broker))?;
-        harness.wait(Duration::from_secs(4)).await;
+        sleep(Duration::from_secs(4)).await;
     }
     harness.lab.until_all_ready().await?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     harness.check_leases_kept();
     harness.check_writes_resume(AKS, GKE, ELECTION).await
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wide_area::{AKS, Fault, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{Affected, COOLDOWN, Story};
 
 /// How long each failure lasts.
 const FAILURE: Duration = Duration::from_secs(5);
@@ -20,30 +21,27 @@ const PAUSE: Duration = Duration::from_secs(12);
 pub(super) const CHURN: Story = Story {
     name: "churn",
     title: "200 connections per second, during the loss of a cluster, the kill of a leader and of a gateway, a one-way partition and a root rotation",
-    share: Share::Nightly,
     load: Load {
         gateway: 140.0,
         sidecar: 60.0,
         ..Load::STEADY
     },
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(churn(harness)) },
+    run: |harness| Box::pin(churn(harness)),
+    ..Story::USUAL
 };
 
 async fn churn(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
-
     let at = harness.apply_faults("aks-westeurope becomes unreachable", &[Fault::Isolated(AKS)])?;
-    harness.wait(FAILURE).await;
+    sleep(FAILURE).await;
     harness.clear_faults("it is back")?;
     settle(harness, at).await?;
 
     let leader = harness.lab.leader(FAILURE).await?;
     let at = harness.mark(format!("the leader {} is killed", leader.name));
     harness.lab.fleet.kill((leader, Role::Broker)).await?;
-    harness.wait(FAILURE).await;
+    sleep(FAILURE).await;
     harness.lab.fleet.start((leader, Role::Broker))?;
     harness.lab.until_ready((leader, Role::Broker)).await?;
     settle(harness, at).await?;
@@ -51,14 +49,13 @@ async fn churn(harness: &mut Harness) -> Result<()> {
     let at = harness
         .kill("the gateway of aks-westeurope is killed", (AKS, Role::Gateway))
         .await?;
-    harness.wait(FAILURE).await;
-    harness.mark_recovery("it is started again");
-    harness.lab.fleet.start((AKS, Role::Gateway))?;
+    sleep(FAILURE).await;
+    harness.start_again((AKS, Role::Gateway))?;
     settle(harness, at).await?;
 
     let way = Fault::OneWay { from: AKS, to: GKE };
     let at = harness.apply_faults("packets from aks-westeurope are dropped", &[way])?;
-    harness.wait(FAILURE).await;
+    sleep(FAILURE).await;
     harness.clear_faults("the path is back")?;
     settle(harness, at).await?;
 
@@ -68,7 +65,7 @@ async fn churn(harness: &mut Harness) -> Result<()> {
     }
     settle(harness, at).await?;
     harness.check_serves_again(AKS);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -76,6 +73,6 @@ async fn settle(harness: &mut Harness, since: u64) -> Result<()> {
     harness.wait_for_links().await?;
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(since, None);
-    harness.wait(PAUSE).await;
+    sleep(PAUSE).await;
     Ok(())
 }

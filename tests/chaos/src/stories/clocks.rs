@@ -4,34 +4,32 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wide_area::{AKS, BROKERS, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{Affected, COOLDOWN, Needs, Story};
 
 pub(super) const OFF: Story = Story {
     name: "clock-off",
     title: "the wall clocks of a cluster are 10 minutes ahead, those of a broker 10 minutes behind",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         clocks: true,
         ..Needs::USUAL
     },
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(off(harness)) },
+    run: |harness| Box::pin(off(harness)),
+    ..Story::USUAL
 };
 
 async fn off(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness.lab.set_clock(AKS, "+10m")?;
     harness.lab.set_clock(BROKERS[1], "-10m")?;
     harness.mark("aks-westeurope is 10 minutes ahead, broker-2 10 minutes behind");
-    harness.wait(Duration::from_secs(10)).await;
+    sleep(Duration::from_secs(10)).await;
 
     // The gateway gets a new certificate, which its agent dates with the wrong clock.
     harness
@@ -43,9 +41,9 @@ async fn off(harness: &mut Harness) -> Result<()> {
     let cached = harness.lab.layout.data(AKS).join("leaf/gateway");
     fs::remove_dir_all(&cached).with_context(|| format!("cannot remove {}", cached.display()))?;
     // Calls wait for a gateway that is back at once, and no failover could be measured.
-    harness.wait(Duration::from_secs(2)).await;
-    let back = harness.mark_recovery("it is started again");
-    harness.lab.fleet.start((AKS, Role::Gateway))?;
+    sleep(Duration::from_secs(2)).await;
+    let back = harness.now_us();
+    harness.start_again((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
     let took = Duration::from_micros(harness.now_us() - back);
     harness.check_time(
@@ -66,6 +64,6 @@ async fn off(harness: &mut Harness) -> Result<()> {
         harness.lab.set_clock(node, "+0")?;
     }
     harness.mark("all clocks are right");
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }

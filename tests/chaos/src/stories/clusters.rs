@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
 use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE, Node};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{Affected, COOLDOWN, Share, Story};
 
 /// Duration of a long failure. It is longer than the lease (3 s), the grace period after both signals are lost, and the
 /// second after which DNS answers count as stale.
@@ -25,24 +25,22 @@ pub(super) const VANISHES: Story = Story {
     name: "cluster-vanishes",
     title: "a cluster becomes unreachable three times, once long enough to be withdrawn",
     share: Share::Every,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(vanishes(harness)) },
+    run: |harness| Box::pin(vanishes(harness)),
+    ..Story::USUAL
 };
 
 async fn vanishes(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for hold in [LONG, SHORT, SHORT] {
         let what = format!("{} becomes unreachable", AKS.name);
         let at = harness.apply_faults(&what, &[Fault::Isolated(AKS)])?;
-        harness.wait(hold).await;
+        sleep(hold).await;
         harness.clear_faults(&format!("{} is back", AKS.name))?;
         harness.wait_for_links().await?;
         harness.wait_for_control_plane(AKS).await?;
         harness.exempt_propagation(at, Some(AKS));
-        harness.wait(PAUSE).await;
+        sleep(PAUSE).await;
     }
     harness.check_withdrawn(AKS);
     harness.check_serves_again(AKS);
@@ -52,28 +50,23 @@ async fn vanishes(harness: &mut Harness) -> Result<()> {
 pub(super) const CONTROL_PATH: Story = Story {
     name: "control-path-lost",
     title: "the serving cluster cannot reach the brokers, then the calling cluster cannot; the links stay up",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(control_path(harness)) },
+    run: |harness| Box::pin(control_path(harness)),
+    ..Story::USUAL
 };
 
 async fn control_path(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for cluster in [AKS, GKE] {
         let faults = BROKERS.iter().flat_map(|broker| Fault::cut(cluster, *broker));
         let what = format!("{} cannot reach the brokers", cluster.name);
         let at = harness.apply_faults(&what, &Vec::from_iter(faults))?;
-        harness.wait(LONG).await;
+        sleep(LONG).await;
         if cluster == AKS {
             harness.check_lease_lost(AKS);
         }
         harness.clear_faults(&format!("{} can reach the brokers", cluster.name))?;
         harness.wait_for_control_plane(cluster).await?;
         harness.exempt_propagation(at, Some(cluster));
-        harness.wait(COOLDOWN).await;
+        sleep(COOLDOWN).await;
     }
     Ok(())
 }
@@ -81,32 +74,26 @@ async fn control_path(harness: &mut Harness) -> Result<()> {
 pub(super) const DATA_PATH: Story = Story {
     name: "data-path-lost",
     title: "the gateways of two clusters cannot reach each other; both reach the brokers",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(data_path(harness)) },
+    run: |harness| Box::pin(data_path(harness)),
+    ..Story::USUAL
 };
 
 async fn data_path(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     lose(harness, "no path to aks-westeurope", &Fault::cut(AKS, GKE)).await
 }
 
 pub(super) const ONE_WAY: Story = Story {
     name: "one-way-partition",
     title: "packets are lost in one direction between two clusters, then in the other",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(one_way(harness)) },
+    run: |harness| Box::pin(one_way(harness)),
+    ..Story::USUAL
 };
 
 async fn one_way(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let way = |from: Node, to: Node| [Fault::OneWay { from, to }];
     lose(harness, "packets from aks-westeurope are dropped", &way(AKS, GKE)).await?;
     lose(harness, "packets to aks-westeurope are dropped", &way(GKE, AKS)).await
@@ -114,10 +101,10 @@ async fn one_way(harness: &mut Harness) -> Result<()> {
 
 async fn lose(harness: &mut Harness, what: &str, faults: &[Fault]) -> Result<()> {
     harness.apply_faults(what, faults)?;
-    harness.wait(SHORT * 2).await;
+    sleep(SHORT * 2).await;
     harness.clear_faults("the path is back")?;
     harness.wait_for_links().await?;
-    harness.wait(PAUSE).await;
+    sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
 }

@@ -5,13 +5,12 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wide_area::{AKS, BROKERS, GKE};
 
-use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{COOLDOWN, Needs, Story};
 
 /// Size of the small disk: enough for the first log entries and a minute of writes.
 const SMALL_DISK_MIB: u32 = 32;
@@ -22,19 +21,15 @@ const RESUME: Duration = Duration::from_secs(5);
 pub(super) const FULL: Story = Story {
     name: "disk-full",
     title: "the disk of the leading broker is full for 15 s",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         small_disk: Some((BROKERS[0], SMALL_DISK_MIB)),
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(full(harness)) },
+    run: |harness| Box::pin(full(harness)),
+    ..Story::USUAL
 };
 
 async fn full(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let broker = (BROKERS[0], Role::Broker);
     let leader = harness.lab.leader(RESUME).await?;
     harness.check(
@@ -48,13 +43,13 @@ async fn full(harness: &mut Harness) -> Result<()> {
     fill(&filler)?;
     harness.check_writes_resume(AKS, GKE, RESUME).await?;
     harness.exempt_propagation(at, None);
-    harness.wait(Duration::from_secs(15)).await;
+    sleep(Duration::from_secs(15)).await;
     let back = harness.mark_recovery("the disk has free space again");
     fs::remove_file(&filler).with_context(|| format!("cannot remove {}", filler.display()))?;
     harness.lab.until_ready(broker).await?;
     harness.check_caught_up(BROKERS[0]).await?;
     harness.exempt_propagation(back, None);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -71,16 +66,11 @@ fn fill(path: &std::path::Path) -> Result<()> {
 pub(super) const CORRUPT: Story = Story {
     name: "corrupt-log",
     title: "a broker's log is corrupt; the broker refuses to start with a clear message, and the operator replaces it",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(corrupt(harness)) },
+    run: |harness| Box::pin(corrupt(harness)),
+    ..Story::USUAL
 };
 
 async fn corrupt(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let node = BROKERS[2];
     let broker = (node, Role::Broker);
     let at = harness
@@ -90,7 +80,7 @@ async fn corrupt(harness: &mut Harness) -> Result<()> {
     harness.expect_exit(broker);
     harness.mark("broker-3 is started");
     harness.lab.fleet.start(broker)?;
-    harness.wait(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     let log = harness.lab.log_tail(broker);
     harness.check(
         "a broker with a damaged log does not start, and logs a solution",
@@ -116,7 +106,7 @@ async fn corrupt(harness: &mut Harness) -> Result<()> {
     harness.check_caught_up(node).await?;
     harness.mark_recovery("broker-4 is ready");
     harness.exempt_propagation(began, None);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 

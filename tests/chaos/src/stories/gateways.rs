@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wide_area::{AKS, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{Affected, COOLDOWN, Share, Story};
 
 /// Timeout of a drain, which may take 25 s. The flows of these stories take at most 6 s.
 const DRAIN: Duration = Duration::from_secs(26);
@@ -21,24 +22,21 @@ pub(super) const KILLED: Story = Story {
     name: "gateway-killed",
     title: "the gateway of the serving cluster is killed and started again 3 s later, twice",
     share: Share::Every,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(killed(harness)) },
+    run: |harness| Box::pin(killed(harness)),
+    ..Story::USUAL
 };
 
 async fn killed(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for _ in 0..2 {
         harness
             .kill("the gateway of aks-westeurope is killed", (AKS, Role::Gateway))
             .await?;
-        harness.wait(Duration::from_secs(3)).await;
-        harness.mark_recovery("it is started again");
-        harness.lab.fleet.start((AKS, Role::Gateway))?;
+        sleep(Duration::from_secs(3)).await;
+        harness.start_again((AKS, Role::Gateway))?;
         harness.wait_for_links().await?;
-        harness.wait(PAUSE).await;
+        sleep(PAUSE).await;
         harness.check_serves_again(AKS);
     }
     Ok(())
@@ -47,7 +45,6 @@ async fn killed(harness: &mut Harness) -> Result<()> {
 pub(super) const OWN_KILLED: Story = Story {
     name: "own-gateway-killed",
     title: "the gateway of the calling cluster is killed for 5 s; sidecars reach other clusters without it",
-    share: Share::Nightly,
     load: Load {
         gateway: 0.0,
         sidecar: 60.0,
@@ -55,47 +52,41 @@ pub(super) const OWN_KILLED: Story = Story {
         datagram_flows: 0.0,
         ..Load::STEADY
     },
-    needs: Needs::USUAL,
     affected: Affected::Path,
     budget: Budget {
         // There are no datagrams, because only sidecars are used.
         datagrams_lost_per_mille: None,
         ..Budget::FAILOVER
     },
-    run: |harness| -> Running<'_> { Box::pin(own_killed(harness)) },
+    run: |harness| Box::pin(own_killed(harness)),
+    ..Story::USUAL
 };
 
 async fn own_killed(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness
         .kill("the gateway of gke-us-central1 is killed", (GKE, Role::Gateway))
         .await?;
-    harness.wait(Duration::from_secs(5)).await;
-    harness.mark_recovery("it is started again");
-    harness.lab.fleet.start((GKE, Role::Gateway))?;
+    sleep(Duration::from_secs(5)).await;
+    harness.start_again((GKE, Role::Gateway))?;
     harness.wait_for_links().await?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
 pub(super) const DRAINED: Story = Story {
     name: "gateway-drained",
     title: "the gateway of the serving cluster is drained and replaced",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         // UDP flows have no end that a draining gateway could wait for. It drops them, and their next datagram starts a
         // new flow.
         datagram_outage_ms: Some(500.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(drained(harness)) },
+    run: |harness| Box::pin(drained(harness)),
+    ..Story::USUAL
 };
 
 async fn drained(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness.mark_failure("the gateway of aks-westeurope gets SIGTERM");
     let (status, took) = harness.lab.fleet.stop((AKS, Role::Gateway), DRAIN).await?;
     harness.mark(format!("the drain took {} ms", took.as_millis()));
@@ -113,7 +104,7 @@ async fn drained(harness: &mut Harness) -> Result<()> {
     harness.mark_recovery("a new gateway is started");
     harness.lab.fleet.start((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
-    harness.wait(PAUSE).await;
+    sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
 }
@@ -121,20 +112,16 @@ async fn drained(harness: &mut Harness) -> Result<()> {
 pub(super) const MOVED: Story = Story {
     name: "gateway-moved",
     title: "the gateway of the serving cluster moves to another address",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         datagram_outage_ms: Some(500.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(moved(harness)) },
+    run: |harness| Box::pin(moved(harness)),
+    ..Story::USUAL
 };
 
 async fn moved(harness: &mut Harness) -> Result<()> {
     const HOST: u8 = 2;
-    harness.wait(BASELINE).await;
     let at = harness.mark_failure("gateway and agent of aks-westeurope get SIGTERM");
     for role in [Role::Gateway, Role::Agent] {
         harness.lab.fleet.stop((AKS, role), DRAIN).await?;
@@ -158,7 +145,7 @@ async fn moved(harness: &mut Harness) -> Result<()> {
         peer.contains(&AKS.address(HOST).to_string()),
         format!("{peer}, {took_ms} ms after the start"),
     );
-    harness.wait(PAUSE).await;
+    sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
 }

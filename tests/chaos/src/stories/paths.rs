@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
 use tombolo_lab::Profile;
 use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, Fault, GKE, Link};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{Affected, COOLDOWN, Needs, Share, Story};
 
 pub(super) const UDP_BLOCKED: Story = Story {
     name: "udp-blocked",
@@ -19,19 +20,18 @@ pub(super) const UDP_BLOCKED: Story = Story {
         service: "invoices",
         ..Load::STEADY
     },
-    needs: Needs::USUAL,
     affected: Affected::Path,
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(udp_blocked(harness)) },
+    run: |harness| Box::pin(udp_blocked(harness)),
+    ..Story::USUAL
 };
 
 async fn udp_blocked(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness.apply_faults("UDP to aks-westeurope is dropped", &[Fault::Udp(AKS, GKE)])?;
-    harness.wait(Duration::from_secs(10)).await;
+    sleep(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
     harness.clear_faults("UDP is allowed again")?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -43,20 +43,19 @@ pub(super) const TCP_BLOCKED: Story = Story {
         failover_p99_ms: Some(2_100.0),
         ..Budget::FAILOVER
     },
-    run: |harness| -> Running<'_> { Box::pin(tcp_blocked(harness)) },
+    run: |harness| Box::pin(tcp_blocked(harness)),
     ..UDP_BLOCKED
 };
 
 async fn tcp_blocked(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
 
     harness.apply_faults("TCP to aks-westeurope is dropped", &[Fault::Tcp(AKS, GKE)])?;
-    harness.wait(Duration::from_secs(10)).await;
+    sleep(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over QUIC", "quic").await?;
 
     harness.clear_faults("TCP is allowed again")?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -74,13 +73,10 @@ async fn check_transport(harness: &mut Harness, what: &str, transport: &str) -> 
 pub(super) const LOSSY: Story = Story {
     name: "loss-and-latency",
     title: "5 % of all packets are lost, and all round trips take 80 ms",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         profile: Profile::Wan,
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
     budget: Budget {
         // A request and its answer are two packets without retransmission, so 9.75 % fail. The rest is three standard
         // deviations.
@@ -91,11 +87,11 @@ pub(super) const LOSSY: Story = Story {
         propagation_p99_ms: Some(3_000.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(lossy(harness)) },
+    run: |harness| Box::pin(lossy(harness)),
+    ..Story::USUAL
 };
 
 async fn lossy(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let nodes = [CLUSTERS, BROKERS].concat();
     harness
         .lab
@@ -103,9 +99,9 @@ async fn lossy(harness: &mut Harness) -> Result<()> {
         .set_link(&nodes, &nodes, Link::clean(80).with_jitter(4));
     harness.mark("round trips take 80 ms");
     let losses = harness.apply_faults("5 % of all packets are lost", &[Fault::Loss(50)])?;
-    harness.wait(Duration::from_secs(40)).await;
+    sleep(Duration::from_secs(40)).await;
     harness.check_link_flaps(AKS, losses, 2);
     harness.clear_faults("no more losses")?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }

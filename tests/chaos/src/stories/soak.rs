@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tombolo_lab::fleet::{Id, Role};
 use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, EKS};
 
@@ -12,7 +12,7 @@ use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
 use crate::propagation::Pace;
-use crate::story::{Affected, BASELINE, Needs, Running, Share, Story};
+use crate::story::{BASELINE, Needs, Share, Story};
 
 /// Default length.
 pub const LENGTH: Duration = Duration::from_secs(20 * 60);
@@ -55,13 +55,13 @@ pub(super) const SOAK: Story = Story {
         },
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
     budget: Budget {
         interrupted: None,
         datagram_outage_ms: None,
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(soak(harness)) },
+    run: |harness| Box::pin(soak(harness)),
+    ..Story::USUAL
 };
 
 /// Sidecars log and trace every request. Nothing listens at the collector's address, so they must drop the spans.
@@ -81,8 +81,9 @@ async fn soak(harness: &mut Harness) -> Result<()> {
             .layout
             .apply(cluster, "telemetry-policy", &[telemetry()])?;
     }
-    harness.wait(BASELINE).await;
-    let length = harness.soak_for();
+    sleep(BASELINE).await;
+
+    let length = harness.soak_for;
     let restarted = [AKS, EKS];
     harness.measure_resources(&restarted.map(|cluster| (cluster, Role::Gateway)));
     let fleet = harness.lab.fleet.clone();
@@ -109,7 +110,7 @@ async fn soak(harness: &mut Harness) -> Result<()> {
                 let what = format!("the gateway of {} is restarted", gateway.0.name);
                 if restarts % 4 < 2 {
                     harness.kill(what, gateway).await?;
-                    start_again(harness, gateway)?;
+                    harness.start_again(gateway)?;
                 } else {
                     harness.mark_failure(what);
                     draining = Some((gateway, Box::pin(fleet.stop(gateway, DRAIN))));
@@ -119,19 +120,19 @@ async fn soak(harness: &mut Harness) -> Result<()> {
             (gateway, ended) = drained(&mut draining), if draining.is_some() => {
                 ended?;
                 draining = None;
-                start_again(harness, gateway)?;
+                harness.start_again(gateway)?;
             }
         }
     }
     if draining.is_some() {
         let (gateway, ended) = drained(&mut draining).await;
         ended?;
-        start_again(harness, gateway)?;
+        harness.start_again(gateway)?;
     }
     harness.mark(format!("{restarts} gateways were restarted"));
     let part = length.as_secs_f64() / LENGTH.as_secs_f64();
     let wanted = (f64::from(EXPORTS) * part) as u64;
-    let exported = harness.exported();
+    let exported = harness.propagation.exported();
     // The last few exports may not have been added yet.
     harness.check(
         format!("{wanted} exports were added"),
@@ -143,12 +144,6 @@ async fn soak(harness: &mut Harness) -> Result<()> {
     for cluster in CLUSTERS {
         harness.wait_for_control_plane(cluster).await?;
     }
-    Ok(())
-}
-
-fn start_again(harness: &mut Harness, gateway: Id) -> Result<()> {
-    harness.lab.fleet.start(gateway)?;
-    harness.mark_recovery("it is started again");
     Ok(())
 }
 

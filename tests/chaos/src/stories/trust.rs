@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tombolo_lab::fleet::Role;
 use tombolo_lab::wait::until;
 use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Needs, Running, Share, Story};
+use crate::story::{COOLDOWN, Needs, Story};
 
 /// Time until processes notice a new wall clock, which they check every minute, and renew their certificates.
 const RENEWAL_TIME: Duration = Duration::from_secs(70);
@@ -24,34 +23,30 @@ const STAGE_DEADLINE: Duration = Duration::from_secs(60);
 pub(super) const EXPIRED: Story = Story {
     name: "certificates-expire",
     title: "all clocks jump by 13 hours, so that all leaf certificates (12 h) have expired",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         clocks: true,
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
     budget: Budget {
         interrupted: None,
         datagram_outage_ms: Budget::FAILOVER.datagram_outage_ms,
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(expired(harness)) },
+    run: |harness| Box::pin(expired(harness)),
+    ..Story::USUAL
 };
 
 async fn expired(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for node in CLUSTERS.iter().chain(&BROKERS) {
         harness.lab.set_clock(*node, "+13h")?;
     }
     harness.mark("every wall clock jumps 13 hours ahead");
-    harness.wait(RENEWAL_TIME).await;
+    sleep(RENEWAL_TIME).await;
     // Open connections have stayed open. Now the peers must authenticate again.
     let at = harness
         .kill("the gateway of aks-westeurope is killed", (AKS, Role::Gateway))
         .await?;
-    harness.mark_recovery("it is started again");
-    harness.lab.fleet.start((AKS, Role::Gateway))?;
+    harness.start_again((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
     let took = Duration::from_micros(harness.now_us() - at);
     harness.check_time(
@@ -69,23 +64,18 @@ async fn expired(harness: &mut Harness) -> Result<()> {
     harness
         .check_writes_resume(AKS, GKE, Duration::from_secs(5))
         .await?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
 pub(super) const ROTATED: Story = Story {
     name: "root-rotated",
     title: "the root is rotated under load, in all three steps",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(rotated(harness)) },
+    run: |harness| Box::pin(rotated(harness)),
+    ..Story::USUAL
 };
 
 async fn rotated(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for expected in ["staged", "switched", "steady"] {
         let took = advance(harness).await?;
         let status: Value = serde_json::from_str(&harness.lab.must("ca status -o json").await?)
@@ -96,14 +86,14 @@ async fn rotated(harness: &mut Harness) -> Result<()> {
             status["stage"] == expected,
             format!("{} after {} ms", status["stage"], took.as_millis()),
         );
-        harness.wait(Duration::from_secs(5)).await;
+        sleep(Duration::from_secs(5)).await;
     }
     // No part may still need the old root.
     harness.lab.fleet.restart((AKS, Role::Agent)).await?;
     let at = harness.mark("the agent of aks-westeurope was killed and is back");
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(at, Some(AKS));
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 

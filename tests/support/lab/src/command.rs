@@ -8,9 +8,6 @@ use anyhow::{Context, Result, bail};
 use crate::wide_area::Node;
 
 /// Runs commands with `ip -batch`, in the namespace of `node` or of the bridge.
-///
-/// # Errors
-/// The output of `ip` and the commands.
 pub fn ip(node: Option<Node>, lines: &str) -> Result<()> {
     let mut args = vec!["-batch", "-"];
     if let Some(node) = node {
@@ -38,9 +35,6 @@ pub fn run(program: &str, args: &[&str]) -> Result<String> {
 }
 
 /// Like [`run`], with input.
-///
-/// # Errors
-/// Those of [`run`].
 pub fn with_input(program: &str, args: &[&str], input: &str) -> Result<String> {
     let mut child = Command::new(program)
         .args(args)

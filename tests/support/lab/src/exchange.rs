@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -106,14 +106,18 @@ pub async fn timed(work: impl Future<Output = io::Result<()>>) -> io::Result<Dur
     Ok(began.elapsed())
 }
 
-/// Opens all connections at once, and uses each for one call.
-pub async fn open_all(address: SocketAddr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
+/// Opens `count` connections, `at_once` at a time, and uses each for one call.
+pub async fn open_all(address: SocketAddr, count: usize, at_once: usize) -> io::Result<Vec<TcpStream>> {
     let one = async |_| {
         let mut stream = connect(address).await?;
-        call(&mut stream, 0, 0, 1).await?;
-        stream.into_std()
+        call(&mut stream, 0, 1, 1).await?;
+        Ok(stream)
     };
-    try_join_all((0..count).map(one)).await
+    stream::iter(0..count)
+        .map(one)
+        .buffer_unordered(at_once)
+        .try_collect()
+        .await
 }
 
 /// Calls on a new connection. Returns the number of the node that answers.

@@ -161,25 +161,16 @@ impl Fleet {
     }
 
     /// Kills the process, like a crash, and keeps it stopped.
-    ///
-    /// # Errors
-    /// The process is not running or does not exit.
     pub async fn kill(&self, id: Id) -> Result<()> {
         self.end(id, Signal::SIGKILL, KILL_DEADLINE).await.map(drop)
     }
 
     /// Sends SIGTERM, waits for the exit, and keeps the process stopped. Returns the exit status and the duration.
-    ///
-    /// # Errors
-    /// The process is not running or has not exited after `deadline`.
     pub async fn stop(&self, id: Id, deadline: Duration) -> Result<(ExitStatus, Duration)> {
         self.end(id, Signal::SIGTERM, deadline).await
     }
 
     /// Kills the process if it is running, and removes it.
-    ///
-    /// # Errors
-    /// The process does not exit.
     pub async fn remove(&self, id: Id) -> Result<()> {
         if self.pids().contains_key(&id) {
             self.kill(id).await?;
@@ -189,9 +180,6 @@ impl Fleet {
     }
 
     /// Kills and removes all processes.
-    ///
-    /// # Errors
-    /// A process does not exit.
     pub async fn remove_all(&self) -> Result<()> {
         let all: Vec<Id> = self.0.processes.lock().keys().copied().collect();
         for id in all {
@@ -234,7 +222,6 @@ impl Fleet {
     }
 
     /// The process ids of all running processes.
-    #[must_use]
     pub fn pids(&self) -> BTreeMap<Id, u32> {
         let processes = self.0.processes.lock();
         let running = processes

@@ -6,10 +6,13 @@ mod wire;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 pub use self::wire::WireBytes;
 use crate::client::{Caller, ClientKind, Load, Request};
+use crate::exchange::open_all;
 use crate::fleet::Role;
 use crate::wait::{SETTLE_LIMIT, until};
 use crate::wide_area::{AKS, GKE, Link, Node, join_thread, thread_within};
@@ -22,6 +25,9 @@ pub const SERVER: Node = AKS;
 
 /// The port of the server, for TCP and UDP.
 pub const PORT: u16 = 9000;
+
+/// The time limit for all connections of a pool.
+const OPEN_LIMIT: Duration = Duration::from_secs(30);
 
 /// How a client reaches the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,6 +144,22 @@ pub async fn until_served(address: SocketAddr) -> Result<()> {
     let call = async || caller(address).check_served_by(SERVER, Load::of([request])).await;
 
     until(&format!("a call to {address} is served"), SETTLE_LIMIT, call).await
+}
+
+/// Opens connections of clients all at once, and uses each for one call.
+pub async fn open_pool(address: SocketAddr, count: usize) -> Result<Vec<TcpStream>> {
+    let opened = as_client(async move || {
+        let streams = timeout(OPEN_LIMIT, open_all(address, count, usize::MAX)).await??;
+        Ok(Vec::from_iter(streams.into_iter().map(TcpStream::into_std)))
+    });
+
+    let streams = opened
+        .await
+        .with_context(|| format!("cannot open {count} connections to {address}"))?;
+    streams
+        .into_iter()
+        .map(|stream| Ok(TcpStream::from_std(stream?)?))
+        .collect()
 }
 
 /// Runs `work` in the network of the clients.

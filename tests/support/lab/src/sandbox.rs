@@ -19,7 +19,7 @@ const RUN: &str = "/run";
 
 /// Runs this program with `args` in new namespaces, and waits for it.
 ///
-/// The child is killed if this process ends. Returns an error message if the child failed or took longer than `limit`.
+/// The child is killed if this process ends. Returns the end of a sentence if the child failed or took longer than `limit`.
 ///
 /// # Errors
 /// The child cannot be started, or this process was interrupted.
@@ -54,12 +54,8 @@ pub async fn run(args: &[&str], limit: Duration) -> Result<Option<String>> {
     };
     Ok(match ended {
         Ok(status) if status.as_ref().is_ok_and(std::process::ExitStatus::success) => None,
-        Ok(status) => Some(format!("`{}` failed: {status:?}", args.join(" "))),
-        Err(_) => Some(format!(
-            "`{}` has not ended after {} s",
-            args.join(" "),
-            limit.as_secs()
-        )),
+        Ok(status) => Some(format!("has ended with {}", status?)),
+        Err(_) => Some(format!("has not ended after {} s", limit.as_secs())),
     })
 }
 

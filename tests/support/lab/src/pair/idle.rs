@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use anyhow::Result;
+use tokio::time::{Instant, sleep};
 
-use super::{Way, WireBytes, as_client};
-use crate::Lab;
-use crate::exchange::open_all;
+use super::WireBytes;
 
 /// The connections of a client's pool.
 pub const POOL_SIZE: usize = 20;
@@ -24,28 +21,7 @@ pub const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
 
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
 
-const OPEN_LIMIT: Duration = Duration::from_secs(30);
-
-/// Connections of clients, each after one call.
-///
-/// # Errors
-/// A call has failed.
-pub async fn open_pool(lab: &Lab, way: Way, count: usize) -> Result<Vec<TcpStream>> {
-    let address = way.address(lab).await?;
-    let streams = as_client(move || async move { Ok(timeout(OPEN_LIMIT, open_all(address, count)).await??) })
-        .await
-        .with_context(|| format!("cannot open {count} connections by {way:?}"))?;
-
-    streams
-        .into_iter()
-        .map(|stream| Ok(TcpStream::from_std(stream)?))
-        .collect()
-}
-
 /// Watches the lab's link for `time`. Returns what Tombolo would send in a month, in GB.
-///
-/// # Errors
-/// The counters cannot be read.
 pub async fn monthly_gb(time: Duration) -> Result<f64> {
     WireBytes::take()?;
     let began = Instant::now();

@@ -38,9 +38,6 @@ pub struct WideArea {
 
 impl WideArea {
     /// Creates all nodes, the bridge and the relay. `seed` decides about jitter and loss.
-    ///
-    /// # Errors
-    /// Names the failed command.
     pub(crate) fn make(seed: u64) -> Result<Self> {
         for (setting, value) in SETTINGS {
             let path = format!("/proc/sys/{setting}");
@@ -69,9 +66,6 @@ impl WideArea {
     }
 
     /// Applies `faults` instead of the previous ones.
-    ///
-    /// # Errors
-    /// The error of `nft`.
     pub fn impose(&self, faults: &[Fault]) -> Result<()> {
         command::set_table(None, "faults", &fault::chain(faults))
     }
@@ -98,9 +92,6 @@ impl WideArea {
     }
 
     /// Adds the `host`-th address to `node`.
-    ///
-    /// # Errors
-    /// The error of `ip`.
     pub(crate) fn add_address(&self, node: Node, host: u8) -> Result<()> {
         command::ip(
             Some(node),
@@ -154,9 +145,6 @@ pub(crate) fn server_runtime(node: Node) -> Result<Handle> {
 }
 
 /// Runs `work` on a new thread in the network of `node`, with its own tokio runtime.
-///
-/// # Errors
-/// The thread cannot be started.
 pub(crate) fn thread_within<Work, Running, T>(
     node: Node,
     name: &str,
@@ -181,9 +169,6 @@ where
 }
 
 /// Waits for a thread of [`thread_within`].
-///
-/// # Errors
-/// The error of its work, or that it panicked.
 pub(crate) async fn join_thread<T: Send + 'static>(thread: JoinHandle<Result<T>>) -> Result<T> {
     let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
     joined.unwrap_or_else(|_| bail!("a thread of the test panicked"))
