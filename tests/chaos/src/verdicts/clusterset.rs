@@ -25,6 +25,7 @@ pub(super) async fn start(lab: &mut Lab, plan: &Plan) -> Result<()> {
             .clusters
             .push(Cluster::new(node).with(Role::Sidecar).exporting(exports));
 
+        lab.show_to_commands(node)?;
         if plan.restriction == Some(Restriction::Canary) {
             lab.layout.apply(node, "canary", &canary())?;
         }

@@ -1,5 +1,6 @@
 //! Runs the commands of an operator. Their paths are relative to the root of the lab.
 
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,6 +15,9 @@ use super::Lab;
 use crate::fleet::Role;
 use crate::wait::{SETTLE_LIMIT, until};
 use crate::wide_area::{GROUP, Node};
+
+/// The data directory of commands.
+const DATA_DIR: &str = "operator";
 
 /// The end of a command.
 #[derive(Debug, Clone)]
@@ -43,6 +47,13 @@ impl Lab {
         let report = self.run_with(program, words).await?;
         ensure!(report.code == 0, "`tombolo {words}` failed: {}", report.text);
         Ok(report.output)
+    }
+
+    /// Lets commands ask the agent and the gateway of a cluster, as `--context` does in Kubernetes.
+    pub fn show_to_commands(&self, node: Node) -> Result<()> {
+        let clusters = self.layout.root.join(DATA_DIR).join("clusters");
+        std::fs::create_dir_all(&clusters)?;
+        Ok(symlink(self.layout.data(node), clusters.join(node.name))?)
     }
 
     /// The JSON of `tombolo status`, also if it reports a problem.
@@ -100,7 +111,7 @@ impl Lab {
             .current_dir(&self.layout.root)
             .env("TOMBOLO_BROKER", broker.api().to_string())
             .env("TOMBOLO_IDENTITY", self.layout.data(GROUP[0]).join("operator"))
-            .env("TOMBOLO_DATA_DIR", self.layout.root.join("none"))
+            .env("TOMBOLO_DATA_DIR", self.layout.root.join(DATA_DIR))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
