@@ -8,9 +8,9 @@ use crate::figures::Figures;
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Budget {
     /// Allowed failed requests, except those in flight at a failure.
-    pub failed: u64,
+    pub failed: usize,
     /// Allowed failed requests that were in flight at a failure. None: no limit.
-    pub interrupted: Option<u64>,
+    pub interrupted: Option<usize>,
     /// Allowed p99 of the failover time of new requests.
     pub failover_p99_ms: Option<f64>,
     /// Allowed time without answers to datagrams after a failure. Zero: no datagram may be lost, not even in flight.
@@ -18,9 +18,9 @@ pub struct Budget {
     /// Allowed other lost datagrams, per mille of all.
     pub datagrams_lost_per_mille: Option<f64>,
     /// Allowed DNS answers with an endpoint that was withdrawn more than a second before.
-    pub dns_stale: u64,
+    pub dns_stale: usize,
     /// Allowed DNS queries without an address in the answer.
-    pub dns_failed: u64,
+    pub dns_failed: usize,
     /// Allowed p99 of the propagation time of new exports. Exempt exports do not count.
     pub propagation_p99_ms: Option<f64>,
 }

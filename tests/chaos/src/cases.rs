@@ -149,7 +149,7 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
 
         (Subject::Goodput(_), "combined") => combined::run(lab).await,
         (Subject::Goodput(_), _) if let Some(count) = case.strip_prefix("simulated-") => {
-            goodput::simulated::run_seeds(seed(count)?)
+            goodput::simulated::run_seeds(0..seed(count)?)
         }
         (Subject::Goodput(_), _) => {
             let plan = goodput::plan::Plan::of(seed(case)?);

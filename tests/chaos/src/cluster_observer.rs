@@ -41,7 +41,7 @@ pub struct StateChange {
     pub change: Change,
 }
 
-const POLICIES: [LossPolicy; 2] = [LossPolicy::Degrade, LossPolicy::Withdraw];
+pub(crate) const POLICIES: [LossPolicy; 2] = [LossPolicy::Degrade, LossPolicy::Withdraw];
 
 /// Observes until it is dropped.
 #[derive(Debug)]
@@ -107,6 +107,13 @@ impl ClusterObserver {
             state_changes,
             task: task.abort_handle(),
         })
+    }
+
+    /// The changes of `cluster` since `since_us`.
+    pub fn changes(&self, cluster: Node, since_us: u64) -> Vec<Change> {
+        let mut changes = self.so_far();
+        changes.retain(|observed| observed.cluster == cluster.name && observed.at_us >= since_us);
+        changes.into_iter().map(|observed| observed.change).collect()
     }
 
     /// All changes until now, oldest first.

@@ -85,7 +85,7 @@ pub struct Evidence<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Times {
     /// Number of values.
-    pub count: u64,
+    pub count: usize,
     /// The median.
     pub p50_ms: f64,
     /// The 99th percentile. With fewer than 100 values, the longest.
@@ -100,7 +100,7 @@ impl Times {
     pub fn of(us: Vec<u64>) -> Option<Self> {
         let last = *us.iter().max()?;
         Some(Self {
-            count: count(us.len()),
+            count: us.len(),
             p50_ms: ms(percentile(&us, 50)),
             p99_ms: ms(percentile(&us, 99)),
             max_ms: ms(last),
@@ -112,13 +112,13 @@ impl Times {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
     /// HTTP requests and TCP flows.
-    pub requests_total: u64,
+    pub requests_total: usize,
     /// Failed requests that were in flight at a failure.
-    pub requests_interrupted: u64,
+    pub requests_interrupted: usize,
     /// All other failed requests.
-    pub requests_failed: u64,
+    pub requests_failed: usize,
     /// Reasons of the failures, the most frequent first.
-    pub failures: Vec<(String, u64)>,
+    pub failures: Vec<(String, usize)>,
     /// Duration of successful requests.
     pub request: Option<Times>,
     /// Time from the failure to the answer, for requests that started after the failure and before the first answer
@@ -128,26 +128,26 @@ pub struct Figures {
     /// fails.
     pub baseline_share: Option<f64>,
     /// Datagrams sent.
-    pub datagrams_total: u64,
+    pub datagrams_total: usize,
     /// Unanswered datagrams that were in flight at a failure or sent within 5 s after it. Clients do not repeat
     /// datagrams.
-    pub datagrams_lost_to_failures: u64,
+    pub datagrams_lost_to_failures: usize,
     /// All other unanswered datagrams.
-    pub datagrams_lost: u64,
+    pub datagrams_lost: usize,
     /// Longest time from a failure to the last datagram that was lost because of it.
     pub datagram_outage_ms: Option<f64>,
     /// DNS queries for services that must always resolve.
-    pub dns_asked: u64,
+    pub dns_asked: usize,
     /// DNS queries without an address in the answer.
-    pub dns_failed: u64,
+    pub dns_failed: usize,
     /// DNS answers with an endpoint of a cluster that was withdrawn more than a second before.
-    pub dns_stale: u64,
+    pub dns_stale: usize,
     /// Number of withdrawals of clusters, counted for each loss policy.
-    pub withdrawals: u64,
+    pub withdrawals: usize,
     /// New exports: time from the manifest to a DNS answer in another cluster.
     pub propagation: Option<Times>,
     /// New exports that never became visible, without an exemption.
-    pub propagation_unseen: u64,
+    pub propagation_unseen: usize,
     /// Removed exports: time from the removal of the manifest to NXDOMAIN in another cluster.
     pub withdrawal: Option<Times>,
 }
@@ -168,9 +168,9 @@ impl Figures {
         let windows = withdrawn(evidence.state_changes, evidence.end_us);
         let (appeared, vanished) = export_changes(evidence);
         Self {
-            requests_total: count(requests().count()),
-            requests_interrupted: count(interrupted),
-            requests_failed: count(failed.len() - interrupted),
+            requests_total: requests().count(),
+            requests_interrupted: interrupted,
+            requests_failed: failed.len() - interrupted,
             failures: reasons(&failed),
             request: Times::of(served.map(|sample| sample.ended_us - sample.started_us).collect()),
             failover: failover(evidence.record, &failures, evidence.affected),
@@ -179,24 +179,20 @@ impl Figures {
             datagrams_lost_to_failures: datagrams.to_failures,
             datagrams_lost: datagrams.otherwise,
             datagram_outage_ms: datagrams.outage_us.map(ms),
-            dns_asked: count(evidence.record.names.len()),
-            dns_failed: count(
-                evidence
-                    .record
-                    .names
-                    .iter()
-                    .filter(|answer| answer.addresses.is_empty())
-                    .count(),
-            ),
+            dns_asked: evidence.record.names.len(),
+            dns_failed: evidence
+                .record
+                .names
+                .iter()
+                .filter(|answer| answer.addresses.is_empty())
+                .count(),
             dns_stale: stale(evidence.record, evidence.owners, &windows),
-            withdrawals: count(windows.len()),
+            withdrawals: windows.len(),
             propagation: Times::of(appeared.iter().filter_map(|export| export.took_us()).collect()),
-            propagation_unseen: count(
-                appeared
-                    .iter()
-                    .filter(|export| export.took_us().is_none())
-                    .count(),
-            ),
+            propagation_unseen: appeared
+                .iter()
+                .filter(|export| export.took_us().is_none())
+                .count(),
             withdrawal: Times::of(vanished.iter().filter_map(|export| export.took_us()).collect()),
         }
     }
@@ -285,9 +281,9 @@ fn baseline_share(record: &Record, failures: &[Failure], affected: Affected) -> 
 }
 
 struct Datagrams {
-    total: u64,
-    to_failures: u64,
-    otherwise: u64,
+    total: usize,
+    to_failures: usize,
+    otherwise: usize,
     outage_us: Option<u64>,
 }
 
@@ -361,7 +357,7 @@ fn withdrawn(state_changes: &[StateChange], end_us: u64) -> Vec<Withdrawn> {
     windows
 }
 
-fn stale(record: &Record, owners: &Owners, windows: &[Withdrawn]) -> u64 {
+fn stale(record: &Record, owners: &Owners, windows: &[Withdrawn]) -> usize {
     let is_stale = |service_name: &str, at_us: u64, cluster: &str| {
         windows.iter().any(|window| {
             window.cluster == cluster
@@ -375,7 +371,7 @@ fn stale(record: &Record, owners: &Owners, windows: &[Withdrawn]) -> u64 {
             .filter_map(|address| owners.get(address))
             .any(|owner| is_stale(answer.service, answer.at_us, owner))
     });
-    count(answers.count())
+    answers.count()
 }
 
 /// The new and the removed exports, without exempt and inconclusive ones.
@@ -398,20 +394,16 @@ fn export_changes<'a>(evidence: &Evidence<'a>) -> (Vec<&'a ExportChange>, Vec<&'
         .partition(|export| export.expected == Expected::Appears)
 }
 
-fn reasons(failed: &[&Sample]) -> Vec<(String, u64)> {
-    let mut counted = std::collections::BTreeMap::<String, u64>::new();
+fn reasons(failed: &[&Sample]) -> Vec<(String, usize)> {
+    let mut counted = std::collections::BTreeMap::<String, usize>::new();
     for sample in failed {
         let reason = format!("{:?}: {:?}", sample.kind, sample.outcome);
         *counted.entry(reason.to_lowercase()).or_default() += 1;
     }
-    let mut reasons: Vec<(String, u64)> = counted.into_iter().collect();
+    let mut reasons: Vec<(String, usize)> = counted.into_iter().collect();
     reasons.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     reasons.truncate(REASONS_MAX);
     reasons
-}
-
-fn count(count: usize) -> u64 {
-    u64::try_from(count).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

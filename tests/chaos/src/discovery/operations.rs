@@ -108,6 +108,7 @@ pub async fn upgrade(lab: &mut Lab) -> Result<String> {
     for cluster in [EXPORTER, IMPORTER] {
         lab.join(cluster, lab.binaries.of(cluster)).await?;
     }
+    lab.until_all_ready().await?;
 
     let steps = async {
         elect(lab, third)

@@ -1,6 +1,7 @@
 //! Runs a [`Plan`] on simulated time, with the product's decisions.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -54,13 +55,13 @@ struct RunningCall {
     sample: Sample,
 }
 
-/// Runs the first `count` seeds.
+/// Runs these seeds.
 ///
 /// # Errors
 /// Names each bound that does not hold, with its plan.
-pub fn run_seeds(count: u64) -> Result<String> {
+pub fn run_seeds(seeds: Range<u64>) -> Result<String> {
     let fault = |plan| Some(format!("\n{}\n  {plan:?}", run(&plan).err()?));
-    let faults: String = (0..count).map(Plan::of).filter_map(fault).collect();
+    let faults: String = seeds.map(Plan::of).filter_map(fault).collect();
 
     ensure!(faults.is_empty(), faults);
     Ok("all seeds keep their bounds".to_owned())
@@ -179,10 +180,16 @@ impl<'p> Simulation<'p> {
     }
 }
 
+/// Two tests share the seeds, so that they run at the same time.
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_failover_keeps_its_bounds_in_200_seeds() {
-        super::run_seeds(200).unwrap();
+    fn a_failover_keeps_its_bounds_in_the_first_100_seeds() {
+        super::run_seeds(0..100).unwrap();
+    }
+
+    #[test]
+    fn a_failover_keeps_its_bounds_in_the_next_100_seeds() {
+        super::run_seeds(100..200).unwrap();
     }
 }

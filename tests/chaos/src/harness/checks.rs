@@ -14,7 +14,7 @@ use tombolo_lab::wide_area::{CLUSTERS, Node};
 use tombolo_trust::shell::files::IdentityDir;
 
 use super::Harness;
-use crate::cluster_observer::Change;
+use crate::cluster_observer::{Change, POLICIES};
 use crate::clusterset::temporary_export;
 use crate::load::Kind;
 
@@ -116,74 +116,41 @@ impl Harness {
     /// Checks that the clients' cluster has withdrawn `cluster` for both loss policies. Otherwise no DNS answer could
     /// be stale.
     pub fn check_withdrawn(&mut self, cluster: Node) {
-        let policies = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.cluster == cluster.name)
-            .filter_map(|observed| match observed.change {
-                Change::Verdict(policy, Verdict::Withdraw) => Some(policy.as_str()),
-                _ => None,
-            })
-            .collect::<std::collections::BTreeSet<_>>();
-        self.check(
-            format!("{} was withdrawn for both loss policies", cluster.name),
-            policies.len() == 2,
-            format!("{policies:?}"),
-        );
+        let changes = self.cluster_observer.changes(cluster, 0);
+        let found = POLICIES.map(|policy| changes.contains(&Change::Verdict(policy, Verdict::Withdraw)));
+
+        let what = format!("{} was withdrawn for both loss policies", cluster.name);
+        self.check(what, found == [true; 2], format!("{POLICIES:?}: {found:?}"));
     }
 
     /// Checks that the clients' cluster has seen the lease of `cluster` as lost.
     pub fn check_lease_lost(&mut self, cluster: Node) {
-        let lost = self.cluster_observer.so_far().iter().any(|observed| {
-            observed.cluster == cluster.name && observed.change == Change::Lease(Lease::Lost)
-        });
-        self.check(
-            format!("the lease of {} was lost", cluster.name),
-            lost,
-            if lost { "lost" } else { "not lost" },
-        );
+        let changes = self.cluster_observer.changes(cluster, 0);
+        let is_lost = changes.contains(&Change::Lease(Lease::Lost));
+
+        let what = format!("the lease of {} was lost", cluster.name);
+        self.check(what, is_lost, format!("{changes:?}"));
     }
 
     /// Checks that no lease was lost.
     pub fn check_leases_kept(&mut self) {
-        let lost: Vec<String> = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.change == Change::Lease(Lease::Lost))
-            .map(|observed| format!("{} at {} ms", observed.cluster, observed.at_us / 1000))
-            .collect();
-        let found = if lost.is_empty() {
-            "none".to_owned()
-        } else {
-            lost.join(", ")
-        };
-        self.check("no healthy cluster loses its lease", lost.is_empty(), found);
+        let mut lost = self.cluster_observer.so_far();
+        lost.retain(|observed| observed.change == Change::Lease(Lease::Lost));
+
+        let what = "no healthy cluster loses its lease";
+        self.check(what, lost.is_empty(), format!("{lost:?}"));
     }
 
     /// Checks that the link to `cluster` was suspect or down at most `max` times since `since_us`.
     pub fn check_link_flaps(&mut self, cluster: Node, since_us: u64, max: usize) {
-        let flaps = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.cluster == cluster.name && observed.at_us >= since_us)
-            .filter(|observed| {
-                matches!(
-                    observed.change,
-                    Change::Link(LinkState::Suspect | LinkState::Down)
-                )
-            })
-            .count();
-        self.check(
-            format!(
-                "the link to {} is suspect or down at most {max} times",
-                cluster.name
-            ),
-            flaps <= max,
-            format!("{flaps} times"),
+        let mut flaps = self.cluster_observer.changes(cluster, since_us);
+        flaps.retain(|change| matches!(change, Change::Link(LinkState::Suspect | LinkState::Down)));
+
+        let what = format!(
+            "the link to {} is suspect or down at most {max} times",
+            cluster.name
         );
+        self.check(what, flaps.len() <= max, format!("{} times", flaps.len()));
     }
 
     /// Checks that `cluster` served the last requests.

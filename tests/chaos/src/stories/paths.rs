@@ -93,15 +93,15 @@ pub(super) const LOSSY: Story = Story {
 
 async fn lossy(harness: &mut Harness) -> Result<()> {
     let nodes = [CLUSTERS, BROKERS].concat();
-    harness
-        .lab
-        .network
-        .set_link(&nodes, &nodes, Link::clean(80).with_jitter(4));
-    harness.mark("round trips take 80 ms");
-    let losses = harness.apply_faults("5 % of all packets are lost", &[Fault::Loss(50)])?;
+    let link = Link::clean(80).with_jitter(4);
+
+    let losses = harness.mark_failure("round trips take 80 ms, and 5 % of all packets are lost");
+    harness.lab.network.set_link(&nodes, &nodes, link.with_loss(0.05));
     sleep(Duration::from_secs(40)).await;
     harness.check_link_flaps(AKS, losses, 2);
-    harness.clear_faults("no more losses")?;
+
+    harness.lab.network.set_link(&nodes, &nodes, link);
+    harness.mark_recovery("no more losses");
     sleep(COOLDOWN).await;
     Ok(())
 }

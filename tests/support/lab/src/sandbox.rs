@@ -72,9 +72,8 @@ pub fn prepare() -> Result<()> {
     command::run("ip", &["netns", "add", "probe"])
         .context("cannot make a network namespace; run as root, or allow user namespaces")?;
     command::run("ip", &["netns", "delete", "probe"])?;
-    let probe = "table inet probe {\n  chain forward {\n    type filter hook forward priority 0;\n    numgen random mod 1000 < 1 counter drop\n  }\n}\ndelete table inet probe\n";
-    command::with_input("nft", &["-f", "-"], probe)
-        .context("nftables cannot drop packets here; the kernel needs nf_tables and nft_numgen")?;
+    command::set_table(None, "probe", "")
+        .context("nftables does not work here; the kernel needs nf_tables")?;
     if !Path::new("/dev/net/tun").exists() {
         bail!("/dev/net/tun is missing, which the relay needs; run `modprobe tun`");
     }

@@ -29,6 +29,6 @@ pub async fn until<T>(what: &str, limit: Duration, mut attempt: impl AsyncFnMut(
 
 impl fmt::Display for Fatal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("this must never happen")
+        formatter.write_str("waiting does not help")
     }
 }

@@ -1,4 +1,4 @@
-//! Packet loss as nftables rules.
+//! Partitions and firewalls as nftables rules.
 
 use std::net::SocketAddr;
 
@@ -22,8 +22,6 @@ pub enum Fault {
     Tcp(Node, Node),
     /// Everything to one TCP port.
     Port(SocketAddr),
-    /// A random part of all packets, per mille.
-    Loss(u16),
 }
 
 impl Fault {
@@ -48,7 +46,6 @@ impl Fault {
                 .map(|pair| format!("{pair} meta l4proto tcp"))
                 .to_vec(),
             Self::Port(to) => vec![format!("ip daddr {} tcp dport {}", to.ip(), to.port())],
-            Self::Loss(per_mille) => vec![format!("numgen random mod 1000 < {per_mille}")],
         }
     }
 }
@@ -83,12 +80,8 @@ mod tests {
                 ],
             ),
             (
-                &[Fault::Isolated(AKS), Fault::Loss(50)],
-                &[
-                    "ip saddr 10.90.1.0/24",
-                    "ip daddr 10.90.1.0/24",
-                    "numgen random mod 1000 < 50",
-                ],
+                &[Fault::Isolated(AKS)],
+                &["ip saddr 10.90.1.0/24", "ip daddr 10.90.1.0/24"],
             ),
             (
                 &[Fault::Udp(AKS, GKE)],
