@@ -45,9 +45,6 @@ pub struct Harness {
 
 impl Harness {
     /// Starts the clusterset of `story` in `root` and its traffic.
-    ///
-    /// # Errors
-    /// Names what did not start.
     pub async fn start(story: &Story, root: &Path, soak_for: Duration) -> Result<Self> {
         let mut lab = Lab::new(root, 1)?;
         if let Some((broker, mib)) = story.needs.small_disk {
@@ -191,9 +188,6 @@ impl Harness {
     }
 
     /// Waits until all links are up, and records that.
-    ///
-    /// # Errors
-    /// Names the missing links.
     pub async fn wait_for_links(&mut self) -> Result<()> {
         self.lab.until_linked().await?;
         self.mark("all links are up");

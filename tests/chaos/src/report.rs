@@ -43,9 +43,6 @@ struct Source {
 }
 
 /// Writes the report with the last run of each of `stories` at `commit`, from this execution or an earlier one.
-///
-/// # Errors
-/// The error contains the path.
 pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit: &str) -> Result<()> {
     let mut runs = Vec::new();
     for story in stories {
@@ -67,25 +64,16 @@ pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit
 }
 
 /// Stores an outcome for the parent process.
-///
-/// # Errors
-/// The error contains the path.
 pub fn save(outcome: &Outcome, folder: &Path) -> Result<()> {
     put(&folder.join(OUTCOME), &serde_json::to_string(outcome)?)
 }
 
 /// Reads an outcome that [`save`] has stored.
-///
-/// # Errors
-/// The error contains the path.
 pub fn saved(folder: &Path) -> Result<Outcome> {
     parsed(&folder.join(OUTCOME))
 }
 
 /// Stores the run of a story, for this report and later ones.
-///
-/// # Errors
-/// The error contains the path.
 pub fn keep(folder: &Path, run: &StoryRun) -> Result<()> {
     put(&folder.join(RUN), &serde_json::to_string(run)?)
 }
@@ -97,9 +85,6 @@ fn parsed<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
 }
 
 /// Copies the logs of a story out of its temporary folder.
-///
-/// # Errors
-/// The error contains the path.
 pub fn keep_logs(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let path = entry?.path();

@@ -87,9 +87,6 @@ pub async fn new_broker(lab: &mut Lab) -> Result<String> {
 
 /// Upgrades a group of an earlier release broker by broker, under writes. On the way, a leader of each version feeds a broker
 /// of the other one by snapshot.
-///
-/// # Errors
-/// Names the step that failed.
 pub async fn upgrade(lab: &mut Lab) -> Result<String> {
     lab.prepare(clusterset(1, Profile::Lan)).await?;
 

@@ -68,9 +68,6 @@ impl Harness {
     }
 
     /// Waits until the agent of `cluster` is connected to a quorum and has published everything.
-    ///
-    /// # Errors
-    /// The state of the agent.
     pub async fn wait_for_control_plane(&mut self, cluster: Node) -> Result<()> {
         let what = format!("{} is connected to the brokers", cluster.name);
         let is_connected = async || {

@@ -39,9 +39,6 @@ const OPEN_MAX: Duration = Duration::from_secs(1);
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the test in `lab`, which is not started yet. Returns a line with the figures.
-///
-/// # Errors
-/// Names what did not hold.
 pub async fn run(lab: &mut Lab, way: Way) -> Result<String> {
     // The server's cluster only dials out, so the only way leads through the caller's gateway, as in Kubernetes.
     let gateways = Gateways {

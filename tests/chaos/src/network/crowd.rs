@@ -32,9 +32,6 @@ const CALLING: Duration = Duration::from_secs(20);
 const CALL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs the test in `lab`, which is not started yet. Returns a line with figures for each transport.
-///
-/// # Errors
-/// Names what did not hold.
 pub async fn run(lab: &mut Lab) -> Result<String> {
     let quic = run_over(lab, "quic").await?;
     lab.stop().await?;

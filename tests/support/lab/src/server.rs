@@ -38,6 +38,8 @@ pub struct Visit {
     /// The [`crate::client::Call::id`].
     pub call: u64,
     pub at: Instant,
+    /// The other end of its connection.
+    pub peer: SocketAddr,
 }
 
 #[derive(Debug)]

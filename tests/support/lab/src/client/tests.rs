@@ -1,5 +1,7 @@
 //! Client and server on the loopback interface.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::Protocol;
 use crate::server::{Behaviour, Server, Share};
@@ -14,9 +16,18 @@ const HTTP: [ClientKind; 4] = [
 
 const PATIENT: Request = Request::quick(Duration::from_secs(600));
 
-async fn call(kind: ClientKind, protocol: Protocol, behaviour: Behaviour, load: Load) -> Vec<Call> {
+fn server(behaviour: Behaviour) -> Server {
     let server = Server::new(AKS);
     server.behave(behaviour);
+    server
+}
+
+async fn call(kind: ClientKind, server: &Server, load: Load) -> Vec<Call> {
+    let protocol = if kind == ClientKind::Bytes {
+        Protocol::Bytes
+    } else {
+        Protocol::Http
+    };
     let address = server
         .listen(([127, 0, 0, 1], 0).into(), protocol, 0)
         .await
@@ -35,13 +46,7 @@ async fn call(kind: ClientKind, protocol: Protocol, behaviour: Behaviour, load: 
 async fn each_http_client_records_status_and_server() {
     for kind in HTTP {
         let shedding = Behaviour::failing(Share::Every(2), 429);
-        let calls = call(
-            kind,
-            Protocol::Http,
-            shedding,
-            Load::steady(100.0, PATIENT).take(6),
-        )
-        .await;
+        let calls = call(kind, &server(shedding), Load::steady(100.0, PATIENT).take(6)).await;
 
         let count = |outcome| calls.iter().filter(|call| call.outcome == outcome).count();
         assert_eq!(
@@ -57,20 +62,36 @@ async fn each_http_client_records_status_and_server() {
 async fn a_call_that_hangs_is_abandoned() {
     for kind in [ClientKind::NewConnections, ClientKind::Pool, ClientKind::Grpc] {
         let load = Load::of([Request::quick(Duration::from_millis(20))]);
-        let calls = call(kind, Protocol::Http, Behaviour::HANGING, load).await;
+        let calls = call(kind, &server(Behaviour::HANGING), load).await;
         assert_eq!(calls[0].outcome, Outcome::Abandoned, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn a_flow_names_its_server() {
+async fn a_server_that_hangs_sees_a_half_close() {
     let calls = call(
-        ClientKind::Bytes,
-        Protocol::Bytes,
-        Behaviour::HEALTHY,
+        ClientKind::HalfClosing,
+        &server(Behaviour::HANGING),
         Load::of([PATIENT]),
     )
     .await;
+    assert!(matches!(calls[0].outcome, Outcome::Broken(_)), "{calls:?}");
+}
+
+#[tokio::test]
+async fn a_pool_and_a_channel_keep_their_connection() {
+    for kind in [ClientKind::Pool, ClientKind::Grpc] {
+        let server = server(Behaviour::HEALTHY);
+        call(kind, &server, Load::steady(100.0, PATIENT).take(6).closed(1)).await;
+
+        let peers = BTreeSet::from_iter(server.visits().iter().map(|visit| visit.peer));
+        assert_eq!(peers.len(), 1, "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_flow_names_its_server() {
+    let calls = call(ClientKind::Bytes, &Server::new(AKS), Load::of([PATIENT])).await;
     assert!(calls[0].is_served_by(AKS), "{calls:?}");
 }
 

@@ -71,9 +71,11 @@ async fn answer(
     let (head, body) = request.into_parts();
     body.collect().await?;
 
+    let peer = connection.peer_addr()?;
     let visit = number(&head.headers, CALL).map(|call| Visit {
         call,
         at: Instant::now(),
+        peer,
     });
     state.visits.lock().extend(visit);
 
