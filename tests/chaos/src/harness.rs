@@ -169,6 +169,15 @@ impl Harness {
         });
     }
 
+    /// Records a check that holds if `found` is no error.
+    pub fn check_result(&mut self, what: &str, found: Result<String>) {
+        self.check(
+            what,
+            found.is_ok(),
+            found.unwrap_or_else(|error| format!("{error:#}")),
+        );
+    }
+
     /// Records the check that something has happened within `limit`.
     pub fn check_time(&mut self, what: &str, took: Duration, limit: Duration) {
         let what = format!("{what} within {} s", limit.as_secs());

@@ -102,11 +102,7 @@ impl Harness {
             Ok(format!("entry {entry} of {wanted}"))
         })
         .await;
-        self.check(
-            what,
-            caught_up.is_ok(),
-            caught_up.unwrap_or_else(|error| format!("{error:#}")),
-        );
+        self.check_result(&what, caught_up);
         Ok(())
     }
 

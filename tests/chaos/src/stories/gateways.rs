@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tokio::time::sleep;
 use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::until;
 use tombolo_lab::wide_area::{AKS, GKE};
 
 use crate::budget::Budget;
@@ -131,20 +132,24 @@ async fn moved(harness: &mut Harness) -> Result<()> {
     cluster.gateway.host = HOST;
     harness.lab.configure(&cluster)?;
 
-    let back = harness.mark_recovery("both are back, the gateway at 10.90.1.2");
+    harness.mark_recovery("both are back, the gateway at 10.90.1.2");
     for role in [Role::Agent, Role::Gateway] {
         harness.lab.fleet.start((AKS, role))?;
     }
     harness.wait_for_links().await?;
-    let took_ms = (harness.now_us() - back) / 1000;
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(at, Some(AKS));
-    let peer = harness.lab.link(GKE, AKS).await?["peer"].to_string();
-    harness.check(
-        "peers use the new address",
-        peer.contains(&AKS.address(HOST).to_string()),
-        format!("{peer}, {took_ms} ms after the start"),
-    );
+
+    // The moved gateway may dial first, and its tunnel comes from the first address of its node.
+    let is_dialled = async || {
+        let peer = harness.lab.link(GKE, AKS).await?["peer"].to_string();
+        ensure!(peer.contains(&AKS.address(HOST).to_string()), "they use {peer}");
+        Ok(peer)
+    };
+    let what = "peers use the new address";
+    let peer = until(what, PAUSE, is_dialled).await;
+    harness.check_result(what, peer);
+
     sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
