@@ -8,9 +8,9 @@ use crate::figures::Figures;
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Budget {
     /// Allowed failed requests, except those in flight at a failure.
-    pub failed: u64,
+    pub failed: usize,
     /// Allowed failed requests that were in flight at a failure. None: no limit.
-    pub interrupted: Option<u64>,
+    pub interrupted: Option<usize>,
     /// Allowed p99 of the failover time of new requests.
     pub failover_p99_ms: Option<f64>,
     /// Allowed time without answers to datagrams after a failure. Zero: no datagram may be lost, not even in flight.
@@ -18,9 +18,9 @@ pub struct Budget {
     /// Allowed other lost datagrams, per mille of all.
     pub datagrams_lost_per_mille: Option<f64>,
     /// Allowed DNS answers with an endpoint that was withdrawn more than a second before.
-    pub dns_stale: u64,
+    pub dns_stale: usize,
     /// Allowed DNS queries without an address in the answer.
-    pub dns_failed: u64,
+    pub dns_failed: usize,
     /// Allowed p99 of the propagation time of new exports. Exempt exports do not count.
     pub propagation_p99_ms: Option<f64>,
 }
@@ -49,18 +49,6 @@ impl Budget {
         datagram_outage_ms: Some(1_500.0),
         ..Self::NOTHING
     };
-
-    /// The same budget with any amount of time. What must not happen at all still must not.
-    #[must_use]
-    pub fn without_time_limits(self) -> Self {
-        let endless = |limit: Option<f64>| limit.map(|ms| if ms > 0.0 { f64::INFINITY } else { ms });
-        Self {
-            failover_p99_ms: endless(self.failover_p99_ms),
-            datagram_outage_ms: endless(self.datagram_outage_ms),
-            propagation_p99_ms: endless(self.propagation_p99_ms),
-            ..self
-        }
-    }
 
     /// Messages for all limits that `figures` exceed.
     #[must_use]
@@ -224,9 +212,6 @@ mod tests {
                 matches!(&excesses[..], [only] if only.contains(words)),
                 "{words}: {excesses:?}"
             );
-            let is_time = ["datagram outage", "failover p99", "propagation p99"].contains(&words);
-            let others = Budget::FAILOVER.without_time_limits().exceeded_by(&figures);
-            assert_eq!(others.is_empty(), is_time, "{words}: {others:?}");
         }
         let unnoticed = Figures {
             datagrams_lost_to_failures: 0,
@@ -249,10 +234,6 @@ mod tests {
         ] {
             assert_eq!(Budget::FAILOVER.exceeded_by(&figures), [""; 0]);
             let excesses = Budget::NOTHING.exceeded_by(&figures);
-            assert_eq!(
-                Budget::NOTHING.without_time_limits().exceeded_by(&figures),
-                excesses
-            );
             assert!(
                 matches!(&excesses[..], [only] if only.contains(words)),
                 "{excesses:?}"

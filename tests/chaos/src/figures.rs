@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use tombolo_clusterset::LossPolicy;
 use tombolo_clusterset::reachability::Verdict;
 
-use crate::clock::ms;
+use crate::clock::{ms, percentile};
 use crate::cluster_observer::{Change, StateChange};
-use crate::load::{Kind, Outcome, Record, Sample, Targets};
+use crate::clusterset::HEADLESS;
+use crate::load::{Kind, Owners, Record, Sample};
 use crate::propagation::{Expected, ExportChange};
-use crate::services::service;
 use crate::story::Affected;
 
 /// A DNS answer is stale if it has an endpoint of a cluster that was withdrawn longer ago than this.
@@ -25,7 +25,7 @@ const OUTAGE_US: u64 = 5_000_000;
 const REASONS_MAX: usize = 8;
 
 /// An event of a story.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// When it began.
     pub at_us: u64,
@@ -74,7 +74,7 @@ pub struct Evidence<'a> {
     /// Times in which exports do not count.
     pub exempt: &'a [Exempt],
     /// The cluster of each address.
-    pub targets: &'a Targets,
+    pub owners: &'a Owners,
     /// What the failure affects.
     pub affected: Affected,
     /// The end of the story.
@@ -85,7 +85,7 @@ pub struct Evidence<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Times {
     /// Number of values.
-    pub count: u64,
+    pub count: usize,
     /// The median.
     pub p50_ms: f64,
     /// The 99th percentile. With fewer than 100 values, the longest.
@@ -97,14 +97,12 @@ pub struct Times {
 impl Times {
     /// The percentiles of `us`. None if it is empty.
     #[must_use]
-    pub fn of(mut us: Vec<u64>) -> Option<Self> {
-        us.sort_unstable();
-        let last = *us.last()?;
-        let rank = |percent: usize| us[(us.len() * percent).div_ceil(100).clamp(1, us.len()) - 1];
+    pub fn of(us: Vec<u64>) -> Option<Self> {
+        let last = *us.iter().max()?;
         Some(Self {
-            count: count(us.len()),
-            p50_ms: ms(rank(50)),
-            p99_ms: ms(rank(99)),
+            count: us.len(),
+            p50_ms: ms(percentile(&us, 50)),
+            p99_ms: ms(percentile(&us, 99)),
             max_ms: ms(last),
         })
     }
@@ -114,13 +112,13 @@ impl Times {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
     /// HTTP requests and TCP flows.
-    pub requests_total: u64,
+    pub requests_total: usize,
     /// Failed requests that were in flight at a failure.
-    pub requests_interrupted: u64,
+    pub requests_interrupted: usize,
     /// All other failed requests.
-    pub requests_failed: u64,
+    pub requests_failed: usize,
     /// Reasons of the failures, the most frequent first.
-    pub failures: Vec<(String, u64)>,
+    pub failures: Vec<(String, usize)>,
     /// Duration of successful requests.
     pub request: Option<Times>,
     /// Time from the failure to the answer, for requests that started after the failure and before the first answer
@@ -130,26 +128,26 @@ pub struct Figures {
     /// fails.
     pub baseline_share: Option<f64>,
     /// Datagrams sent.
-    pub datagrams_total: u64,
+    pub datagrams_total: usize,
     /// Unanswered datagrams that were in flight at a failure or sent within 5 s after it. Clients do not repeat
     /// datagrams.
-    pub datagrams_lost_to_failures: u64,
+    pub datagrams_lost_to_failures: usize,
     /// All other unanswered datagrams.
-    pub datagrams_lost: u64,
+    pub datagrams_lost: usize,
     /// Longest time from a failure to the last datagram that was lost because of it.
     pub datagram_outage_ms: Option<f64>,
     /// DNS queries for services that must always resolve.
-    pub dns_asked: u64,
+    pub dns_asked: usize,
     /// DNS queries without an address in the answer.
-    pub dns_failed: u64,
+    pub dns_failed: usize,
     /// DNS answers with an endpoint of a cluster that was withdrawn more than a second before.
-    pub dns_stale: u64,
+    pub dns_stale: usize,
     /// Number of withdrawals of clusters, counted for each loss policy.
-    pub withdrawals: u64,
+    pub withdrawals: usize,
     /// New exports: time from the manifest to a DNS answer in another cluster.
     pub propagation: Option<Times>,
     /// New exports that never became visible, without an exemption.
-    pub propagation_unseen: u64,
+    pub propagation_unseen: usize,
     /// Removed exports: time from the removal of the manifest to NXDOMAIN in another cluster.
     pub withdrawal: Option<Times>,
 }
@@ -170,9 +168,9 @@ impl Figures {
         let windows = withdrawn(evidence.state_changes, evidence.end_us);
         let (appeared, vanished) = export_changes(evidence);
         Self {
-            requests_total: count(requests().count()),
-            requests_interrupted: count(interrupted),
-            requests_failed: count(failed.len() - interrupted),
+            requests_total: requests().count(),
+            requests_interrupted: interrupted,
+            requests_failed: failed.len() - interrupted,
             failures: reasons(&failed),
             request: Times::of(served.map(|sample| sample.ended_us - sample.started_us).collect()),
             failover: failover(evidence.record, &failures, evidence.affected),
@@ -181,34 +179,27 @@ impl Figures {
             datagrams_lost_to_failures: datagrams.to_failures,
             datagrams_lost: datagrams.otherwise,
             datagram_outage_ms: datagrams.outage_us.map(ms),
-            dns_asked: count(evidence.record.names.len()),
-            dns_failed: count(
-                evidence
-                    .record
-                    .names
-                    .iter()
-                    .filter(|answer| answer.addresses.as_ref().is_none_or(Vec::is_empty))
-                    .count(),
-            ),
-            dns_stale: stale(evidence.record, evidence.targets, &windows),
-            withdrawals: count(windows.len()),
+            dns_asked: evidence.record.names.len(),
+            dns_failed: evidence
+                .record
+                .names
+                .iter()
+                .filter(|answer| answer.addresses.is_empty())
+                .count(),
+            dns_stale: stale(evidence.record, evidence.owners, &windows),
+            withdrawals: windows.len(),
             propagation: Times::of(appeared.iter().filter_map(|export| export.took_us()).collect()),
-            propagation_unseen: count(
-                appeared
-                    .iter()
-                    .filter(|export| export.took_us().is_none())
-                    .count(),
-            ),
+            propagation_unseen: appeared
+                .iter()
+                .filter(|export| export.took_us().is_none())
+                .count(),
             withdrawal: Times::of(vanished.iter().filter_map(|export| export.took_us()).collect()),
         }
     }
 }
 
 fn is_request(sample: &Sample) -> bool {
-    match sample.kind {
-        Kind::Gateway | Kind::Sidecar | Kind::Flow => true,
-        Kind::Datagram => false,
-    }
+    sample.kind != Kind::Datagram
 }
 
 /// A failure, from its start until it was complete.
@@ -290,9 +281,9 @@ fn baseline_share(record: &Record, failures: &[Failure], affected: Affected) -> 
 }
 
 struct Datagrams {
-    total: u64,
-    to_failures: u64,
-    otherwise: u64,
+    total: usize,
+    to_failures: usize,
+    otherwise: usize,
     outage_us: Option<u64>,
 }
 
@@ -366,21 +357,21 @@ fn withdrawn(state_changes: &[StateChange], end_us: u64) -> Vec<Withdrawn> {
     windows
 }
 
-fn stale(record: &Record, targets: &Targets, windows: &[Withdrawn]) -> u64 {
+fn stale(record: &Record, owners: &Owners, windows: &[Withdrawn]) -> usize {
     let is_stale = |service_name: &str, at_us: u64, cluster: &str| {
         windows.iter().any(|window| {
             window.cluster == cluster
-                && window.policy.as_str() == service(service_name).on_loss
+                && HEADLESS.contains(&(service_name, window.policy.as_str()))
                 && (window.from_us + STALE_AFTER_US..window.until_us).contains(&at_us)
         })
     };
     let answers = record.names.iter().filter(|answer| {
-        let addresses = answer.addresses.iter().flatten();
+        let addresses = answer.addresses.iter();
         addresses
-            .filter_map(|address| targets.owners.get(address))
+            .filter_map(|address| owners.get(address))
             .any(|owner| is_stale(answer.service, answer.at_us, owner))
     });
-    count(answers.count())
+    answers.count()
 }
 
 /// The new and the removed exports, without exempt and inconclusive ones.
@@ -403,23 +394,16 @@ fn export_changes<'a>(evidence: &Evidence<'a>) -> (Vec<&'a ExportChange>, Vec<&'
         .partition(|export| export.expected == Expected::Appears)
 }
 
-fn reasons(failed: &[&Sample]) -> Vec<(String, u64)> {
-    let mut counted = std::collections::BTreeMap::<String, u64>::new();
+fn reasons(failed: &[&Sample]) -> Vec<(String, usize)> {
+    let mut counted = std::collections::BTreeMap::<String, usize>::new();
     for sample in failed {
-        if let Outcome::Failed(reason) = &sample.outcome {
-            *counted
-                .entry(format!("{:?}: {reason}", sample.kind).to_lowercase())
-                .or_default() += 1;
-        }
+        let reason = format!("{:?}: {:?}", sample.kind, sample.outcome);
+        *counted.entry(reason.to_lowercase()).or_default() += 1;
     }
-    let mut reasons: Vec<(String, u64)> = counted.into_iter().collect();
+    let mut reasons: Vec<(String, usize)> = counted.into_iter().collect();
     reasons.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     reasons.truncate(REASONS_MAX);
     reasons
-}
-
-fn count(count: usize) -> u64 {
-    u64::try_from(count).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use tombolo_chaos::binaries::Binaries;
-use tombolo_chaos::others::Ticks;
 use tombolo_chaos::outcome::{Machine, Outcome, Verdict};
 use tombolo_chaos::report::StoryRun;
 use tombolo_chaos::story::{Share, Story};
-use tombolo_chaos::{harness, outcome, report, sandbox, source, stories};
+use tombolo_chaos::{harness, outcome, report, source, stories};
+use tombolo_lab::binaries::Binaries;
+use tombolo_lab::sandbox;
 use tombolo_test_support::repository;
 
 use crate::cases::Subject;
@@ -49,26 +49,8 @@ enum Command {
         #[command(flatten)]
         scale: Scale,
     },
-    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `sick-replica` and `lossy`
-    Network {
-        /// Leave out what earlier releases do not survive
-        #[arg(long)]
-        calm: bool,
-        #[command(flatten)]
-        cases: cases::Args,
-    },
-    /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
-    Discovery(cases::Args),
-    /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
-    Verdicts {
-        /// Send this part of the clients' and the drills' calls
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(50..=100))]
-        traffic_percent: u8,
-        #[command(flatten)]
-        cases: cases::Args,
-    },
-    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes
-    Goodput(cases::Args),
+    #[command(flatten)]
+    Cases(Subject),
     /// Run one story in its own namespaces
     #[command(hide = true)]
     RunOne {
@@ -117,13 +99,7 @@ fn main() -> Result<ExitCode> {
             out,
             scale,
         } => run(&chosen(&names, share)?, &repository().join(out), scale),
-        Command::Network { calm, cases } => cases::run(Subject::Network { is_calm: calm }, cases),
-        Command::Discovery(cases) => cases::run(Subject::Discovery, cases),
-        Command::Verdicts {
-            traffic_percent,
-            cases,
-        } => cases::run(Subject::Verdicts { traffic_percent }, cases),
-        Command::Goodput(cases) => cases::run(Subject::Goodput, cases),
+        Command::Cases(subject) => cases::run(&subject),
         Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
     }
 }
@@ -142,9 +118,6 @@ fn chosen(names: &[String], share: Which) -> Result<Vec<&'static Story>> {
     names.iter().map(story).collect()
 }
 
-/// How often a story runs again that has missed a time limit on a busy machine.
-const REPEATS_MAX: usize = 2;
-
 /// Runs each story in its own process and namespaces.
 #[tokio::main(flavor = "current_thread")]
 async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
@@ -160,24 +133,8 @@ async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
     let mut finished = Vec::new();
     for story in stories {
         let folder = out.join(story.name);
-        let mut run = run_in_process(story, &folder, &commit, scale).await?;
+        let run = run_in_process(story, &folder, &commit, scale).await?;
         println!("{}", run.outcome.line());
-        for _ in 0..REPEATS_MAX {
-            let Some(reason) = run.outcome.repeat_reason() else {
-                break;
-            };
-            let before = format!("{reason}; it runs again, and the last result counts");
-            println!("    {before}");
-            let earlier = run
-                .before
-                .map(|earlier| format!("{earlier}\n"))
-                .unwrap_or_default();
-            run = StoryRun {
-                before: Some(format!("{earlier}{before}. Result: {}", run.outcome.line())),
-                ..run_in_process(story, &folder, &commit, scale).await?
-            };
-            println!("{}", run.outcome.line());
-        }
         all_well &= run.outcome.verdict == Verdict::Passed;
         report::keep(&folder, &run)?;
         finished.push(story.name);
@@ -220,20 +177,17 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
     let at = Timestamp::from_second(Timestamp::now().as_second())?.to_string();
     let began = Instant::now();
     let load_before = outcome::load_average();
-    let ticks = Ticks::now()?;
-    let mut outcome = match sandbox::run(&args, STORY_DEADLINE + soak).await? {
+    let outcome = match sandbox::run(&args, STORY_DEADLINE + soak).await? {
         None => report::saved(folder)?,
         // The other stories still run.
         Some(why) => Outcome {
-            why: vec![why],
+            why: vec![format!("the story {why}")],
             ..Outcome::failed(story, began.elapsed(), Machine::now(load_before))
         },
     };
-    outcome.machine.others = Some(Ticks::now()?.others_since(&ticks));
     Ok(StoryRun {
         at,
         commit: commit.to_owned(),
-        before: None,
         outcome,
     })
 }
@@ -249,7 +203,7 @@ async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
     story.load = story.load.percent(scale.traffic_percent);
     story.needs.pace.every = story.needs.pace.every * 100 / u32::from(scale.traffic_percent);
     let soak_for = minutes(scale.soak_minutes);
-    let outcome = harness::run(&story, folder.path(), &Binaries::from_environment()?, soak_for).await;
+    let outcome = harness::run(&story, folder.path(), soak_for).await;
     if outcome.verdict != Verdict::Passed {
         report::keep_logs(&folder.path().join("logs"), out)?;
     }

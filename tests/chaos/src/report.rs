@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use tombolo_lab::layout::put;
 
-use crate::layout::put;
 use crate::outcome::Outcome;
 use crate::story::Story;
 
@@ -31,8 +31,6 @@ pub struct StoryRun {
     pub at: String,
     /// The source of the tested programs, as named by `git describe`.
     pub commit: String,
-    /// For a repeated story: the first result, and why it does not count.
-    pub before: Option<String>,
     /// The outcome.
     #[serde(flatten)]
     pub outcome: Outcome,
@@ -45,9 +43,6 @@ struct Source {
 }
 
 /// Writes the report with the last run of each of `stories` at `commit`, from this execution or an earlier one.
-///
-/// # Errors
-/// The error contains the path.
 pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit: &str) -> Result<()> {
     let mut runs = Vec::new();
     for story in stories {
@@ -58,7 +53,7 @@ pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit
         }
     }
     let report = Report {
-        version: 1,
+        version: 2,
         commit: commit.to_owned(),
         stories: runs,
     };
@@ -69,25 +64,16 @@ pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit
 }
 
 /// Stores an outcome for the parent process.
-///
-/// # Errors
-/// The error contains the path.
 pub fn save(outcome: &Outcome, folder: &Path) -> Result<()> {
     put(&folder.join(OUTCOME), &serde_json::to_string(outcome)?)
 }
 
 /// Reads an outcome that [`save`] has stored.
-///
-/// # Errors
-/// The error contains the path.
 pub fn saved(folder: &Path) -> Result<Outcome> {
     parsed(&folder.join(OUTCOME))
 }
 
 /// Stores the run of a story, for this report and later ones.
-///
-/// # Errors
-/// The error contains the path.
 pub fn keep(folder: &Path, run: &StoryRun) -> Result<()> {
     put(&folder.join(RUN), &serde_json::to_string(run)?)
 }
@@ -99,9 +85,6 @@ fn parsed<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
 }
 
 /// Copies the logs of a story out of its temporary folder.
-///
-/// # Errors
-/// The error contains the path.
 pub fn keep_logs(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let path = entry?.path();

@@ -3,25 +3,20 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
-use tokio::time::{Instant, sleep};
+use anyhow::{Context, Result, ensure};
+use tokio::time::Instant;
 use tombolo_clusterset::LinkState;
 use tombolo_clusterset::reachability::{Lease, Verdict};
+use tombolo_lab::dns::{QUERY_LIMIT, Response, query};
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::{SETTLE_LIMIT, until};
+use tombolo_lab::wide_area::{CLUSTERS, Node};
 use tombolo_trust::shell::files::IdentityDir;
 
 use super::Harness;
-use crate::cluster_observer::Change;
-use crate::fleet::Role;
+use crate::cluster_observer::{Change, POLICIES};
+use crate::clusterset::temporary_export;
 use crate::load::Kind;
-use crate::load::names::{Response, query_until};
-use crate::services::{dns_name, temporary_export};
-use crate::wide_area::{CLUSTERS, Node};
-
-/// Timeout until a cluster or broker is connected again. After that the story is broken.
-const BACK_DEADLINE: Duration = Duration::from_secs(60);
-
-/// Interval of repeated checks.
-const POLL: Duration = Duration::from_millis(50);
 
 /// Number of last requests that must be served by the expected cluster.
 const LAST_REQUESTS: usize = 20;
@@ -32,21 +27,13 @@ const LIFE_LEFT: f64 = 0.38;
 
 impl Harness {
     /// Adds a permanent export in `exporter`. Returns its name.
-    ///
-    /// # Errors
-    /// The manifest cannot be written.
     pub fn export(&self, exporter: Node, what: &str) -> Result<String> {
         let name = format!("{what}-{}", self.now_us() / 1000);
-        self.testbed
-            .layout
-            .export(exporter, &name, &temporary_export(&name))?;
+        self.lab.layout.export(exporter, &temporary_export(&name))?;
         Ok(name)
     }
 
     /// Checks that a new export of `exporter` is visible in `observer` within `limit`.
-    ///
-    /// # Errors
-    /// The check cannot run.
     pub async fn check_writes_resume(
         &mut self,
         exporter: Node,
@@ -54,77 +41,47 @@ impl Harness {
         limit: Duration,
     ) -> Result<()> {
         let name = self.export(exporter, "written")?;
-        self.check_visible(observer, &name, limit).await
+        self.check_visible(observer, &name, limit).await;
+        Ok(())
     }
 
     /// Checks that `name` resolves in `observer` within `limit`.
-    ///
-    /// # Errors
-    /// The check cannot run.
-    pub async fn check_visible(&mut self, observer: Node, name: &str, limit: Duration) -> Result<()> {
-        let appears = |said: &Response| matches!(said, Response::Addresses(_));
-        let found = query_until(observer, dns_name(name), BACK_DEADLINE, appears).await?;
+    pub async fn check_visible(&mut self, observer: Node, name: &str, limit: Duration) {
         let what = format!("an export is visible in {}", observer.name);
-        match found {
-            Some(took) => self.check_time(&what, took, limit),
-            None => self.check(what, false, format!("not within {} s", BACK_DEADLINE.as_secs())),
+        let began = Instant::now();
+
+        match self.lab.resolve(observer, name).await {
+            Ok(_) => self.check_time(&what, began.elapsed(), limit),
+            Err(error) => self.check(what, false, format!("{error:#}")),
         }
-        Ok(())
     }
 
     /// Checks that `name` does not resolve in `observer`.
-    ///
-    /// # Errors
-    /// The check cannot run.
-    pub async fn check_absent(&mut self, observer: Node, name: &str) -> Result<()> {
-        let appears = |said: &Response| matches!(said, Response::Addresses(_));
-        let found = query_until(observer, dns_name(name), Duration::ZERO, appears).await?;
+    pub async fn check_absent(&mut self, observer: Node, name: &str) {
+        let response = query(observer, name, QUERY_LIMIT).await;
+        let is_visible = matches!(response, Ok(Response::Addresses(_)));
         self.check(
             "a write without a quorum is not visible",
-            found.is_none(),
-            format!("{name}: {found:?}"),
+            !is_visible,
+            format!("{name}: {response:?}"),
         );
-        Ok(())
-    }
-
-    /// Waits for a leader and returns it.
-    ///
-    /// # Errors
-    /// There is no leader within `limit`.
-    pub async fn leader(&self, limit: Duration) -> Result<Node> {
-        let until = Instant::now() + limit;
-        loop {
-            if let Some(leader) = self.testbed.leader().await {
-                return Ok(leader);
-            }
-            if Instant::now() >= until {
-                bail!("no leader after {} ms", limit.as_millis());
-            }
-            sleep(POLL).await;
-        }
     }
 
     /// Waits until the agent of `cluster` is connected to a quorum and has published everything.
-    ///
-    /// # Errors
-    /// The state of the agent.
-    pub async fn wait_for_control_plane(&mut self, cluster: Node) -> Result<Duration> {
-        let began = Instant::now();
-        loop {
-            let state = self
-                .testbed
-                .state((cluster, Role::Agent))
-                .await
-                .unwrap_or_default();
-            if state["snapshot"]["fresh"] == true && state["publish"]["settled"] == true {
-                self.mark(format!("{} is connected to the brokers", cluster.name));
-                return Ok(began.elapsed());
-            }
-            if began.elapsed() > BACK_DEADLINE {
-                bail!("{} is not connected to the brokers: {state}", cluster.name);
-            }
-            sleep(POLL).await;
-        }
+    pub async fn wait_for_control_plane(&mut self, cluster: Node) -> Result<()> {
+        let what = format!("{} is connected to the brokers", cluster.name);
+        let is_connected = async || {
+            let state = self.lab.state((cluster, Role::Agent)).await?;
+            ensure!(
+                state["snapshot"]["fresh"] == true && state["publish"]["settled"] == true,
+                "{state}"
+            );
+            Ok(())
+        };
+
+        until(&what, SETTLE_LIMIT, is_connected).await?;
+        self.mark(what);
+        Ok(())
     }
 
     /// Checks that broker `node` has applied all entries of the leader.
@@ -132,108 +89,67 @@ impl Harness {
     /// # Errors
     /// There is no leader.
     pub async fn check_caught_up(&mut self, node: Node) -> Result<()> {
-        let leader = self.leader(BACK_DEADLINE).await?;
-        let wanted = self.testbed.state((leader, Role::Broker)).await?["applied"]
-            .as_u64()
-            .context("the leader's state has no applied entry")?;
-        let began = Instant::now();
-        let applied = loop {
-            let state = self.testbed.state((node, Role::Broker)).await.unwrap_or_default();
-            let applied = state["applied"].as_u64().unwrap_or_default();
-            if applied >= wanted || began.elapsed() > BACK_DEADLINE {
-                break applied;
-            }
-            sleep(POLL).await;
+        let applied = async |broker| {
+            let state = self.lab.state((broker, Role::Broker)).await?;
+            state["applied"].as_u64().context("no entry is applied")
         };
-        self.check(
-            format!("{} catches up", node.name),
-            applied >= wanted,
-            format!(
-                "entry {applied} of {wanted} after {} ms",
-                began.elapsed().as_millis()
-            ),
-        );
+        let wanted = applied(self.lab.leader(SETTLE_LIMIT).await?).await?;
+
+        let what = format!("{} catches up", node.name);
+        let caught_up = until(&what, SETTLE_LIMIT, async || {
+            let entry = applied(node).await?;
+            ensure!(entry >= wanted, "it has entry {entry} of {wanted}");
+            Ok(format!("entry {entry} of {wanted}"))
+        })
+        .await;
+        self.check_result(&what, caught_up);
         Ok(())
     }
 
     /// Checks that the clients' cluster has withdrawn `cluster` for both loss policies. Otherwise no DNS answer could
     /// be stale.
     pub fn check_withdrawn(&mut self, cluster: Node) {
-        let policies = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.cluster == cluster.name)
-            .filter_map(|observed| match observed.change {
-                Change::Verdict(policy, Verdict::Withdraw) => Some(policy.as_str()),
-                _ => None,
-            })
-            .collect::<std::collections::BTreeSet<_>>();
-        self.check(
-            format!("{} was withdrawn for both loss policies", cluster.name),
-            policies.len() == 2,
-            format!("{policies:?}"),
-        );
+        let changes = self.cluster_observer.changes(cluster, 0);
+        let found = POLICIES.map(|policy| changes.contains(&Change::Verdict(policy, Verdict::Withdraw)));
+
+        let what = format!("{} was withdrawn for both loss policies", cluster.name);
+        self.check(what, found == [true; 2], format!("{POLICIES:?}: {found:?}"));
     }
 
     /// Checks that the clients' cluster has seen the lease of `cluster` as lost.
     pub fn check_lease_lost(&mut self, cluster: Node) {
-        let lost = self.cluster_observer.so_far().iter().any(|observed| {
-            observed.cluster == cluster.name && observed.change == Change::Lease(Lease::Lost)
-        });
-        self.check(
-            format!("the lease of {} was lost", cluster.name),
-            lost,
-            if lost { "lost" } else { "not lost" },
-        );
+        let changes = self.cluster_observer.changes(cluster, 0);
+        let is_lost = changes.contains(&Change::Lease(Lease::Lost));
+
+        let what = format!("the lease of {} was lost", cluster.name);
+        self.check(what, is_lost, format!("{changes:?}"));
     }
 
     /// Checks that no lease was lost.
     pub fn check_leases_kept(&mut self) {
-        let lost: Vec<String> = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.change == Change::Lease(Lease::Lost))
-            .map(|observed| format!("{} at {} ms", observed.cluster, observed.at_us / 1000))
-            .collect();
-        let found = if lost.is_empty() {
-            "none".to_owned()
-        } else {
-            lost.join(", ")
-        };
-        self.check("no healthy cluster loses its lease", lost.is_empty(), found);
+        let mut lost = self.cluster_observer.so_far();
+        lost.retain(|observed| observed.change == Change::Lease(Lease::Lost));
+
+        let what = "no healthy cluster loses its lease";
+        self.check(what, lost.is_empty(), format!("{lost:?}"));
     }
 
     /// Checks that the link to `cluster` was suspect or down at most `max` times since `since_us`.
     pub fn check_link_flaps(&mut self, cluster: Node, since_us: u64, max: usize) {
-        let flaps = self
-            .cluster_observer
-            .so_far()
-            .into_iter()
-            .filter(|observed| observed.cluster == cluster.name && observed.at_us >= since_us)
-            .filter(|observed| {
-                matches!(
-                    observed.change,
-                    Change::Link(LinkState::Suspect | LinkState::Down)
-                )
-            })
-            .count();
-        self.check(
-            format!(
-                "the link to {} is suspect or down at most {max} times",
-                cluster.name
-            ),
-            flaps <= max,
-            format!("{flaps} times"),
+        let mut flaps = self.cluster_observer.changes(cluster, since_us);
+        flaps.retain(|change| matches!(change, Change::Link(LinkState::Suspect | LinkState::Down)));
+
+        let what = format!(
+            "the link to {} is suspect or down at most {max} times",
+            cluster.name
         );
+        self.check(what, flaps.len() <= max, format!("{} times", flaps.len()));
     }
 
     /// Checks that `cluster` served the last requests.
     pub fn check_serves_again(&mut self, cluster: Node) {
-        let seen = self.record();
-        let last: Vec<_> = seen
-            .samples
+        let samples = self.traffic.samples();
+        let last: Vec<_> = samples
             .iter()
             .rev()
             .filter(|sample| matches!(sample.kind, Kind::Gateway | Kind::Sidecar))
@@ -258,7 +174,7 @@ impl Harness {
         let now = SystemTime::now() + ahead;
         let mut left = Vec::new();
         for cluster in CLUSTERS {
-            let leaves = self.testbed.layout.data(cluster).join("leaf");
+            let leaves = self.lab.layout.data(cluster).join("leaf");
             let roles = fs::read_dir(&leaves).with_context(|| format!("cannot read {}", leaves.display()))?;
             for role in roles {
                 let path = role?.path();

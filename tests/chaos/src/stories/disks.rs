@@ -5,14 +5,12 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tokio::time::sleep;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wide_area::{AKS, BROKERS, GKE};
 
-use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
-use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, BROKERS, GKE};
+use crate::story::{COOLDOWN, Needs, Story};
 
 /// Size of the small disk: enough for the first log entries and a minute of writes.
 const SMALL_DISK_MIB: u32 = 32;
@@ -23,39 +21,35 @@ const RESUME: Duration = Duration::from_secs(5);
 pub(super) const FULL: Story = Story {
     name: "disk-full",
     title: "the disk of the leading broker is full for 15 s",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         small_disk: Some((BROKERS[0], SMALL_DISK_MIB)),
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(full(harness)) },
+    run: |harness| Box::pin(full(harness)),
+    ..Story::USUAL
 };
 
 async fn full(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let broker = (BROKERS[0], Role::Broker);
-    let leader = harness.leader(RESUME).await?;
+    let leader = harness.lab.leader(RESUME).await?;
     harness.check(
         "the first broker is the leader",
         leader == BROKERS[0],
         leader.name,
     );
     harness.expect_exit(broker);
-    let filler = harness.testbed.layout.data(BROKERS[0]).join("filler");
+    let filler = harness.lab.layout.data(BROKERS[0]).join("filler");
     let at = harness.mark_failure("the disk of broker-1 is full");
     fill(&filler)?;
     harness.check_writes_resume(AKS, GKE, RESUME).await?;
     harness.exempt_propagation(at, None);
-    harness.wait(Duration::from_secs(15)).await;
+    sleep(Duration::from_secs(15)).await;
     let back = harness.mark_recovery("the disk has free space again");
     fs::remove_file(&filler).with_context(|| format!("cannot remove {}", filler.display()))?;
-    harness.testbed.wait_ready(broker).await?;
+    harness.lab.until_ready(broker).await?;
     harness.check_caught_up(BROKERS[0]).await?;
     harness.exempt_propagation(back, None);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -72,30 +66,25 @@ fn fill(path: &std::path::Path) -> Result<()> {
 pub(super) const CORRUPT: Story = Story {
     name: "corrupt-log",
     title: "a broker's log is corrupt; the broker refuses to start with a clear message, and the operator replaces it",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
-    budget: Budget::NOTHING,
-    run: |harness| -> Running<'_> { Box::pin(corrupt(harness)) },
+    run: |harness| Box::pin(corrupt(harness)),
+    ..Story::USUAL
 };
 
 async fn corrupt(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     let node = BROKERS[2];
     let broker = (node, Role::Broker);
     let at = harness
         .kill("broker-3 is killed, and its log is damaged", broker)
         .await?;
-    damage(&harness.testbed.layout.data(node).join("log"))?;
+    damage(&harness.lab.layout.data(node).join("log"))?;
     harness.expect_exit(broker);
     harness.mark("broker-3 is started");
-    harness.testbed.fleet.start(broker, None)?;
-    harness.wait(Duration::from_secs(5)).await;
-    let log = harness.testbed.log_tail(broker);
+    harness.lab.fleet.start(broker)?;
+    sleep(Duration::from_secs(5)).await;
+    let log = harness.lab.log_tail(broker);
     harness.check(
         "a broker with a damaged log does not start, and logs a solution",
-        !harness.testbed.answers(broker).await
+        harness.lab.state(broker).await.is_err()
             && ["is damaged", "broker remove", "broker add"]
                 .iter()
                 .all(|words| log.contains(words)),
@@ -106,21 +95,18 @@ async fn corrupt(harness: &mut Harness) -> Result<()> {
 
     // The operator's steps: a broker with a new disk gets a new id.
     let began = harness.mark("the operator replaces broker-3 with broker-4");
-    harness.testbed.fleet.remove(broker).await?;
-    harness
-        .testbed
-        .operator(&["broker", "remove", "--id", "3"])
-        .await?;
-    let folder = harness.testbed.layout.node(node);
+    harness.lab.fleet.remove(broker).await?;
+    harness.lab.must("broker remove --id 3").await?;
+    let folder = harness.lab.layout.node(node);
     fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
-    let kek = harness.testbed.layout.data(BROKERS[0]).join("kek");
-    harness.testbed.add_broker_as(node, 4, &kek).await?;
-    harness.testbed.start_role(broker)?;
-    harness.testbed.wait_ready(broker).await?;
+    harness
+        .lab
+        .add_broker(node, 4, harness.lab.binaries.current())
+        .await?;
     harness.check_caught_up(node).await?;
     harness.mark_recovery("broker-4 is ready");
     harness.exempt_propagation(began, None);
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+use tombolo_lab::fleet::Role;
+use tombolo_lab::wait::until;
+use tombolo_lab::wide_area::{AKS, GKE};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
-use crate::layout::{cluster_toml, put};
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, GKE};
+use crate::story::{Affected, COOLDOWN, Share, Story};
 
 /// Timeout of a drain, which may take 25 s. The flows of these stories take at most 6 s.
 const DRAIN: Duration = Duration::from_secs(26);
@@ -23,24 +23,21 @@ pub(super) const KILLED: Story = Story {
     name: "gateway-killed",
     title: "the gateway of the serving cluster is killed and started again 3 s later, twice",
     share: Share::Every,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(killed(harness)) },
+    run: |harness| Box::pin(killed(harness)),
+    ..Story::USUAL
 };
 
 async fn killed(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     for _ in 0..2 {
         harness
             .kill("the gateway of aks-westeurope is killed", (AKS, Role::Gateway))
             .await?;
-        harness.wait(Duration::from_secs(3)).await;
-        harness.mark_recovery("it is started again");
-        harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+        sleep(Duration::from_secs(3)).await;
+        harness.start_again((AKS, Role::Gateway))?;
         harness.wait_for_links().await?;
-        harness.wait(PAUSE).await;
+        sleep(PAUSE).await;
         harness.check_serves_again(AKS);
     }
     Ok(())
@@ -49,7 +46,6 @@ async fn killed(harness: &mut Harness) -> Result<()> {
 pub(super) const OWN_KILLED: Story = Story {
     name: "own-gateway-killed",
     title: "the gateway of the calling cluster is killed for 5 s; sidecars reach other clusters without it",
-    share: Share::Nightly,
     load: Load {
         gateway: 0.0,
         sidecar: 60.0,
@@ -57,49 +53,43 @@ pub(super) const OWN_KILLED: Story = Story {
         datagram_flows: 0.0,
         ..Load::STEADY
     },
-    needs: Needs::USUAL,
     affected: Affected::Path,
     budget: Budget {
         // There are no datagrams, because only sidecars are used.
         datagrams_lost_per_mille: None,
         ..Budget::FAILOVER
     },
-    run: |harness| -> Running<'_> { Box::pin(own_killed(harness)) },
+    run: |harness| Box::pin(own_killed(harness)),
+    ..Story::USUAL
 };
 
 async fn own_killed(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness
         .kill("the gateway of gke-us-central1 is killed", (GKE, Role::Gateway))
         .await?;
-    harness.wait(Duration::from_secs(5)).await;
-    harness.mark_recovery("it is started again");
-    harness.testbed.fleet.start((GKE, Role::Gateway), None)?;
+    sleep(Duration::from_secs(5)).await;
+    harness.start_again((GKE, Role::Gateway))?;
     harness.wait_for_links().await?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
 pub(super) const DRAINED: Story = Story {
     name: "gateway-drained",
     title: "the gateway of the serving cluster is drained and replaced",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         // UDP flows have no end that a draining gateway could wait for. It drops them, and their next datagram starts a
         // new flow.
         datagram_outage_ms: Some(500.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(drained(harness)) },
+    run: |harness| Box::pin(drained(harness)),
+    ..Story::USUAL
 };
 
 async fn drained(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     harness.mark_failure("the gateway of aks-westeurope gets SIGTERM");
-    let (status, took) = harness.testbed.fleet.stop((AKS, Role::Gateway), DRAIN).await?;
+    let (status, took) = harness.lab.fleet.stop((AKS, Role::Gateway), DRAIN).await?;
     harness.mark(format!("the drain took {} ms", took.as_millis()));
     harness.check(
         "the gateway exits successfully",
@@ -113,9 +103,9 @@ async fn drained(harness: &mut Harness) -> Result<()> {
     );
     harness.check_time("the gateway exits", took, Duration::from_secs(10));
     harness.mark_recovery("a new gateway is started");
-    harness.testbed.fleet.start((AKS, Role::Gateway), None)?;
+    harness.lab.fleet.start((AKS, Role::Gateway))?;
     harness.wait_for_links().await?;
-    harness.wait(PAUSE).await;
+    sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
 }
@@ -123,49 +113,44 @@ async fn drained(harness: &mut Harness) -> Result<()> {
 pub(super) const MOVED: Story = Story {
     name: "gateway-moved",
     title: "the gateway of the serving cluster moves to another address",
-    share: Share::Nightly,
-    load: Load::STEADY,
-    needs: Needs::USUAL,
-    affected: Affected::Nothing,
     budget: Budget {
         datagram_outage_ms: Some(500.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(moved(harness)) },
+    run: |harness| Box::pin(moved(harness)),
+    ..Story::USUAL
 };
 
 async fn moved(harness: &mut Harness) -> Result<()> {
     const HOST: u8 = 2;
-    harness.wait(BASELINE).await;
-    harness.testbed.network.add_address(AKS, HOST)?;
     let at = harness.mark_failure("gateway and agent of aks-westeurope get SIGTERM");
     for role in [Role::Gateway, Role::Agent] {
-        harness.testbed.fleet.stop((AKS, role), DRAIN).await?;
+        harness.lab.fleet.stop((AKS, role), DRAIN).await?;
     }
-    put(
-        &harness.testbed.layout.config(AKS),
-        &cluster_toml(AKS, harness.testbed.profile(), HOST),
-    )?;
-    let back = harness.mark_recovery("both are back, the gateway at 10.90.1.2");
+
+    let mut cluster = harness.lab.cluster(AKS)?.clone();
+    cluster.gateway.host = HOST;
+    harness.lab.configure(&cluster)?;
+
+    harness.mark_recovery("both are back, the gateway at 10.90.1.2");
     for role in [Role::Agent, Role::Gateway] {
-        harness.testbed.fleet.start((AKS, role), None)?;
+        harness.lab.fleet.start((AKS, role))?;
     }
     harness.wait_for_links().await?;
-    let took_ms = (harness.now_us() - back) / 1000;
     harness.wait_for_control_plane(AKS).await?;
     harness.exempt_propagation(at, Some(AKS));
-    let state = harness.testbed.state((GKE, Role::Gateway)).await?;
-    let peer = state["links"]
-        .as_array()
-        .and_then(|links| links.iter().find(|link| link["cluster"] == AKS.name))
-        .map(|link| link["peer"].to_string())
-        .unwrap_or_default();
-    harness.check(
-        "peers use the new address",
-        peer.contains(&AKS.address(HOST).to_string()),
-        format!("{peer}, {took_ms} ms after the start"),
-    );
-    harness.wait(PAUSE).await;
+
+    // The moved gateway may dial first, and its tunnel comes from the first address of its node.
+    let is_dialled = async || {
+        let peer = harness.lab.link(GKE, AKS).await?["peer"].to_string();
+        ensure!(peer.contains(&AKS.address(HOST).to_string()), "they use {peer}");
+        Ok(peer)
+    };
+    let what = "peers use the new address";
+    let peer = until(what, PAUSE, is_dialled).await;
+    harness.check_result(what, peer);
+
+    sleep(PAUSE).await;
     harness.check_serves_again(AKS);
     Ok(())
 }

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::sleep;
+use tombolo_lab::Profile;
+use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, Fault, GKE, Link};
 
 use crate::budget::Budget;
-use crate::fleet::Role;
 use crate::harness::Harness;
-use crate::layout::Profile;
 use crate::load::Load;
-use crate::story::{Affected, BASELINE, COOLDOWN, Running, Share, Story};
-use crate::testbed::Needs;
-use crate::wide_area::{AKS, Fault, Faults, GKE, Latency};
+use crate::story::{Affected, COOLDOWN, Needs, Share, Story};
 
 pub(super) const UDP_BLOCKED: Story = Story {
     name: "udp-blocked",
@@ -21,22 +20,18 @@ pub(super) const UDP_BLOCKED: Story = Story {
         service: "invoices",
         ..Load::STEADY
     },
-    needs: Needs::USUAL,
     affected: Affected::Path,
     budget: Budget::FAILOVER,
-    run: |harness| -> Running<'_> { Box::pin(udp_blocked(harness)) },
+    run: |harness| Box::pin(udp_blocked(harness)),
+    ..Story::USUAL
 };
 
 async fn udp_blocked(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
-    harness.apply_faults(
-        "UDP to aks-westeurope is dropped",
-        &Faults::none().and([Fault::Udp(AKS, GKE)]),
-    )?;
-    harness.wait(Duration::from_secs(10)).await;
+    harness.apply_faults("UDP to aks-westeurope is dropped", &[Fault::Udp(AKS, GKE)])?;
+    sleep(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
     harness.clear_faults("UDP is allowed again")?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
@@ -48,34 +43,25 @@ pub(super) const TCP_BLOCKED: Story = Story {
         failover_p99_ms: Some(2_100.0),
         ..Budget::FAILOVER
     },
-    run: |harness| -> Running<'_> { Box::pin(tcp_blocked(harness)) },
+    run: |harness| Box::pin(tcp_blocked(harness)),
     ..UDP_BLOCKED
 };
 
 async fn tcp_blocked(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
     check_transport(harness, "the link is up over TCP", "h2").await?;
 
-    harness.apply_faults(
-        "TCP to aks-westeurope is dropped",
-        &Faults::none().and([Fault::Tcp(AKS, GKE)]),
-    )?;
-    harness.wait(Duration::from_secs(10)).await;
+    harness.apply_faults("TCP to aks-westeurope is dropped", &[Fault::Tcp(AKS, GKE)])?;
+    sleep(Duration::from_secs(10)).await;
     check_transport(harness, "the link is up over QUIC", "quic").await?;
 
     harness.clear_faults("TCP is allowed again")?;
-    harness.wait(COOLDOWN).await;
+    sleep(COOLDOWN).await;
     Ok(())
 }
 
 /// Checks the transport of the link from the clients' cluster to AKS.
 async fn check_transport(harness: &mut Harness, what: &str, transport: &str) -> Result<()> {
-    let state = harness.testbed.state((GKE, Role::Gateway)).await?;
-    let link = state["links"]
-        .as_array()
-        .and_then(|links| links.iter().find(|link| link["cluster"] == AKS.name))
-        .cloned()
-        .unwrap_or_default();
+    let link = harness.lab.link(GKE, AKS).await?;
     harness.check(
         what,
         link["state"] == "up" && link["transport"] == transport,
@@ -87,13 +73,10 @@ async fn check_transport(harness: &mut Harness, what: &str, transport: &str) -> 
 pub(super) const LOSSY: Story = Story {
     name: "loss-and-latency",
     title: "5 % of all packets are lost, and all round trips take 80 ms",
-    share: Share::Nightly,
-    load: Load::STEADY,
     needs: Needs {
         profile: Profile::Wan,
         ..Needs::USUAL
     },
-    affected: Affected::Nothing,
     budget: Budget {
         // A request and its answer are two packets without retransmission, so 9.75 % fail. The rest is three standard
         // deviations.
@@ -104,20 +87,21 @@ pub(super) const LOSSY: Story = Story {
         propagation_p99_ms: Some(3_000.0),
         ..Budget::NOTHING
     },
-    run: |harness| -> Running<'_> { Box::pin(lossy(harness)) },
+    run: |harness| Box::pin(lossy(harness)),
+    ..Story::USUAL
 };
 
 async fn lossy(harness: &mut Harness) -> Result<()> {
-    harness.wait(BASELINE).await;
-    harness.testbed.network.slow_down(Latency::of_rtt_ms(80, 4));
-    harness.mark("round trips take 80 ms");
-    let losses = harness.apply_faults(
-        "5 % of all packets are lost",
-        &Faults::none().and([Fault::Loss(50)]),
-    )?;
-    harness.wait(Duration::from_secs(40)).await;
+    let nodes = [CLUSTERS, BROKERS].concat();
+    let link = Link::clean(80).with_jitter(4);
+
+    let losses = harness.mark_failure("round trips take 80 ms, and 5 % of all packets are lost");
+    harness.lab.network.set_link(&nodes, &nodes, link.with_loss(0.05));
+    sleep(Duration::from_secs(40)).await;
     harness.check_link_flaps(AKS, losses, 2);
-    harness.clear_faults("no more losses")?;
-    harness.wait(COOLDOWN).await;
+
+    harness.lab.network.set_link(&nodes, &nodes, link);
+    harness.mark_recovery("no more losses");
+    sleep(COOLDOWN).await;
     Ok(())
 }

@@ -78,7 +78,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     // The CLI and tests send DNS queries, and the fuzz tests parse DNS answers.
     (
         "hickory-proto",
-        &["dns", "cli", "tests/support", "tests/chaos", "tests/fuzz"],
+        &["dns", "cli", "tests/support", "tests/support/lab", "tests/fuzz"],
     ),
     (
         "kube",
@@ -101,6 +101,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
             "cli",
             "clusters/image",
             "tests/support",
+            "tests/support/lab",
             "tests/chaos",
             "tests/kubernetes",
             "tests/conformance",
