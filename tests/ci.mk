@@ -77,9 +77,9 @@ $(ORACLE_PYTHON): tests/conformance/istio/requirements.txt
 	touch $@
 
 .PHONY: chaos
-chaos: build ## Failures under traffic
-	@# With the whole traffic, the debug binary needs both processors of a small machine, and its calls wait for them.
-	$(CHAOS) --share every --traffic-percent 30
+chaos: build ## Combined failures, and bad links beside plain TCP
+	$(GOODPUT_TEST) combined
+	$(NETWORK_TEST) --calm 0 1 2
 
 # The programs that the tests against API servers need.
 .PHONY: control-planes

@@ -120,7 +120,7 @@ egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, 
 
 .PHONY: stories
 stories: build release ## All stories of failure but the soak
-	$(RELEASED) $(CHAOS) --share nightly
+	$(RELEASED) $(CHAOS)
 
 .PHONY: network-seeds $(NETWORK_SEED_PARTS)
 network-seeds: $(NETWORK_SEED_PARTS) ## 100 generated links, beside plain TCP

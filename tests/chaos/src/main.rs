@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use jiff::Timestamp;
 use tombolo_chaos::outcome::{Machine, Outcome, Verdict};
 use tombolo_chaos::report::StoryRun;
@@ -40,9 +40,9 @@ enum Command {
     Run {
         /// Names of the stories; default: all of --share
         names: Vec<String>,
-        /// Stories of every change; all except the soak; the soak
-        #[arg(long, value_enum, default_value_t = Which::Every)]
-        share: Which,
+        /// All stories except the soak, or the soak
+        #[arg(long, value_enum, default_value_t = Share::Nightly)]
+        share: Share,
         /// Folder for the report and the logs of stories that did not pass
         #[arg(long, default_value = "target/chaos")]
         out: PathBuf,
@@ -73,13 +73,6 @@ struct Scale {
     traffic_percent: u8,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Which {
-    Every,
-    Nightly,
-    Soak,
-}
-
 fn main() -> Result<ExitCode> {
     match Args::parse().command {
         Command::List => {
@@ -104,14 +97,9 @@ fn main() -> Result<ExitCode> {
     }
 }
 
-fn chosen(names: &[String], share: Which) -> Result<Vec<&'static Story>> {
+fn chosen(names: &[String], share: Share) -> Result<Vec<&'static Story>> {
     if names.is_empty() {
-        let selected = |story: &&Story| match share {
-            Which::Every => story.share == Share::Every,
-            Which::Nightly => story.share != Share::Soak,
-            Which::Soak => story.share == Share::Soak,
-        };
-        return Ok(stories::all().filter(selected).collect());
+        return Ok(stories::all().filter(|story| story.share == share).collect());
     }
     let story =
         |name: &String| stories::named(name).with_context(|| format!("no story `{name}`; see `list`"));

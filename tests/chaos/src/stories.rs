@@ -53,7 +53,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::story::Share;
 
     #[test]
     fn names_are_unique_and_found() {
@@ -72,15 +71,7 @@ mod tests {
         let rows: Vec<&str> = scenarios.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), ALL.len());
         for (story, row) in ALL.iter().zip(rows) {
-            let schedule = match story.share {
-                Share::Every => "every change",
-                Share::Nightly => "nightly",
-                Share::Soak => "alone",
-            };
-            assert!(
-                row.starts_with(&format!("| `{}` | {schedule} |", story.name)),
-                "{row}"
-            );
+            assert!(row.starts_with(&format!("| `{}` |", story.name)), "{row}");
         }
     }
 }

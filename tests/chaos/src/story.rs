@@ -28,10 +28,8 @@ pub enum Affected {
 }
 
 /// When a story runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Share {
-    /// For every change.
-    Every,
     /// Every night.
     Nightly,
     /// On its own, because it takes long.

@@ -9,7 +9,7 @@ use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::story::{COOLDOWN, Share, Story};
+use crate::story::{COOLDOWN, Story};
 
 /// Time for an election. A follower starts one after 560 to 740 ms without a leader (`Profile::Lan`), and then agents
 /// reconnect. The requirement after the kill of a leader is 3 s.
@@ -50,7 +50,6 @@ async fn minority(harness: &mut Harness) -> Result<()> {
 pub(super) const MAJORITY: Story = Story {
     name: "broker-majority-lost",
     title: "two of three brokers are killed for 15 s: writes stop, and everything else continues",
-    share: Share::Every,
     run: |harness| Box::pin(majority(harness)),
     ..Story::USUAL
 };

@@ -9,7 +9,7 @@ use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE, Node};
 
 use crate::budget::Budget;
 use crate::harness::Harness;
-use crate::story::{Affected, COOLDOWN, Share, Story};
+use crate::story::{Affected, COOLDOWN, Story};
 
 /// Duration of a long failure. It is longer than the lease (3 s), the grace period after both signals are lost, and the
 /// second after which DNS answers count as stale.
@@ -24,7 +24,6 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(super) const VANISHES: Story = Story {
     name: "cluster-vanishes",
     title: "a cluster becomes unreachable three times, once long enough to be withdrawn",
-    share: Share::Every,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
     run: |harness| Box::pin(vanishes(harness)),

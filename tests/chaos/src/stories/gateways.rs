@@ -11,7 +11,7 @@ use tombolo_lab::wide_area::{AKS, GKE};
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, COOLDOWN, Share, Story};
+use crate::story::{Affected, COOLDOWN, Story};
 
 /// Timeout of a drain, which may take 25 s. The flows of these stories take at most 6 s.
 const DRAIN: Duration = Duration::from_secs(26);
@@ -22,7 +22,6 @@ const PAUSE: Duration = Duration::from_secs(12);
 pub(super) const KILLED: Story = Story {
     name: "gateway-killed",
     title: "the gateway of the serving cluster is killed and started again 3 s later, twice",
-    share: Share::Every,
     affected: Affected::Cluster(AKS.name),
     budget: Budget::FAILOVER,
     run: |harness| Box::pin(killed(harness)),

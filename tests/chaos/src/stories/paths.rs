@@ -10,12 +10,11 @@ use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, Fault, GKE, Link};
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::story::{Affected, COOLDOWN, Needs, Share, Story};
+use crate::story::{Affected, COOLDOWN, Needs, Story};
 
 pub(super) const UDP_BLOCKED: Story = Story {
     name: "udp-blocked",
     title: "a firewall starts to drop UDP on the only path to the only serving cluster",
-    share: Share::Every,
     load: Load {
         service: "invoices",
         ..Load::STEADY
