@@ -93,7 +93,7 @@ programs: control-planes
 	$(IDLE) $(TARGET)/debug/conformance --build
 
 .PHONY: api-servers
-api-servers: control-planes ## The installation and the agent, with real API servers
+api-servers: control-planes ## The agent, with real API servers
 	JOBS=4 $(OWN_TESTS) # They wait half of the time.
 
 .PHONY: clusters

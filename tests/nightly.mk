@@ -43,7 +43,7 @@ GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernet
 GROUP.mesh := transparency egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
 GROUP.ingress := edge edge-conformance edge-scale
-GROUP.installation := platforms policies balancers own-dns rollouts walkthrough dist-test
+GROUP.installation := installer platforms policies balancers own-dns rollouts walkthrough dist-test
 GROUP.releases := earlier earlier-brokers upgrades
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -268,6 +268,10 @@ $(DATABASES)/bin/mongod:
 .PHONY: ipset
 ipset:
 	@command -v ipset >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq ipset; }
+
+.PHONY: installer
+installer: control-planes ## `join`, `upgrade`, `leave` and the chart, with real API servers
+	JOBS=4 $(OWN_TESTS)
 
 .PHONY: platforms
 platforms: control-planes ## The installation against API servers that imitate AKS, EKS, GKE, Kind and k3s, and as GitOps tools apply it

@@ -71,7 +71,7 @@ fn check(findings: &[Finding], expected: &[(Verdict, &str)]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn join_warns_about_what_stops_the_capture() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let mut account = installer_objects(&install_options(MESH));

@@ -153,7 +153,7 @@ fn differences(path: &str, helm: &Value, ours: &Value) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn chart_and_print_create_the_same_objects() {
     let clusters = repository().join("clusters");
     let case = |name: &str| clusters.join("chart/ci").join(name);
@@ -182,7 +182,7 @@ fn chart_and_print_create_the_same_objects() {
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn chart_has_the_webhook_for_older_versions_of_kubernetes() {
     let mesh = repository().join("clusters/chart/ci/mesh.yaml");
     check_with(std::slice::from_ref(&mesh), WITHOUT_POLICY);
@@ -201,7 +201,7 @@ fn chart_has_the_webhook_for_older_versions_of_kubernetes() {
 
 /// Uses a well-formed token, because it is validated.
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn chart_creates_the_same_join_secret() {
     let folder = tempfile::tempdir().expect("a folder");
     let token = crate::token("east");
@@ -216,7 +216,7 @@ fn chart_creates_the_same_join_secret() {
 
 /// The chart reports missing and invalid options before anything is applied.
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn chart_refuses_missing_and_invalid_options() {
     for (values, expected) in [
         ("cluster=,image=tombolo", "give the cluster an id"),

@@ -32,7 +32,7 @@ struct Repository {
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn manifests_with_the_webhook_can_be_applied_again() {
     check_webhook(Version::Newest, &[CLIENT_SIDE, TAKEOVER, SERVER_SIDE]);
 }

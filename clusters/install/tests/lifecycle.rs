@@ -294,7 +294,7 @@ async fn from_join_to_leave(version: Version) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn join_update_and_leave_on_the_newest_kubernetes() {
     from_join_to_leave(Version::Newest).await;
 }
@@ -307,7 +307,7 @@ async fn join_update_and_leave_on_the_oldest_kubernetes() {
 
 /// All failed checks are reported together, and nothing is changed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn failed_checks_are_reported_and_nothing_changes() {
     let test_cluster = TestCluster::start(Version::Newest, false).await;
     let progress = RecordedProgress::default();
@@ -408,7 +408,7 @@ async fn failed_checks_are_reported_and_nothing_changes() {
 
 /// The namespace and its contents are kept. A new `join` also cancels an interrupted `leave`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn existing_namespace_is_neither_labelled_nor_deleted() {
     const OWN: &str = "get namespace tombolo-system -o jsonpath={.metadata}";
     let test_cluster = TestCluster::start(Version::Newest, true).await;
@@ -446,7 +446,7 @@ async fn existing_namespace_is_neither_labelled_nor_deleted() {
 
 /// Objects managed by Helm are not changed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn helm_installation_is_joined_but_not_changed() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let cluster = test_cluster.installer().await;

@@ -26,7 +26,7 @@ fn with_plugin(mut kubeconfig: Value, mut plugin: Value, folder: &Path) -> PathB
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn plugin_runs_once_for_a_whole_join() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -58,7 +58,7 @@ async fn plugin_runs_once_for_a_whole_join() {
 }
 
 #[tokio::test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn plugin_that_fails_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
     // No request is sent.

@@ -44,7 +44,7 @@ pub(crate) fn failed_checks(error: Error) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn mesh_is_installed_removed_and_left() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let cluster = test_cluster.installer().await;
@@ -99,7 +99,7 @@ async fn mesh_is_installed_removed_and_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn a_member_with_sidecars_leaves_only_by_force() {
     const WARNING: &str = "pods still have a sidecar: default/web;";
     let test_cluster = TestCluster::start(Version::Newest, true).await;
@@ -182,7 +182,7 @@ const INSTALLED_WEBHOOK: [&str; 2] = [
 
 /// After an upgrade of the cluster to Kubernetes 1.36, `join` and `upgrade` replace the webhook by the policy.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn the_policy_replaces_the_webhook_once_kubernetes_has_it() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let manifests = yaml::documents(&installer_objects(&install_options(MESH))).expect("YAML");

@@ -85,7 +85,7 @@ fn states(listed: &PodListing) -> Vec<(String, State)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn pods_with_and_without_a_sidecar_are_listed_with_reasons() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let all = objects(&install_options("mesh: {enabled: true}")).expect("objects");
@@ -273,7 +273,7 @@ items:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn pods_that_a_quota_or_a_limit_range_refuses_are_listed() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let all = objects(&install_options("mesh: {enabled: true}")).expect("objects");

@@ -14,7 +14,7 @@ use crate::test_cluster::{RecordedProgress, TestCluster, request};
 /// A cluster that says that it belongs to another clusterset cannot join. Newer CRDs, and the id that a platform has given to the
 /// cluster, are kept.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn definitions_and_properties_of_others_are_kept() {
     const RELEASE: &str = "get crd serviceimports.multicluster.x-k8s.io -o jsonpath={.metadata.labels}";
     let property = |name: &str, value: &str| {

@@ -55,7 +55,7 @@ async fn chart_objects(cluster: &TestCluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn installation_from_git_keeps_its_restrictions() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);
@@ -105,7 +105,7 @@ async fn installation_from_git_keeps_its_restrictions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn options_for_a_helm_release_are_refused_with_the_command_that_sets_them() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);
@@ -145,7 +145,7 @@ async fn options_for_a_helm_release_are_refused_with_the_command_that_sets_them(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn leave_removes_the_injection_of_an_installation_from_git() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);
@@ -170,7 +170,7 @@ async fn leave_removes_the_injection_of_an_installation_from_git() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn the_token_of_a_helm_release_stays_with_helm() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);
@@ -188,7 +188,7 @@ async fn the_token_of_a_helm_release_stays_with_helm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn helm_leaves_the_number_of_pods_to_an_autoscaler() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);
@@ -210,7 +210,7 @@ async fn helm_leaves_the_number_of_pods_to_an_autoscaler() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn replacement_of_a_member_says_that_sidecars_must_restart() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let user = User::administrator(&cluster);

@@ -76,7 +76,7 @@ async fn with_account_for(values: &str) -> TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn pods_have_a_high_priority_and_pass_a_policy_that_demands_labels_and_limits() {
     let mut values = json!({
         "podLabels": { "team": "platform" },
@@ -106,7 +106,7 @@ async fn pods_have_a_high_priority_and_pass_a_policy_that_demands_labels_and_lim
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn an_account_that_may_not_write_the_class_joins_with_a_warning() {
     let test_cluster = with_account_for("priorityClassName: ''").await;
 
@@ -119,7 +119,7 @@ async fn an_account_that_may_not_write_the_class_joins_with_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn a_class_of_the_user_with_the_same_name_stays() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     test_cluster

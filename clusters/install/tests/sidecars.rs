@@ -180,7 +180,7 @@ fn sidecar_of(pod: &Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     let [by_policy, by_webhook] = [None, Some(certificate)].map(|certificate| {
@@ -217,7 +217,7 @@ fn in_node_mode_policy_and_webhook_add_only_an_init_container() {
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn policy_and_webhook_add_the_same_sidecar() {
     let by_policy = check(&Stage::set(Version::Newest, None));
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();

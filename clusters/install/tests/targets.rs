@@ -8,7 +8,7 @@ use crate::command::User;
 use crate::test_cluster::{TestCluster, install_options};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn commands_name_unknown_and_unlabelled_targets() {
     let cluster = TestCluster::start(Version::Newest, true).await;
     let installed = manifests(&install_options("mesh: {enabled: true}")).unwrap();

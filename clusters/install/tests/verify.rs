@@ -77,7 +77,7 @@ async fn failure_of(command: Child, clusters: &[TestCluster]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn verify_names_what_fails_and_leaves_nothing_behind() {
     let clusters: [TestCluster; 2] = tokio::join!(member("east"), member("west")).into();
 

@@ -31,13 +31,7 @@ pub(crate) enum Subject {
     /// Run brokers and agents on slow links, with failures; further cases are `restart`, `new-broker` and `upgrade`
     Discovery(Args),
     /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
-    Verdicts {
-        /// Send this part of the clients' and the drills' calls
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(50..=100))]
-        traffic_percent: u8,
-        #[command(flatten)]
-        args: Args,
-    },
+    Verdicts(Args),
     /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes, and `combined` has several faults at once
     Goodput(Args),
 }
@@ -60,7 +54,7 @@ pub(crate) async fn run(subject: &Subject) -> Result<ExitCode> {
     let (command, args) = match subject {
         Subject::Network { args, .. } => ("network", args),
         Subject::Discovery(args) => ("discovery", args),
-        Subject::Verdicts { args, .. } => ("verdicts", args),
+        Subject::Verdicts(args) => ("verdicts", args),
         Subject::Goodput(args) => ("goodput", args),
     };
 
@@ -136,15 +130,10 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
             with_plan(generated::run(lab, &plan).await, &plan)
         }
 
-        (Subject::Verdicts { traffic_percent, .. }, "healthy") => {
-            verdicts::generated::healthy_drains(lab, *traffic_percent).await
-        }
-        (Subject::Verdicts { traffic_percent, .. }, _) => {
+        (Subject::Verdicts(_), "healthy") => verdicts::generated::healthy_drains(lab).await,
+        (Subject::Verdicts(_), _) => {
             let plan = verdicts::plan::Plan::of(seed(case)?);
-            with_plan(
-                verdicts::generated::run(lab, &plan, *traffic_percent).await,
-                &plan,
-            )
+            with_plan(verdicts::generated::run(lab, &plan).await, &plan)
         }
 
         (Subject::Goodput(_), "combined") => combined::run(lab).await,

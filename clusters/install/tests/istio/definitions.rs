@@ -94,7 +94,7 @@ async fn mtls(cluster: &Cluster) -> Option<Mtls> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn the_objects_of_istio_are_listed_with_their_age_before_a_join() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let cluster = test_cluster
@@ -127,7 +127,7 @@ async fn the_objects_of_istio_are_listed_with_their_age_before_a_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn join_creates_absent_definitions_and_leave_deletes_only_its_unused_ones() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let account = yaml::documents(&installer_objects(&install_options(ISTIO_KINDS))).unwrap();
@@ -215,7 +215,7 @@ async fn join_creates_absent_definitions_and_leave_deletes_only_its_unused_ones(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 async fn helm_creates_absent_definitions_and_deletes_none() {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     test_cluster.apply(&of_istio(VIRTUAL_SERVICES).to_string()).await;

@@ -32,20 +32,20 @@ items:
 ";
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn without_istio_kinds_its_labels_have_no_effect() {
     let stage = start(Version::Newest, None, "mesh: {enabled: true}");
     check_pods(&stage.plane, false);
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn the_policy_follows_the_labels_of_istio() {
     check(&start(Version::Newest, None, ISTIO_KINDS).plane);
 }
 
 #[test]
-#[ignore = "needs an API server; `make api-servers` runs it"]
+#[ignore = "needs an API server; `make installer` runs it"]
 fn the_webhook_follows_the_labels_of_istio() {
     let certificate = WebhookCertificate::new(DEFAULT_NAMESPACE).unwrap();
     check(&start(Version::Newest, Some(certificate), ISTIO_KINDS).plane);

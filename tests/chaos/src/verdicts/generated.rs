@@ -43,15 +43,14 @@ const BACKGROUND_ERRORS: f64 = 0.02;
 struct Stage<'a> {
     lab: &'a Lab,
     plan: &'a Plan,
-    traffic_percent: u8,
 }
 
 /// Runs `plan` in `lab`, which is not started yet. Returns a summary.
 ///
 /// # Errors
 /// Says how the report differs from the counts.
-pub async fn run(lab: &mut Lab, plan: &Plan, traffic_percent: u8) -> Result<String> {
-    let stage = Stage::start(lab, plan, traffic_percent).await?;
+pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
+    let stage = Stage::start(lab, plan).await?;
     let lab = stage.lab;
     let west = WEST.name;
 
@@ -114,9 +113,9 @@ pub async fn run(lab: &mut Lab, plan: &Plan, traffic_percent: u8) -> Result<Stri
 ///
 /// # Errors
 /// If more than one drain does.
-pub async fn healthy_drains(lab: &mut Lab, traffic_percent: u8) -> Result<String> {
+pub async fn healthy_drains(lab: &mut Lab) -> Result<String> {
     let plan = Plan::healthy();
-    let stage = Stage::start(lab, &plan, traffic_percent).await?;
+    let stage = Stage::start(lab, &plan).await?;
     let lab = stage.lab;
     let west = WEST.name;
     for node in [WEST, EAST] {
@@ -142,13 +141,9 @@ pub async fn healthy_drains(lab: &mut Lab, traffic_percent: u8) -> Result<String
 
 impl<'a> Stage<'a> {
     /// Returns when the calls of all clusters go to west.
-    async fn start(lab: &'a mut Lab, plan: &'a Plan, traffic_percent: u8) -> Result<Self> {
+    async fn start(lab: &'a mut Lab, plan: &'a Plan) -> Result<Self> {
         clusterset::start(lab, plan).await?;
-        let stage = Self {
-            lab,
-            plan,
-            traffic_percent,
-        };
+        let stage = Self { lab, plan };
 
         for caller in &plan.callers {
             let caller = stage
@@ -178,12 +173,8 @@ impl<'a> Stage<'a> {
         })
     }
 
-    fn rate(&self, whole: u32) -> u32 {
-        whole * u32::from(self.traffic_percent) / 100
-    }
-
     async fn start_clients(&self) -> Result<Vec<Client>> {
-        let load = || Load::steady(self.rate(CLIENT_RATE).into(), REQUEST);
+        let load = || Load::steady(CLIENT_RATE.into(), REQUEST);
         let start = async |caller: &Caller| Client::start(self.caller(*caller).await?, load());
         try_join_all(self.plan.callers.iter().map(start)).await
     }
@@ -229,9 +220,8 @@ impl<'a> Stage<'a> {
     }
 
     async fn drill(&self, kind: &str) -> Result<(Report, Range<Instant>)> {
-        let rate = self.rate(DRILL_RATE);
         let words = format!(
-            "drill run --kind {kind} --target {} {PHASES} --rate {rate}",
+            "drill run --kind {kind} --target {} {PHASES} --rate {DRILL_RATE}",
             WEST.name
         );
         let report = self.lab.run(&words).await?;
