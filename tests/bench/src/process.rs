@@ -265,6 +265,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs setpriv and taskset; `make system` runs it"]
     fn child_processes_are_measured_and_killed() {
         let logs = tempfile::tempdir().unwrap();
         let mut command = pinned(0, "sh");
@@ -293,6 +294,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs setpriv and taskset; `make system` runs it"]
     fn the_error_for_an_early_exit_has_the_log() {
         let logs = tempfile::tempdir().unwrap();
         let mut command = pinned(0, "sh");
