@@ -190,6 +190,7 @@ fn a_drain_rolls_back_when_the_receiver_fails_and_survives_the_leading_broker() 
 }
 
 #[test]
+#[ignore = "takes a minute; `make e2e` runs it"]
 fn calls_prefer_the_cheapest_cluster_within_their_jurisdiction() {
     let stage = Stage::start("{tombolo.io/locality: cheapest}");
     let refused = stage.clusterset.tombolo(&["drain", EKS, "--dry-run"]);

@@ -63,15 +63,12 @@ impl Stage {
 
     /// Waits until `server` answers all calls from `cluster`. With None, all calls must fail.
     pub(super) fn await_answers(&self, cluster: &str, server: Option<&str>) {
-        // A call without a path can wait for the link to return.
-        let call_limit = server.map_or(LIMIT / 5, |_| LIMIT);
-
         for address in self.addresses(cluster) {
             within(
                 time_limit(3 * LIMIT),
                 &format!("{server:?} answers at {address}"),
                 || {
-                    let mut answers = (0..30).map(|_| http_get_within(address, call_limit));
+                    let mut answers = (0..30).map(|_| http_get_within(address, LIMIT));
                     let other = answers.find(|answer| answer.as_deref().ok() != server);
                     other.map_or(Ok(()), Err)
                 },
