@@ -19,7 +19,7 @@ const CHECKOUT: &str = "checkout.shop.svc.clusterset.local.";
 /// An upstream on UDP and TCP. Over UDP it sends a forged answer with a wrong id and then a truncated one; over TCP it sends the
 /// complete answer.
 pub(crate) async fn upstream() -> SocketAddr {
-    let listener = TcpListener::bind((own_address(), 5353)).await.unwrap();
+    let listener = TcpListener::bind((own_address(), 5300)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let socket = UdpSocket::bind(address).await.unwrap();
     let answer = |query: &[u8], data: [u8; 4]| {
@@ -64,7 +64,7 @@ async fn names_outside_the_zone_are_forwarded_or_refused() {
     server.stop().await;
 
     // Nothing listens at the first upstream.
-    let absent = SocketAddr::new(own_address(), 5353);
+    let absent = SocketAddr::new(own_address(), 5300);
     let upstream = upstream().await;
     let server = Server::ready(|section| section.upstreams = vec![absent, upstream]).await;
     let reply = server.lookup("Example.COM.", RecordType::A).await;
@@ -96,7 +96,7 @@ async fn names_outside_the_zone_are_forwarded_or_refused() {
 
 #[tokio::test]
 async fn unresponsive_upstream_gets_one_query_at_a_time() {
-    let silent = std::net::UdpSocket::bind((own_address(), 5353)).unwrap();
+    let silent = std::net::UdpSocket::bind((own_address(), 5300)).unwrap();
     silent.set_nonblocking(true).unwrap();
     let upstreams = vec![silent.local_addr().unwrap(), upstream().await];
     let server = Server::ready(|section| section.upstreams = upstreams).await;
@@ -117,7 +117,7 @@ async fn unresponsive_upstream_gets_one_query_at_a_time() {
 
 /// An upstream that answers each query with 192.0.2.0 after the time that `delay` returns for its number.
 async fn delaying(delay: fn(u32) -> Duration) -> SocketAddr {
-    let socket = Arc::new(UdpSocket::bind((own_address(), 5353)).await.unwrap());
+    let socket = Arc::new(UdpSocket::bind((own_address(), 5300)).await.unwrap());
     let address = socket.local_addr().unwrap();
 
     tokio::spawn(async move {
@@ -198,7 +198,7 @@ async fn a_slow_answer_is_preferred_to_a_refusal() {
 
 /// An upstream on UDP only. Its answers have the given response code, number of addresses and TC flag.
 async fn on_udp(rcode: ResponseCode, addresses: u8, truncated: bool) -> SocketAddr {
-    let socket = UdpSocket::bind((own_address(), 5353)).await.unwrap();
+    let socket = UdpSocket::bind((own_address(), 5300)).await.unwrap();
     let address = socket.local_addr().unwrap();
     tokio::spawn(async move {
         let mut buffer = [0; 512];
@@ -220,7 +220,7 @@ async fn on_udp(rcode: ResponseCode, addresses: u8, truncated: bool) -> SocketAd
 #[tokio::test]
 async fn refusal_is_returned_only_if_no_upstream_answers() {
     use ResponseCode::{NXDomain, NoError, NotImp, Refused, ServFail};
-    let absent = SocketAddr::new(own_address(), 5353);
+    let absent = SocketAddr::new(own_address(), 5300);
     let table: &[(&[ResponseCode], ResponseCode)] = &[
         (&[ServFail, NoError], NoError),
         (&[Refused, NotImp, NXDomain], NXDomain),
@@ -243,7 +243,7 @@ async fn refusal_is_returned_only_if_no_upstream_answers() {
 
 /// An upstream that answers a client's cookie with its own one (RFC 7873), like BIND 9. The returned socket receives its queries.
 async fn with_cookies() -> (SocketAddr, tokio::sync::mpsc::Receiver<Message>) {
-    let socket = UdpSocket::bind((own_address(), 5353)).await.unwrap();
+    let socket = UdpSocket::bind((own_address(), 5300)).await.unwrap();
     let address = socket.local_addr().unwrap();
     let (sender, queries) = tokio::sync::mpsc::channel(8);
     tokio::spawn(async move {
