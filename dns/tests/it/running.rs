@@ -118,6 +118,9 @@ impl Server {
     }
 
     pub(crate) async fn lookup(&self, name: &str, rtype: RecordType) -> Lookup {
+        // The forwarder compares the time of a query with that of the last answer, and the test's clock stands between its steps.
+        tokio::time::advance(Duration::from_millis(1)).await;
+
         lookup(self.address, name, rtype).await
     }
 
