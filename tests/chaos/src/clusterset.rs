@@ -48,7 +48,7 @@ pub fn clusterset(needs: Needs) -> Clusterset {
     }
 }
 
-/// A temporary export that nobody calls.
+/// A temporary export without callers.
 pub fn temporary_export(name: &str) -> Service {
     Service::new(name, Port::new("main", 80, Protocol::Http), 1)
 }

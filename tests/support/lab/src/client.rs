@@ -70,7 +70,7 @@ pub struct Call {
     /// The time until its end.
     pub wait: Duration,
     pub outcome: Outcome,
-    /// The cluster of the server that has answered. None if a proxy did, or nobody, and for datagrams.
+    /// The cluster of the server that has answered. None for datagrams, and if no server has answered.
     pub server: Option<Node>,
 }
 
@@ -90,13 +90,13 @@ pub enum Outcome {
 /// A running client, on its own thread. Dropping it ends its load.
 #[derive(Debug)]
 pub struct Client {
-    shared: Arc<Shared>,
+    shared: Arc<ClientState>,
     thread: JoinHandle<Result<()>>,
     _running: DropGuard,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ClientState {
     caller: Caller,
     connections: http::Connections,
     calls: Mutex<Vec<Call>>,
@@ -113,7 +113,7 @@ struct Reply {
 impl Client {
     /// Begins the calls of `load`.
     pub fn start(caller: Caller, load: Load) -> Result<Self> {
-        let shared = Shared::new(caller);
+        let shared = ClientState::new(caller);
         let running = Arc::clone(&shared).run(load);
 
         Ok(Self {
@@ -194,7 +194,7 @@ impl Reply {
     }
 }
 
-impl Shared {
+impl ClientState {
     fn new(caller: Caller) -> Arc<Self> {
         Arc::new(Self {
             caller,

@@ -150,7 +150,7 @@ impl Fleet {
         self.start(id)
     }
 
-    /// Lets a process stand still until [`Self::resume`].
+    /// Pauses a process until [`Self::resume`].
     pub fn pause(&self, id: Id) -> Result<()> {
         self.signal(id, Signal::SIGSTOP)
     }

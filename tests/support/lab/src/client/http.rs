@@ -20,7 +20,7 @@ use crate::server::http::{CALL, GRPC_CODES, MESSAGE, NODE, WORK, duplicate, numb
 
 type Body = Full<Bytes>;
 
-/// The connections that one client keeps. The error of a connection reaches its calls, so nobody awaits its task.
+/// The connections that one client keeps. The error of a connection reaches its calls, so its task is not awaited.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     idle: parking_lot::Mutex<Vec<http1::SendRequest<Body>>>,

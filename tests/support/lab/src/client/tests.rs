@@ -33,7 +33,7 @@ async fn call(kind: ClientKind, server: &Server, load: Load) -> Vec<Call> {
         .await
         .unwrap();
 
-    let client = Shared::new(Caller {
+    let client = ClientState::new(Caller {
         node: GKE,
         address,
         kind,
