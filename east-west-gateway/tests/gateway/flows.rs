@@ -330,9 +330,7 @@ async fn only_udp_flows_take_quic_by_default() {
     check_that_only_udp_flows_take_quic(false).await;
 }
 
-/// On a busy machine, QUIC can win the first dial. UDP flows then stay in TCP after that tunnel is replaced, which is a fault.
 #[tokio::test]
-#[ignore = "needs an idle machine; `make timing` runs it"]
 async fn only_udp_flows_take_quic_to_a_cluster_that_only_dials_out() {
     check_that_only_udp_flows_take_quic(true).await;
 }

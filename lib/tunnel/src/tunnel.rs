@@ -192,6 +192,13 @@ impl Tunnel {
         }
     }
 
+    /// The tunnels that the peer needs, because it cannot dial. Its demand can arrive before anyone has
+    /// subscribed to [`Self::events`].
+    #[must_use]
+    pub fn peer_demand(&self) -> Demand {
+        *self.0.peer_demand.lock()
+    }
+
     /// The silence after which flows with another place are reset. A sidecar follows the gateways of its
     /// cluster.
     fn reset_after(&self) -> Duration {

@@ -39,8 +39,8 @@ pub enum TunnelEvent {
     },
     /// The tunnel's health has changed in more than its round trip.
     HealthChanged,
-    /// The peer cannot dial, and needs tunnels.
-    Demand(Demand),
+    /// [`crate::Tunnel::peer_demand`] has changed.
+    DemandChanged,
     /// The tunnel accepts no new flows. Running flows may continue.
     GoingAway {
         /// The reason.
@@ -123,6 +123,8 @@ pub(crate) struct TunnelState {
     pub(crate) signals: Signals,
     /// The peer has no flows left after this side's go-away.
     pub(crate) peer_idle: watch::Sender<bool>,
+    /// The last demand of the peer.
+    pub(crate) peer_demand: Mutex<Demand>,
     /// Commands for the control stream.
     pub(crate) control: mpsc::Sender<Command>,
     /// The shortest round trip so far. The dialler gets the first value from the hellos.
@@ -194,6 +196,7 @@ impl TunnelState {
             is_going_away: AtomicBool::new(false),
             peer_is_going_away: AtomicBool::new(false),
             is_superseded: AtomicBool::new(false),
+            peer_demand: Mutex::default(),
             health: watch::Sender::default(),
             signals: Signals::default(),
             peer_idle: watch::Sender::new(false),

@@ -143,6 +143,8 @@ impl Dialler {
             tunnel.set_cadence(self.links.cadence(tunnel.cluster()));
             self.links
                 .on_status(tunnel.cluster(), tunnel.id(), status(tunnel));
+            self.links
+                .on_demand(tunnel.cluster(), tunnel.id(), tunnel.peer_demand());
             *own.entry(tunnel.cluster()).or_default() += tunnel.own_flows();
         }
 
@@ -199,13 +201,14 @@ impl Dialler {
                     .on_closed(tunnel.cluster(), tunnel.id(), &reason, now, &mut self.rng);
                 return Some(Notice::Closure(tunnel));
             }
-            Event::Tunnel(tunnel, TunnelEvent::Demand(demand)) => {
-                self.links.on_demand(tunnel.cluster(), tunnel.id(), demand);
-            }
             Event::Tunnel(tunnel, TunnelEvent::GoingAway { .. }) => {
                 self.links.on_going_away(tunnel.cluster(), tunnel.id());
             }
-            Event::Tunnel(_, TunnelEvent::HealthChanged | TunnelEvent::Pong { .. }) => {}
+            // The next update reads the state of each tunnel.
+            Event::Tunnel(
+                _,
+                TunnelEvent::DemandChanged | TunnelEvent::HealthChanged | TunnelEvent::Pong { .. },
+            ) => {}
         }
 
         None

@@ -14,12 +14,14 @@ use tombolo_trust::cert::fingerprint;
 
 use super::on_both_transports;
 use super::site::{Pair, Site, World, choice, loopback, next_pong, run, serial};
+use crate::control::Demand;
 use crate::limits::Limits;
 use crate::limits::{HEAD_START, TCP_HANDSHAKE_WAIT};
 use crate::{DrainSummary, OpenError, Transport, TransportChoice, TunnelEvent};
 
 on_both_transports!(
     pings_measure_the_round_trip_time,
+    a_demand_is_kept_without_a_subscriber,
     a_cut_drops_packets_until_it_ends,
     dials_get_no_answer_while_everything_is_cut,
     an_eviction_closes_the_tunnel,
@@ -45,6 +47,20 @@ async fn pings_measure_the_round_trip_time(transport: Transport) {
     pair.tunnel.close("the test has ended");
     while !matches!(events.recv().await, Ok(TunnelEvent::Closed { .. })) {}
     assert!(pair.tunnel.open(&pair.west.header("echo", 1)).await.is_err());
+}
+
+async fn a_demand_is_kept_without_a_subscriber(transport: Transport) {
+    let pair = Pair::new(transport).await;
+    let demand = Demand {
+        tunnels: 2,
+        datagrams: true,
+    };
+
+    pair.inbound.demand(demand);
+    let mut checks = interval(Duration::from_millis(10));
+    while pair.tunnel.peer_demand() != demand {
+        checks.tick().await;
+    }
 }
 
 async fn a_cut_drops_packets_until_it_ends(transport: Transport) {

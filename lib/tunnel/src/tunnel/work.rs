@@ -197,7 +197,10 @@ impl Tunnel {
             }
             Action::GoAway { reason, grace } => self.on_go_away(reason, grace),
             Action::Flows(updates) => self.0.table.receive(&updates),
-            Action::Demand(demand) => self.0.send_event(TunnelEvent::Demand(demand)),
+            Action::Demand(demand) => {
+                *self.0.peer_demand.lock() = demand;
+                self.0.send_event(TunnelEvent::DemandChanged);
+            }
         }
 
         None
