@@ -13,6 +13,8 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
+# No test may act on the user's own clusterset.
+unexport TOMBOLO_BROKER TOMBOLO_DATA_DIR TOMBOLO_IDENTITY TOMBOLO_TOKEN KUBECONFIG
 RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo
 # Runs a command only on processors that nothing else needs.
 IDLE := nice chrt --idle 0

@@ -56,6 +56,7 @@ fn commands_read_standard_input() {
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tombolo"));
         command
+            .env_clear()
             .args(words.split(' '))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -4,11 +4,11 @@ mod sources;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
+use tombolo_test_support::isolated;
 use tombolo_test_support::openssl::{AUTHORITY, Authority, RSA, verify};
 use tombolo_test_support::{Clusterset, Running, eventually, within};
 
@@ -202,7 +202,7 @@ pub(crate) mod earlier {
         ];
         let start = |(role, words): (&str, &str)| {
             clusterset.kill(EKS, Some(role), Duration::from_secs(300));
-            let mut command = Command::new(&binary);
+            let mut command = isolated(&binary);
             command
                 .args(words.split(' '))
                 .arg("--config")

@@ -4,11 +4,11 @@ mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use serde_json::{Value, json};
+use tombolo_test_support::isolated;
 use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, throughout, time_limit, within};
 
 use self::stage::{Call, IN_AKS, Stage, Stoppable, ask, call, export};
@@ -286,7 +286,7 @@ mod earlier {
         let addresses = [AKS, GKE].map(|cluster| stage.addresses(cluster));
         let _earlier = ["agent", "gateway", "sidecar"].map(|role| {
             stage.clusterset.kill(GKE, Some(role), HOLD);
-            let mut command = Command::new(&binary);
+            let mut command = isolated(&binary);
             command.args([role, "--config"]);
             command.arg(stage.clusterset.earlier_config(GKE));
             command.env(

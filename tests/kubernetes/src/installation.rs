@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
+use tombolo_test_support::isolated;
 use tombolo_test_support::try_within;
 
 use crate::cluster::Cluster;
@@ -134,7 +135,7 @@ impl Installation {
     /// A `tombolo` command for the operator of this clusterset.
     #[must_use]
     pub fn tombolo(&self) -> Command {
-        let mut command = Command::new(&self.binary);
+        let mut command = isolated(&self.binary);
         command
             .env("TOMBOLO_BROKER", self.api.to_string())
             .env("TOMBOLO_IDENTITY", self.folder.path().join("data/operator"));

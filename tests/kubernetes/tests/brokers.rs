@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tombolo_bed::{Cluster, ClusterSpec, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Testbed, run, tombolo_image};
+use tombolo_test_support::isolated;
 use tombolo_test_support::{binary, within};
 
 const NAMESPACE: &str = "tombolo-brokers";
@@ -232,7 +233,7 @@ impl Operator<'_> {
     }
 
     fn tombolo(&self) -> Command {
-        let mut command = Command::new(binary());
+        let mut command = isolated(binary());
         command
             .env("KUBECONFIG", self.cluster.plane().kubeconfig())
             .env("TOMBOLO_IDENTITY", self.folder.join("operator"));

@@ -14,6 +14,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::addresses::Block;
+use crate::isolated;
 use crate::programs::{Running, binary, faketime, repository};
 use crate::wait::{HANG_LIMIT, within};
 
@@ -275,7 +276,7 @@ impl Clusterset {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(binary());
+        let mut command = isolated(binary());
         command
             .arg("--data-dir")
             .arg(self.data_dir())

@@ -15,6 +15,6 @@ mod wait;
 pub use clusterset::{Clusterset, Finished};
 pub use dns::{Answer, dig, lookup};
 pub use net::{http_get, http_get_within, tcp_bytes, udp_exchange};
-pub use programs::{Running, binary, commit, faketime, repository};
+pub use programs::{Running, binary, commit, faketime, isolated, repository};
 pub use share::MeasuredShare;
 pub use wait::{HANG_LIMIT, eventually, throughout, time_limit, try_within, within};

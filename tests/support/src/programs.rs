@@ -1,9 +1,28 @@
 //! Finds the repository and the tested programs, and runs programs in the background.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
+
+/// With these variables, `tombolo` would act on the clusterset of whoever runs the tests.
+const USER_VARIABLES: [&str; 5] = [
+    "TOMBOLO_BROKER",
+    "TOMBOLO_DATA_DIR",
+    "TOMBOLO_IDENTITY",
+    "TOMBOLO_TOKEN",
+    "KUBECONFIG",
+];
+
+/// A command for a `tombolo` program that inherits nothing about the user's own clusterset. Tests must start it in no other way.
+pub fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for name in USER_VARIABLES {
+        command.env_remove(name);
+    }
+    command
+}
 
 /// The root folder of the repository.
 #[must_use]

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tombolo_test_support::isolated;
 use tombolo_test_support::{Clusterset, eventually, within};
 
 /// The clusters, with the second byte of their addresses.
@@ -281,7 +282,7 @@ impl Running {
         };
         self.clusterset.kill(cluster, Some(role), 10 * TIMEOUT);
 
-        let mut command = Command::new(binary);
+        let mut command = isolated(binary);
         command.args(words.split(' ')).arg("--config");
         command.arg(self.clusterset.earlier_config(cluster));
         command.env(

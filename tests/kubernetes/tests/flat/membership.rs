@@ -11,6 +11,7 @@ use tombolo_bed::{Cluster, Installation, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Test
 use crate::replicas::await_replicas;
 use crate::traffic::Client;
 use crate::{binary, get, get_by_label, until};
+use tombolo_test_support::isolated;
 
 /// A broker, and an installer's kubeconfig for each cluster.
 #[derive(Debug)]
@@ -176,7 +177,7 @@ impl<'a> Membership<'a> {
 
 /// Creates the installer's account, as an administrator does. Returns the name of the cluster and the account's kubeconfig.
 fn create_account(cluster: &Cluster) -> (String, PathBuf) {
-    let account = run(Command::new(binary()).args(["install", "--print-installer"])).0;
+    let account = run(isolated(binary()).args(["install", "--print-installer"])).0;
     let plane = cluster.plane();
     plane.apply(&account).expect("the installer's account is created");
     let kubeconfig = plane

@@ -1,16 +1,16 @@
 //! `tombolo verify` in working clusters.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tombolo_bed::Testbed;
 use tombolo_test_support::binary;
+use tombolo_test_support::isolated;
 
 /// All checks pass in both directions within two minutes, and no namespace stays.
 pub(crate) fn check_command(testbed: &Testbed) {
     let started = Instant::now();
-    let output = Command::new(binary())
+    let output = isolated(binary())
         .args([
             "verify",
             "--context=c1",

@@ -2,12 +2,12 @@
 
 use std::env;
 use std::path::PathBuf;
-use std::process::Command;
 
 use serde_json::Value;
 use tombolo_bed::{
     Cluster, ClusterSpec, Installation, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Testbed, tools_image,
 };
+use tombolo_test_support::isolated;
 use tombolo_test_support::{binary, within};
 
 use crate::callers::Callers;
@@ -76,7 +76,7 @@ fn sidecars_and_agents_of_different_versions_work_together() {
 
     println!("earlier sidecars with new agents");
     let upgrade = ["upgrade", "--context", "c1", "--image", TOMBOLO_NEXT_IMAGE];
-    tombolo_bed::run(Command::new(binary()).args(upgrade).env("KUBECONFIG", kubeconfig))
+    tombolo_bed::run(isolated(binary()).args(upgrade).env("KUBECONFIG", kubeconfig))
         .expect("the cluster is upgraded");
     let forget = [
         "exec",
