@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -152,7 +153,7 @@ impl Traffic {
         let stops = self
             .clients
             .into_iter()
-            .map(async |(kind, client)| anyhow::Ok((kind, client.stop().await?)));
+            .map(|(kind, client)| client.stop().map_ok(move |calls| (kind, calls)));
         let calls = futures_util::future::try_join_all(stops).await?;
 
         Ok(Record {
