@@ -168,10 +168,15 @@ mod tests {
         let path = home.path().join("admin.sock");
         let socket = listen(&path).await.unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let (client, server) = tokio::join!(UnixStream::connect(&path), socket.accept());
-        client.unwrap().write_all(b"hi").await.unwrap();
+        connect(&path).await.unwrap().write_all(b"hi").await.unwrap();
         let mut received = Vec::new();
-        server.unwrap().read_to_end(&mut received).await.unwrap();
+        socket
+            .accept()
+            .await
+            .unwrap()
+            .read_to_end(&mut received)
+            .await
+            .unwrap();
         assert_eq!(received, b"hi");
         drop(socket);
         assert!(!path.exists());

@@ -29,8 +29,8 @@ use crate::Cluster;
 
 const ALPN: &[u8] = b"test";
 
-/// Each pod has a probe of type `tcpSocket` for this port.
-pub(crate) const PROBED_PORT: u16 = 5432;
+/// Each pod has a probe of type `tcpSocket` for this port. No usual server has it, because that would answer on all addresses.
+pub(crate) const PROBED_PORT: u16 = 25_432;
 
 pub(crate) struct Pod {
     config: PodConfig,

@@ -71,11 +71,12 @@ mod tests {
         for path in [&source, &other, &program] {
             fs::write(path, "").unwrap();
         }
+        let escaped = |path: &Path| path.display().to_string().replace(' ', "\\ ");
         let rule = format!(
             "{}: {} {}\n",
-            program.display(),
-            other.display(),
-            source.display().to_string().replace(' ', "\\ ")
+            escaped(&program),
+            escaped(&other),
+            escaped(&source)
         );
         fs::write(folder.path().join("tombolo.d"), rule).unwrap();
         let set = |path: &Path, second: u64| {

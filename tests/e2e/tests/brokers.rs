@@ -190,11 +190,10 @@ fn an_operator_knows_the_broker_that_it_has_added() {
     let [operator, out] = ["operator", "fourth"].map(|name| clusterset.path(name).display().to_string());
     output(&clusterset, &["operator", "create", "second", "--out", &operator]);
 
-    let add = format!(
-        "broker add --id 4 --api 127.10.0.4:7400 --peer 127.10.0.4:7401 --admin 127.10.0.4:7402 --out {out} --identity {operator}"
-    );
-    let add = clusterset.relocate(&add);
-    output(&clusterset, &add.split(' ').collect::<Vec<_>>());
+    let add = clusterset
+        .relocate("broker add --id 4 --api 127.10.0.4:7400 --peer 127.10.0.4:7401 --admin 127.10.0.4:7402");
+    let words = add.split(' ').chain(["--out", &out, "--identity", &operator]);
+    output(&clusterset, &words.collect::<Vec<_>>());
 
     let known = fs::read_to_string(clusterset.path("operator").join("brokers.json")).expect("readable");
     assert!(known.contains(&clusterset.relocate("127.10.0.4:7400")), "{known}");
