@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use tombolo_test_support::{
-    Clusterset, dig, eventually, http_get, lookup, tcp_bytes, time_limit, udp_exchange,
+    Clusterset, dig, eventually, http_get, lookup, tcp_bytes, time_limit, udp_exchange, within,
 };
 
 use crate::{AKS, EKS, GKE};
@@ -146,14 +146,15 @@ fn names_resolve_in_every_cluster(clusterset: &Clusterset) {
 fn headless_names_resolve_to_each_pod(clusterset: &Clusterset) {
     for cluster in [AKS, EKS, GKE] {
         let server = clusterset.dns(cluster);
-        let all: BTreeSet<IpAddr> = lookup(server, "ledger.shop.svc.clusterset.local", "A")
-            .addresses()
-            .into_iter()
-            .collect();
-        assert_eq!(
-            all.len(),
-            4,
-            "{cluster} sees two pods of each of two clusters: {all:?}"
+        // DNS leaves out a cluster while its link is suspect, which a starved machine can cause.
+        let (all, _) = within(
+            time_limit(Duration::from_secs(1)),
+            &format!("{cluster} sees two pods of each of two clusters"),
+            || {
+                let all =
+                    BTreeSet::from_iter(lookup(server, "ledger.shop.svc.clusterset.local", "A").addresses());
+                if all.len() == 4 { Ok(all) } else { Err(all) }
+            },
         );
         for exporter in [AKS, GKE] {
             for pod in ["ledger-0", "ledger-1"] {

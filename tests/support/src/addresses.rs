@@ -4,6 +4,7 @@
 //! demo's 127.11.0.2 is 127.129.0.2 in the first of them.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 
 /// The second byte of the demo's first address.
@@ -20,6 +21,7 @@ const CLAIMED_MAX: usize = 8;
 
 /// The blocks that this process has.
 static CLAIMED: Mutex<usize> = Mutex::new(0);
+static SEARCHES: AtomicUsize = AtomicUsize::new(0);
 static RELEASED: Condvar = Condvar::new();
 
 #[derive(Debug)]
@@ -56,7 +58,14 @@ impl Block {
             })
         };
 
-        let free = (128..=252).step_by(WIDTH.into()).find_map(claim);
+        // The servers of the last test may outlive its block for a moment. So each search begins at another one.
+        let blocks = (128..=252).step_by(WIDTH.into());
+        let count = blocks.len();
+        let free = blocks
+            .cycle()
+            .skip(SEARCHES.fetch_add(1, Ordering::Relaxed) % count)
+            .take(count)
+            .find_map(claim);
         free.unwrap_or_else(|| {
             release();
             panic!("no block from 127.128.0.0 on is free; does a server listen at port 7399 or 7400 of all addresses?")

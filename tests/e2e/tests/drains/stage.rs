@@ -22,9 +22,10 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// A running clusterset in which AKS and EKS export `basket`.
 pub(super) struct Stage {
-    pub(super) clusterset: Clusterset,
     pub(super) server_in_eks: Server,
     _server_in_aks: Server,
+    /// It is dropped last, because it holds the addresses of the servers.
+    pub(super) clusterset: Clusterset,
 }
 
 impl Stage {

@@ -17,6 +17,9 @@ const STEP: Duration = Duration::from_millis(2);
 /// A runtime that is never idle takes a step after this real time. So a deadline also ends a busy loop.
 const FORCED_STEP_AFTER: Duration = Duration::from_millis(10);
 
+/// The most that the clock can move at once.
+const JUMP_MAX: Duration = Duration::from_millis(20);
+
 thread_local! {
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
 }
@@ -37,6 +40,7 @@ pub fn count_only_idle_time() {
         let _running = running;
         take_steps(beats).await;
     });
+    tokio::spawn(limit_jumps());
 }
 
 /// Ends with the runtime, because the next test may use the same thread.
@@ -55,6 +59,13 @@ async fn take_steps(mut beats: mpsc::Receiver<()>) {
             () = time::sleep(STEP) => {}
             _ = beats.recv() => time::advance(STEP).await,
         }
+    }
+}
+
+/// Tokio moves a paused clock to the next timer. If it ever does so between two steps, that timer must not be a test's deadline.
+async fn limit_jumps() {
+    loop {
+        time::sleep(JUMP_MAX).await;
     }
 }
 
