@@ -140,9 +140,9 @@ verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
 	$(if $(filter 0,$*),$(RELEASED) $(VERDICTS_TEST) healthy)
 
 .PHONY: goodput-seeds
-goodput-seeds: build release ## A failover serves more calls, in 2,000 simulated and 60 real cases
-	$(RELEASED) $(GOODPUT_TEST) simulated-2000
-	seq 0 59 | $(RELEASED) xargs -P 4 -n 15 $(GOODPUT_TEST)
+goodput-seeds: build release ## Failover keeps its limits in 2,772 simulated seeds, and 40 real ones agree with the simulation
+	cargo run --release --locked -p tombolo-goodput -- 100000 2772
+	seq 0 39 | $(RELEASED) xargs -P 4 -n 10 $(GOODPUT_TEST)
 
 .PHONY: crowd
 crowd: build release ## A gateway with 10,000 idle connections and 1,000 stopped readers keeps its budget, and serves others

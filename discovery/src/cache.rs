@@ -9,12 +9,13 @@
 //! ```
 //! The entries have the format of the watch stream. A build skips entries that it does not know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::v1;
 
+use crate::outages::Outages;
 use crate::watched::{Changes, ClustersetState};
 
 /// Format version that this build reads and writes.
@@ -34,6 +35,8 @@ pub struct CacheContents {
     pub local: u64,
     /// Clusters of the same network to which a tunnel has been up.
     pub proven: BTreeSet<ClusterId>,
+    /// The services that have outages.
+    pub outages: BTreeMap<ServiceKey, Outages>,
     /// Number of entries that were skipped because they are invalid for this build.
     pub left_out: usize,
 }
@@ -76,6 +79,8 @@ pub struct CacheHeader<'a> {
     pub local: u64,
     /// Clusters of the same network to which a tunnel has been up.
     pub proven: &'a BTreeSet<ClusterId>,
+    /// The services that have outages.
+    pub outages: &'a [(&'a ServiceKey, &'a Outages)],
 }
 
 /// Encodes the cache.
@@ -93,6 +98,11 @@ pub fn encode(head: &CacheHeader<'_>, watched: &ClustersetState) -> Vec<u8> {
         confirmed_unix_ms: head.confirmed_unix_ms,
         proven: head.proven.iter().map(ToString::to_string).collect(),
         needs: 0,
+        outages: head
+            .outages
+            .iter()
+            .map(|(key, outages)| format!("{key} {}", outages.to_text()))
+            .collect(),
     };
     let mut body = head.encode_length_delimited_to_vec();
     for entry in watched.to_entries() {
@@ -130,6 +140,11 @@ pub fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<CacheContents, CacheE
     }
     let proven = head.proven.iter().filter_map(|id| ClusterId::parse(id).ok());
     let proven = proven.collect();
+    let outages = head.outages.iter().filter_map(|line| {
+        let (key, text) = line.split_once(' ')?;
+        Some((key.parse().ok()?, Outages::from_text(text)))
+    });
+    let outages = outages.collect();
     let version = head.version.unwrap_or_default();
     let mut watched = ClustersetState {
         incarnation: version.incarnation,
@@ -146,6 +161,7 @@ pub fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<CacheContents, CacheE
         confirmed_unix_ms: head.confirmed_unix_ms,
         local: version.local,
         proven,
+        outages,
         left_out,
     })
 }
@@ -191,6 +207,7 @@ mod tests {
             confirmed_unix_ms: 77,
             local: 5,
             proven: &BTreeSet::from([cluster()]),
+            outages: &[(&"shop/web".parse().unwrap(), &Outages::from_text("here=4@5"))],
         };
         encode(&head, &sample())
     }
@@ -229,6 +246,7 @@ mod tests {
                 confirmed_unix_ms: 77,
                 local: 5,
                 proven: BTreeSet::from([cluster()]),
+                outages: [("shop/web".parse().unwrap(), Outages::from_text("here=4@5"))].into(),
                 left_out: 0
             }
         );

@@ -20,6 +20,7 @@ use tombolo_wire::local::ClusterSite;
 
 use self::service::{ServiceView, compute};
 use crate::addresses::Addresses;
+use crate::outages::Outages;
 use crate::platform::{ImportState, OwnGateways};
 use crate::port_changes::for_gateways;
 use crate::watched::{ClustersetState, WatchState};
@@ -55,9 +56,26 @@ pub struct ImportView {
     exports: SharedMap<ServiceKey, LocalExport>,
     /// When the next stage begins, for each import whose detour is ending or whose failback runs.
     stages_end_ms: BTreeMap<ServiceKey, u64>,
+    /// The outages from the cache, each until the export of its cluster is known again.
+    cached_outages: BTreeMap<ServiceKey, Outages>,
 }
 
 impl ImportView {
+    /// An empty view that continues the failbacks of an earlier process.
+    #[must_use]
+    pub fn after(cached_outages: BTreeMap<ServiceKey, Outages>) -> Self {
+        Self {
+            cached_outages,
+            ..Self::default()
+        }
+    }
+
+    /// The services that have outages.
+    pub fn outages(&self) -> impl Iterator<Item = (&ServiceKey, &Outages)> {
+        let all = self.imports().map(|(key, state)| (key, &state.required.outages));
+        all.filter(|(_, outages)| !outages.is_empty())
+    }
+
     /// Updates the services in `dirty`, or all if None. Assigns addresses from `addresses` and releases those that are no longer
     /// needed. The caller must store the address book before it uses the view.
     pub fn refresh(
@@ -83,7 +101,16 @@ impl ImportView {
         for key in keys {
             self.refresh_export(inputs, key);
             let before = self.services.remove(key);
-            let view = compute(inputs, addresses, key, before.as_ref());
+            let view = compute(
+                inputs,
+                addresses,
+                key,
+                before.as_ref(),
+                self.cached_outages.get(key),
+            );
+            if let Some(state) = view.as_ref().and_then(|view| view.state.as_ref()) {
+                self.forget_cached_outages(&state.import);
+            }
             let mut earlier_holders = before.iter().flat_map(|before| &before.holders);
             released |= earlier_holders.any(|holder| view.as_ref().is_none_or(|view| !view.holds(holder)));
             match view.as_ref().and_then(ServiceView::usable) {
@@ -123,6 +150,19 @@ impl ImportView {
             .iter()
             .filter(|(_, at_ms)| **at_ms <= now_unix_ms);
         ended.map(|(key, _)| key.clone()).collect()
+    }
+
+    fn forget_cached_outages(&mut self, import: &Import) {
+        let Some(cached) = self.cached_outages.get_mut(&import.key) else {
+            return;
+        };
+
+        cached
+            .0
+            .retain(|cluster, _| !import.clusters.contains_key(cluster));
+        if cached.is_empty() {
+            self.cached_outages.remove(&import.key);
+        }
     }
 
     fn refresh_export(&mut self, inputs: Inputs<'_>, key: &ServiceKey) {

@@ -41,6 +41,7 @@ mod ingresses;
 pub mod key_sets;
 mod lost_restrictions;
 pub mod manifest;
+pub mod outages;
 pub mod platform;
 mod port_changes;
 pub mod publish;

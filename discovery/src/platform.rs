@@ -23,6 +23,7 @@ use tombolo_wire::v1;
 
 use crate::detour::Detour;
 use crate::manifest::{Change, Manifests};
+use crate::outages::Outages;
 use crate::short_names::Claims;
 
 /// An observation of the platform.
@@ -68,6 +69,8 @@ pub struct AssignedAddresses {
     pub gateway_ports: BTreeMap<GatewayPort, u16>,
     /// The stored [`RequiredAddresses::claims`].
     pub claims: Claims,
+    /// The stored [`RequiredAddresses::outages`].
+    pub outages: Outages,
     /// Why some addresses are missing.
     pub problem: Option<AssignmentProblem>,
 }
@@ -186,6 +189,8 @@ pub struct RequiredAddresses {
     pub gateway_ports: BTreeSet<GatewayPort>,
     /// The claims to short names. The platform stores them for the next process.
     pub claims: Claims,
+    /// The outages of the exporters. The platform stores them too.
+    pub outages: Outages,
 }
 
 /// One ServiceExport.

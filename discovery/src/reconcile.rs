@@ -29,6 +29,7 @@ use crate::import_view::ImportView;
 use crate::ingresses::Ingresses;
 use crate::lost_restrictions::LostRestrictions;
 use crate::manifest::{Change, Manifests};
+use crate::outages::Outages;
 use crate::platform::{AssignedAddresses, ClusterProblem, ExportState, OwnGateways};
 use crate::watched::{BatchStatus, Changes, ClustersetState, Trust, WatchError, WatchState};
 
@@ -124,6 +125,8 @@ pub struct SavedState {
     pub local: u64,
     /// Clusters of the same network to which a tunnel has been up.
     pub proven: BTreeSet<ClusterId>,
+    /// The services that have outages.
+    pub outages: BTreeMap<ServiceKey, Outages>,
 }
 
 impl Reconciler {
@@ -165,7 +168,7 @@ impl Reconciler {
             has_published: false,
             unpublished: BTreeSet::new(),
             watch: restored.watch,
-            imports: ImportView::default(),
+            imports: ImportView::after(restored.outages),
             addresses,
             services: ClusterServices::default(),
             policies: SharedMap::new(),

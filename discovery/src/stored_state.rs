@@ -58,6 +58,7 @@ impl StoredState {
             confirmed_unix_ms,
             local: 0,
             proven: &BTreeSet::new(),
+            outages: &[],
         };
         let mut members = state.clone();
         let exports = ClustersetState {

@@ -256,6 +256,32 @@ const NOTES: &[Note] = &[
         change: "a drain rolls back when calls get slower",
         remedy: "to keep draining, raise `--latency-budget`",
     },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: false,
+        change: "errors now move HTTP and gRPC calls: they leave a cluster that answers 5xx clearly more often than another one",
+        remedy: "to prevent that, add `tombolo.io/adaptive-failover: \"false\"` to `exportedAnnotations` of each ServiceExport",
+    },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: true,
+        change: "by default, restarted sidecars eject a pod for its answers only if its neighbours do better, and ejections move no call to \
+                 another cluster. So calls with affinity, a hash or a locality policy stay in a cluster that answers 503",
+        remedy: "to keep the old behaviour, set `ejection: { enabled: true }` in the TrafficPolicy of the service",
+    },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: true,
+        change: "restarted sidecars send the last retry of a policy to another cluster",
+        remedy: "to keep retries in the caller's cluster, add `tombolo.io/locality: local-first` to `exportedAnnotations`",
+    },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: false,
+        change: "a connection waits for a ready pod that is slow to accept it. On a port that is not HTTP, it no longer tries another \
+                 cluster meanwhile",
+        remedy: "to keep trying another cluster, add `tombolo.io/adaptive-failover: \"true\"` to `exportedAnnotations`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
@@ -280,6 +306,7 @@ mod tests {
         assert!(!mentions("0.2.0", false, "internalTrafficPolicy"));
         assert!(mentions("0.2.0", true, "pod ranges"));
         assert!(mentions("0.1.0", false, "local-first"));
-        assert!(!mentions("0.3.0", true, "local-first"));
+        assert!(!mentions("0.3.0", false, "local-first"));
+        assert!(mentions("0.5.0", false, "adaptive-failover: \"false\""));
     }
 }

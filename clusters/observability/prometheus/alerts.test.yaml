@@ -305,6 +305,8 @@ tests:
       - { series: 'tombolo_gateway_calls_total{destination_service_namespace="shop",destination_service_name="cart"}', values: 0+600x20 }
       - { series: 'tombolo_agent_overflow_calls_total{destination_service_namespace="shop",destination_service_name="cart",from="west"}', values: 0+300x20 }
       - { series: 'tombolo_agent_overflow_calls_total{destination_service_namespace="shop",destination_service_name="cart",from="east"}', values: 0+3x20 }
+      - { series: 'tombolo_agent_overflow_success_ratio{destination_service_namespace="shop",destination_service_name="cart",destination_cluster="west"}', values: 0.04x20 }
+      - { series: 'tombolo_agent_overflow_success_ratio{destination_service_namespace="shop",destination_service_name="cart",destination_cluster="north"}', values: 1x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloServiceOverflows, exp_alerts: [] }
       - eval_time: 15m
@@ -313,8 +315,22 @@ tests:
           - exp_labels: { severity: warning, destination_service_namespace: shop, destination_service_name: cart, from: west }
             exp_annotations:
               summary: "Calls to shop/cart leave west"
-              description: "Its pods are ready, but do not serve them. Check these pods and the link."
+              description: "Its pods are ready, but have failed calls. Check these pods and the link. In north, 100% succeed. In west, 4% succeed."
               runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_gateway_refusing_targets{destination_service_namespace="shop",destination_service_name="db"}', values: 1x5 _ 1x14 }
+      - { series: 'tombolo_sidecar_refusing_targets{destination_service_namespace="shop",destination_service_name="cache"}', values: 1 stale }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloServiceRefuses, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: TomboloServiceRefuses
+        exp_alerts:
+          - exp_labels: { severity: critical, destination_service_namespace: shop, destination_service_name: db }
+            exp_annotations:
+              summary: "A port or a pod of shop/db accepts no connections"
+              description: "Its clients are refused. `tombolo explain shop/db` shows its endpoints."
+              runbook: "docs/tasks/troubleshooting.md#requests-fail"
   - interval: 1m
     input_series:
       - { series: 'tombolo_sidecar_requests_pending{service="shop/cart"}', values: 50x20 }

@@ -159,6 +159,17 @@ groups:
           summary: "More than 5 % of the calls to {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} fail"
           description: "`tombolo explain {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }}` shows its endpoints, and `tombolo tap` its requests."
           runbook: "docs/tasks/troubleshooting.md#requests-fail"
+      - alert: TomboloServiceRefuses
+        expr: |-
+          sum by (destination_service_namespace, destination_service_name) (
+            max_over_time(tombolo_gateway_refusing_targets[2m]) or max_over_time(tombolo_sidecar_refusing_targets[2m])
+          ) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A port or a pod of {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} accepts no connections"
+          description: "Its clients are refused. `tombolo explain {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }}` shows its endpoints."
+          runbook: "docs/tasks/troubleshooting.md#requests-fail"
       - alert: TomboloServiceHangs
         expr: |-
           tombolo:abandoned_calls:rate5m / tombolo:calls:rate5m > tombolo:abandoned_share:usual + 0.1
@@ -208,7 +219,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Calls to {{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} leave {{ $labels.from }}"
-          description: "Its pods are ready, but do not serve them. Check these pods and the link."
+          description: >-
+            Its pods are ready, but have failed calls. Check these pods and the link.
+            {{- range printf "min by (destination_cluster) (tombolo_agent_overflow_success_ratio{destination_service_namespace=%q, destination_service_name=%q})" $labels.destination_service_namespace $labels.destination_service_name | query | sortByLabel "destination_cluster" }}
+            In {{ .Labels.destination_cluster }}, {{ .Value | humanizePercentage }} succeed.
+            {{- end }}
           runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
       - alert: TomboloRequestsWait
         expr: sum by (service) (tombolo_sidecar_requests_pending) > 10

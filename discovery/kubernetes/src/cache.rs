@@ -390,8 +390,12 @@ impl Cache {
                 .dirty
                 .insert(WorkItem::Service(import.own.object.key.clone()));
 
-            let claims = |import: &CachedImport| import.own.object.claims();
-            if now.and_then(claims) != changed.before.as_ref().and_then(claims) {
+            let stored = |import: Option<&CachedImport>| {
+                import
+                    .map(|import| (import.own.object.claims(), import.own.object.outages()))
+                    .unwrap_or_default()
+            };
+            if stored(now) != stored(changed.before.as_ref()) {
                 effects.addresses.insert(import.own.object.key.clone());
             }
         }

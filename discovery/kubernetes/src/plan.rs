@@ -295,7 +295,9 @@ fn plan_import(
         .derived
         .map_or(&previous_ips, |observed| &observed.object.ips);
     if services.has_addresses || has_import || input.refusal.is_some() || plan.problem.is_some() {
-        let desired = desired::import::import(&state.import, ips).with_claims(&state.required.claims);
+        let desired = desired::import::import(&state.import, ips)
+            .with_claims(&state.required.claims)
+            .with_outages(&state.required.outages);
         if input
             .owned
             .import

@@ -10,6 +10,7 @@ use tombolo_clusterset::select::ENDPOINTS_MIN;
 use tombolo_clusterset::{ClusterId, ImportedCluster, Lease, Readiness, ServiceKey, ServiceSpec};
 
 use super::Inputs;
+use crate::outages::Outages;
 
 /// Empty for a service that always fails back at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,8 +24,10 @@ pub(super) struct Failbacks {
 }
 
 impl Failbacks {
+    /// `stored` counts for each cluster of which this process knows no outage.
     pub(super) fn next<'c>(
         &self,
+        stored: Option<&Outages>,
         inputs: Inputs<'_>,
         key: &ServiceKey,
         spec: &ServiceSpec,
@@ -68,7 +71,11 @@ impl Failbacks {
                 is_overloaded: leaves(id, Cause::Overflow),
                 now_ms: inputs.now_unix_ms,
             };
-            let before = self.of(id).unwrap_or(Failback::new(seen.now_ms));
+            let own = self.of(id).unwrap_or(Failback::new(seen.now_ms));
+            let before = match stored.and_then(|stored| stored.0.get(id)) {
+                Some(outage) if own.outage().is_none() => Failback::after(*outage, seen.now_ms),
+                _ => own,
+            };
             next.clusters.push((id.clone(), before.next(seen)));
         }
 
@@ -80,6 +87,14 @@ impl Failbacks {
             && elsewhere(own) > 0
             && kube_proxy_prefers_local(spec, inputs.local_first);
         next
+    }
+
+    pub(super) fn outages(&self) -> Outages {
+        let outages = self
+            .clusters
+            .iter()
+            .filter_map(|(id, one)| Some((id.clone(), one.outage()?)));
+        Outages(outages.collect())
     }
 
     pub(super) fn returning(&self, now_ms: u64) -> BTreeMap<ClusterId, u8> {

@@ -21,6 +21,7 @@ use super::failbacks::Failbacks;
 use super::{Inputs, records};
 use crate::addresses::{Addresses, RemoteEndpoint, RemoteEndpoints, ServiceAddresses};
 use crate::detour::{self, Detour};
+use crate::outages::Outages;
 use crate::platform::{AssignedAddresses, AssignmentProblem, ImportState, RequiredAddresses};
 use crate::port_changes::translate_port_names;
 use crate::short_names::Claims;
@@ -101,12 +102,14 @@ impl Reach {
     }
 }
 
-/// Computes the view of `key`. None if no cluster exports it. Shares unchanged parts with `before`.
+/// Computes the view of `key`. None if no cluster exports it. Shares unchanged parts with `before`. `cached` has the
+/// outages that an earlier process has seen.
 pub(super) fn compute(
     inputs: Inputs<'_>,
     addresses: &mut Addresses,
     key: &ServiceKey,
     before: Option<&ServiceView>,
+    cached: Option<&Outages>,
 ) -> Option<ServiceView> {
     let records = records(inputs.watched, &inputs.site.cluster, inputs.exports, key);
     let borrowed: Vec<&ExportRecord> = records.iter().map(Arc::as_ref).collect();
@@ -151,9 +154,10 @@ pub(super) fn compute(
     let stand_in_pods = stand_in_pods(addresses.of_platform(key), &remotes.pods);
     let old = before.and_then(|view| view.state.as_ref());
     let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported));
+    let stored = cached.or(addresses.of_platform(key).map(|assigned| &assigned.outages));
     let failbacks = before
         .map_or(&Failbacks::default(), |view| &view.failbacks)
-        .next(inputs, key, &spec, exporters);
+        .next(stored, inputs, key, &spec, exporters);
     let needs_detour = addresses.is_from_platform()
         && detour::is_possible(&spec)
         && (failbacks.needs_detour || needs_detour(inputs, key, &spec, &clusters));
@@ -161,6 +165,7 @@ pub(super) fn compute(
     let detour = detour.next(needs_detour, inputs.now_unix_ms);
     let required = RequiredAddresses {
         claims: claims.clone(),
+        outages: failbacks.outages(),
         gateway_ports: match spec.service_type {
             _ if !addresses.is_from_platform() => BTreeSet::new(),
             ServiceType::ClusterSetIp => gateway_ports(&clusters, detour),

@@ -240,6 +240,7 @@ impl Reconciler {
                 confirmed_unix_ms: self.watch.confirmed_unix_ms(),
                 local: self.local,
                 proven: &self.proven,
+                outages: &self.imports.outages().collect::<Vec<_>>(),
             },
             self.watch.current(),
         )

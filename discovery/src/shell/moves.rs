@@ -1,4 +1,4 @@
-//! Adds up the calls that gateway and sidecars have moved, for `status`, `explain` and the failback.
+//! Adds up the calls that gateway and sidecars have moved, for `status`, `explain`, the alert and the failback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,16 +8,18 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, warning_start};
+use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, warning_start};
+use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::platform::ClusterProblem;
 
 /// A move is over if no caller has reported it for so long.
 const KEPT: Duration = Duration::from_secs(15);
 
-/// Each change of a warning goes to the brokers.
+/// Each change of a warning goes to the brokers. Callers report as often.
 const PUBLISH_EVERY: Duration = Duration::from_secs(3);
 
 /// The most warnings about moves. A slow link concerns every service behind it.
@@ -27,32 +29,32 @@ const WARNINGS_MAX: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub(super) struct MoveReports(watch::Sender<BTreeMap<Move, Count>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Count {
     calls: u64,
+    /// The sum of the reports before the last publication, unless there was none.
+    published: MovedCalls,
+    /// The sum of the reports since then.
+    arrived: Option<MovedCalls>,
     /// Since the last report.
     age: Duration,
 }
 
 impl MoveReports {
-    pub(super) fn add(&self, report: Vec<(Move, u64)>) {
+    pub(super) fn add(&self, report: Vec<(Move, MovedCalls)>) {
         self.0.send_modify(|counts| {
-            for (moved, new) in report {
-                let before = counts.remove(&moved).map_or(0, |count| count.calls);
-                if counts.len() < MOVES_MAX {
-                    counts.insert(
-                        moved,
-                        Count {
-                            calls: before.saturating_add(new),
-                            age: Duration::ZERO,
-                        },
-                    );
+            for (moved, calls) in report {
+                if counts.len() < MOVES_MAX || counts.contains_key(&moved) {
+                    let count = counts.entry(moved).or_default();
+                    count.calls = count.calls.saturating_add(calls.new);
+                    *count.arrived.get_or_insert_default() += calls;
+                    count.age = Duration::ZERO;
                 }
             }
         });
     }
 
-    /// Publishes the moves and their warnings, for as long as the agent runs.
+    /// Publishes the notable moves and their warnings, for as long as the agent runs.
     pub(super) async fn run(
         self,
         moves: watch::Sender<BTreeSet<Move>>,
@@ -61,58 +63,92 @@ impl MoveReports {
         let mut reports = self.0.subscribe();
 
         while reports.wait_for(|counts| !counts.is_empty()).await.is_ok() {
-            self.0.send_modify(|counts| {
-                counts.retain(|_, count| {
-                    count.age += PUBLISH_EVERY;
-                    count.age <= KEPT
-                })
-            });
-
-            let current: BTreeSet<Move> = self.0.borrow().keys().cloned().collect();
-            moves.send_if_modified(|known| std::mem::replace(known, current) != *known);
-            problems.send_replace(
-                self.0
-                    .borrow()
-                    .iter()
-                    .take(WARNINGS_MAX)
-                    .map(|(moved, count)| warning(moved, count.calls))
-                    .collect(),
-            );
+            let (notable, warnings) = self.next_publication();
+            moves.send_if_modified(|known| std::mem::replace(known, notable) != *known);
+            problems.send_if_modified(|known| std::mem::replace(known, warnings) != *known);
 
             sleep(PUBLISH_EVERY).await;
         }
+    }
+
+    fn next_publication(&self) -> (BTreeSet<Move>, Vec<ClusterProblem>) {
+        self.0.send_modify(|counts| {
+            counts.retain(|_, count| {
+                count.published = count.arrived.take().unwrap_or(count.published);
+                count.age += PUBLISH_EVERY;
+                count.age <= KEPT
+            });
+        });
+
+        let counts = self.0.borrow();
+        let notable = || counts.iter().filter(|(_, count)| count.published.are_notable());
+        (
+            notable().map(|(moved, _)| moved.clone()).collect(),
+            notable()
+                .take(WARNINGS_MAX)
+                .map(|(moved, count)| warning(moved, count))
+                .collect(),
+        )
     }
 }
 
 impl Collector for MoveReports {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        if self.0.borrow().is_empty() {
+        let mut calls: BTreeMap<(&ServiceKey, &ClusterId, &ClusterId), u64> = BTreeMap::new();
+        let mut success_percents = BTreeMap::new();
+
+        let counts = self.0.borrow();
+        for (moved, count) in counts
+            .iter()
+            .filter(|(moved, _)| moved.cause != Cause::Unreachable)
+        {
+            let Move {
+                service, from, to, ..
+            } = moved;
+            *calls.entry((service, from, to)).or_default() += count.calls;
+
+            let recent = count.published.recent.unwrap_or_default();
+            for (cluster, successes) in [(from, recent.from), (to, recent.to)] {
+                success_percents.extend(successes.percent().map(|percent| ((service, cluster), percent)));
+            }
+        }
+        if calls.is_empty() {
             return Ok(());
         }
 
         let help = "Calls that have left a cluster which does not serve them.";
         let mut family =
             encoder.encode_descriptor("tombolo_agent_overflow_calls", help, None, MetricType::Counter)?;
+        for ((service, from, to), calls) in calls {
+            let [namespace, name] = labels_of(service);
+            let labels = [namespace, name, ("from", from.as_str()), ("to", to.as_str())];
+            ConstCounter::new(calls).encode(family.encode_family(&labels)?)?;
+        }
 
-        for (moved, count) in self
-            .0
-            .borrow()
-            .iter()
-            .filter(|(moved, _)| moved.cause == Cause::Overflow)
-        {
-            let labels = [
-                ("destination_service_namespace", moved.service.namespace.as_str()),
-                ("destination_service_name", moved.service.name.as_str()),
-                ("from", moved.from.as_str()),
-                ("to", moved.to.as_str()),
-            ];
-            ConstCounter::new(count.calls).encode(family.encode_family(&labels)?)?;
+        let help = "The success rate of the recent calls in a cluster that calls leave or move to.";
+        let mut family = encoder.encode_descriptor(
+            "tombolo_agent_overflow_success_ratio",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for ((service, cluster), percent) in success_percents {
+            let [namespace, name] = labels_of(service);
+            let labels = [namespace, name, ("destination_cluster", cluster.as_str())];
+            ConstGauge::new(percent as f64 / 100.0).encode(family.encode_family(&labels)?)?;
         }
         Ok(())
     }
 }
 
-fn warning(moved: &Move, calls: u64) -> ClusterProblem {
+fn labels_of(service: &ServiceKey) -> [(&'static str, &str); 2] {
+    [
+        ("destination_service_namespace", service.namespace.as_str()),
+        ("destination_service_name", service.name.as_str()),
+    ]
+}
+
+fn warning(moved: &Move, count: &Count) -> ClusterProblem {
     let Move {
         service,
         from,
@@ -120,19 +156,102 @@ fn warning(moved: &Move, calls: u64) -> ClusterProblem {
         cause,
     } = moved;
     let (reason, advice) = match cause {
-        Cause::Overflow => ("does not serve them in time", "check its pods and its link"),
+        Cause::Overflow => ("has failed calls", "check its pods and its link"),
+        Cause::Ejection => (
+            "has ejected pods",
+            "check its pods, and the outlier detection of the service",
+        ),
         Cause::Unreachable => (
             "has pods that its gateway cannot reach",
             "let NetworkPolicies admit Tombolo's pods, or a failback cannot be gradual",
         ),
     };
 
+    let figures = count
+        .published
+        .recent
+        .and_then(|recent| figures(moved, recent))
+        .unwrap_or_default();
     ClusterProblem {
         message: format!(
-            "{} {to} ({calls} so far), because {from} {reason}",
-            warning_start(service)
+            "{} {to} ({} so far), because {from} {reason}{figures}",
+            warning_start(service),
+            count.calls
         ),
         advice: advice.to_owned(),
         is_warning: true,
+    }
+}
+
+/// None before a call has ended in the cluster that gets them.
+fn figures(moved: &Move, recent: RecentCalls) -> Option<String> {
+    let Move { from, to, .. } = moved;
+    let (share, success) = recent.percent_at_receiver().zip(recent.to.percent())?;
+    let at_origin = match recent.from.percent() {
+        Some(percent) => format!("{percent}% in {from}"),
+        None => format!("{from} got none"),
+    };
+
+    Some(format!(
+        ". {to} got {share}% of the recent calls. {success}% have succeeded there, and {at_origin}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use tombolo_clusterset::moves::Successes;
+    use tombolo_test_support::fixtures::{cluster, key};
+
+    use super::*;
+
+    fn warnings_after(recent: Option<RecentCalls>) -> Vec<String> {
+        let moved = Move {
+            service: key("shop/web"),
+            from: cluster("east"),
+            to: cluster("west"),
+            cause: Cause::Overflow,
+        };
+        let reports = MoveReports::default();
+        reports.add(vec![(moved, MovedCalls { new: 7, recent })]);
+
+        reports
+            .next_publication()
+            .1
+            .into_iter()
+            .map(|warning| warning.message)
+            .collect()
+    }
+
+    fn recent(moved: u64) -> RecentCalls {
+        RecentCalls {
+            all: 100,
+            moved,
+            from: Successes {
+                calls: 100 - moved,
+                succeeded: 1,
+            },
+            to: Successes {
+                calls: moved,
+                succeeded: moved,
+            },
+        }
+    }
+
+    #[test]
+    fn a_warning_says_where_calls_were_served() {
+        let start = "calls to shop/web move to west (7 so far), because east has failed calls";
+        let figures = "west got 96% of the recent calls. 100% have succeeded there, and 25% in east";
+
+        assert_eq!(warnings_after(Some(recent(96))), [format!("{start}. {figures}")]);
+        assert_eq!(
+            warnings_after(None),
+            [start],
+            "callers of earlier releases send no figures"
+        );
+    }
+
+    #[test]
+    fn probes_cause_no_warning() {
+        assert_eq!(warnings_after(Some(recent(4))), [""; 0]);
     }
 }

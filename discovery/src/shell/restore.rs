@@ -75,6 +75,7 @@ pub(super) async fn restore(
                 watch,
                 local: cached.local,
                 proven: cached.proven,
+                outages: cached.outages,
             })
         }
         Err(error) => {

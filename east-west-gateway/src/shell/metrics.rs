@@ -10,11 +10,12 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::{ClusterId, LinkState};
+use tombolo_clusterset::{ClusterId, LinkState, ServiceKey};
 use tombolo_daemon::metrics::AddMetric;
-use tombolo_proxy::telemetry::{self, Bytes, CallOutcome, End, ErrorKind, FlowError, FlowInfo};
+use tombolo_proxy::telemetry::{self, Bytes, End, ErrorKind, FlowError, FlowInfo, RefusingTargets};
 use tombolo_tunnel::Traffic;
 use tombolo_wire::convert::LinkLoad;
 
@@ -94,6 +95,7 @@ type OpenSeconds = Family<DirectionLabels, Histogram, fn() -> Histogram>;
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
     calls: Calls,
+    refusing: RefusingTargets,
     flows: Family<FlowLabels, Counter>,
     flows_open: Family<DirectionLabels, Gauge>,
     udp_flows: Family<FlowLabels, Counter>,
@@ -131,6 +133,7 @@ impl Metrics {
 
         Self {
             calls,
+            refusing: RefusingTargets::register(registry),
             open_seconds,
             flows: registry.add("flows", "TCP flows that ended, by outcome"),
             flows_open: registry.add("flows_open", "Open TCP flows"),
@@ -313,9 +316,13 @@ impl telemetry::Metrics for Metrics {
             .inc();
     }
 
-    fn called(&self, flow: &FlowInfo, outcome: CallOutcome) {
+    fn refusing(&self, service: &ServiceKey, has_begun: bool) {
+        self.refusing.count(service, has_begun);
+    }
+
+    fn called(&self, flow: &FlowInfo, end: CallEnd) {
         if let Some(port) = flow.callee.service() {
-            self.calls.count(&port.service, outcome);
+            self.calls.count(&port.service, end);
         }
     }
 

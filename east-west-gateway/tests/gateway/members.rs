@@ -115,34 +115,39 @@ async fn clients_are_refused_while_their_target_refuses_and_the_outage_is_counte
         .await;
     }
 
+    let has_gauge = async || {
+        let metrics = sites[0].metrics().await;
+        let mut lines = metrics.lines();
+        lines
+            .any(|line| line.starts_with("tombolo_gateway_refusing_targets{") && line.contains("\"primary\""))
+    };
+    assert!(has_gauge().await);
+
+    // The probes of a whole refusal count as no call. The next client counts as one.
     let failed = async || {
         let metrics = sites[0].metrics().await;
         let line = metrics
             .lines()
             .find(|line| line.contains("\"db\"") && line.contains("outcome=\"failed\""));
-        line.unwrap().to_owned()
+        line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };
-    within(3 * TIMEOUT, "the first refusal ends", async || {
+    let before = failed().await;
+    let client = within(3 * TIMEOUT, "the first refusal ends", async || {
         TcpStream::connect(addresses[0]).await.ok()
     })
-    .await
-    .readable()
-    .await
-    .unwrap();
-
-    // Only one of these changes is that client.
-    for _ in 0..3 {
-        let before = failed().await;
-        eventually("probes count as failed calls", async || {
-            (failed().await != before).then_some(())
-        })
-        .await;
-    }
+    .await;
+    client.readable().await.unwrap();
+    let after = eventually("that client is counted", async || {
+        Some(failed().await).filter(|now| *now > before)
+    })
+    .await;
+    assert_eq!(after, before + 1);
 
     backend::tcp(pod, "db").await;
     for address in &addresses[..2] {
         eventually("clients are served again", async || ask(*address, "q").await.ok()).await;
     }
+    assert!(!has_gauge().await);
 }
 
 #[tokio::test]

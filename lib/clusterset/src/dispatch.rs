@@ -2,6 +2,9 @@
 //!
 //! Until an attempt is connected, no backend has received data from the client, so the flow can try another one. After that,
 //! it never moves. Gateway and sidecar make different attempts, but follow the same schedule.
+//!
+//! A server with a full accept queue is silent, but it will answer. So a flow that must not be split among clusters leaves a
+//! cluster only if all its attempts there have failed, or if the link to it is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,11 +21,8 @@ const HEDGE_ROUND_TRIPS: u32 = 3;
 /// wait until an attempt times out.
 pub const PENDING_MAX: usize = 6;
 
-/// Time limit for connecting a flow. Longer than the detection of any failure, and shorter than the timeouts of most clients.
-pub const OPEN_LIMIT: Duration = Duration::from_secs(10);
-
-/// The limit while an attempt waits for another cluster, whose path may be silent for a while. TCP waits about as long.
-pub const REMOTE_OPEN_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for connecting a flow. A server or the path to it may be silent for a while, and TCP waits about as long.
+pub const OPEN_LIMIT: Duration = Duration::from_secs(120);
 
 /// The delay before the next attempt starts, while this one is pending.
 #[must_use]
@@ -57,8 +57,10 @@ pub struct Dispatch {
     next: usize,
     /// For each pending attempt, when the next one may start.
     pending: BTreeMap<usize, Instant>,
-    /// The pending attempts in other clusters.
-    remote: BTreeSet<usize>,
+    /// The attempts that must not start beside a slow one.
+    barriers: BTreeSet<usize>,
+    /// The attempts whose link is lost. No barrier waits for them.
+    suspects: BTreeSet<usize>,
     began: Instant,
     is_final: bool,
 }
@@ -71,25 +73,31 @@ impl Dispatch {
             tries,
             next: 0,
             pending: BTreeMap::new(),
-            remote: BTreeSet::new(),
+            barriers: BTreeSet::new(),
+            suspects: BTreeSet::new(),
             began: now,
             is_final: false,
         }
     }
 
+    /// Keeps the flow in a cluster that is only slow. `clusters` has the cluster of each attempt.
+    pub fn forbid_split<C: PartialEq>(&mut self, clusters: &[C]) {
+        self.barriers = (1..clusters.len())
+            .filter(|at| clusters[*at] != clusters[at - 1])
+            .collect();
+    }
+
     /// The next step.
     pub fn poll(&mut self, now: Instant) -> Step {
         let left = self.next < self.tries && !self.is_final;
-        let deadline = self.began
-            + if self.remote.is_empty() {
-                OPEN_LIMIT
-            } else {
-                REMOTE_OPEN_LIMIT
-            };
+        let deadline = self.began + OPEN_LIMIT;
         if now >= deadline || (self.pending.is_empty() && !left) {
             return Step::GiveUp;
         }
-        let may_add = left && self.pending.len() < PENDING_MAX;
+
+        let is_held =
+            self.barriers.contains(&self.next) && self.pending.keys().any(|one| !self.suspects.contains(one));
+        let may_add = left && !is_held && self.pending.len() < PENDING_MAX;
         // Only the newest pending attempt counts. Older ones have already caused another attempt.
         let due = self.pending.values().max().copied();
         match due {
@@ -105,9 +113,9 @@ impl Dispatch {
         self.pending.insert(number, now + hedge_after(rtt));
     }
 
-    /// The pending attempt `number` leads to another cluster. Its gateway limits the time itself, once it is reached.
-    pub fn on_remote(&mut self, number: usize) {
-        self.remote.insert(number);
+    /// Attempt `number` has started over a link that was not up. The next attempt starts after the usual delay, in any cluster.
+    pub fn on_last_resort(&mut self, number: usize) {
+        self.suspects.insert(number);
     }
 
     /// Attempt `number` has waited for a further tunnel. Its backend is not at fault, so the next attempt starts later.
@@ -119,6 +127,7 @@ impl Dispatch {
 
     /// The link of attempt `number` is no longer up. The next attempt starts immediately.
     pub fn on_suspect(&mut self, number: usize, now: Instant) {
+        self.suspects.insert(number);
         if let Some(due) = self.pending.get_mut(&number) {
             *due = now.min(*due);
         }
@@ -127,7 +136,6 @@ impl Dispatch {
     /// Attempt `number` failed. If `may_move` is false, no other attempt starts.
     pub fn on_failed(&mut self, number: usize, may_move: bool) {
         self.pending.remove(&number);
-        self.remote.remove(&number);
         self.is_final |= !may_move;
     }
 
@@ -146,18 +154,26 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_flow_waits_for_a_silent_path_as_tcp_would() {
+    fn a_flow_that_must_not_be_split_leaves_only_after_refusals_or_a_lost_link() {
         let start = Instant::now();
-        let mut dispatch = Dispatch::new(1, start);
-        assert_eq!(dispatch.poll(start), Step::Try(0));
-        dispatch.on_begun(0, None, start);
-        dispatch.on_remote(0);
+        let later = start + 10 * HEDGE_DELAY;
+        let mut dispatch = Dispatch::new(4, start);
+        dispatch.forbid_split(&["east", "east", "west", "north"]);
 
-        assert_eq!(
-            dispatch.poll(start + OPEN_LIMIT),
-            Step::Wait(start + REMOTE_OPEN_LIMIT)
-        );
-        assert_eq!(dispatch.poll(start + REMOTE_OPEN_LIMIT), Step::GiveUp);
+        for (number, now) in [(0, start), (1, start + HEDGE_DELAY)] {
+            assert_eq!(dispatch.poll(now), Step::Try(number));
+            dispatch.on_begun(number, None, now);
+        }
+        dispatch.on_failed(1, true);
+        assert_eq!(dispatch.poll(later), Step::Wait(start + OPEN_LIMIT));
+
+        dispatch.on_failed(0, true);
+        assert_eq!(dispatch.poll(later), Step::Try(2));
+        dispatch.on_begun(2, None, later);
+        assert_eq!(dispatch.poll(later + HEDGE_DELAY), Step::Wait(start + OPEN_LIMIT));
+
+        dispatch.on_suspect(2, later + HEDGE_DELAY);
+        assert_eq!(dispatch.poll(later + HEDGE_DELAY), Step::Try(3));
     }
 
     #[test]

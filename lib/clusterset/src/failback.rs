@@ -23,6 +23,15 @@ enum Stage {
     Returning { earlier: usize, since_ms: u64 },
 }
 
+/// What a new agent needs to continue a [`Failback`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Outage {
+    /// The pods before the outage.
+    pub earlier_pods: usize,
+    /// When the first pods returned. None while the cluster has none.
+    pub returned_ms: Option<u64>,
+}
+
 /// The present of one service in one cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Observation {
@@ -30,7 +39,7 @@ pub struct Observation {
     pub ready: usize,
     /// The ready pods of the largest other cluster. This number replaces an unknown earlier size.
     pub ready_elsewhere: usize,
-    /// Whether calls overflow from it.
+    /// Whether calls leave it, because it fails them.
     pub is_overloaded: bool,
     /// The time.
     pub now_ms: u64,
@@ -43,6 +52,29 @@ impl Failback {
         Self(Stage::Away {
             earlier: None,
             since_ms: now_ms,
+        })
+    }
+
+    /// A cluster whose `outage` an earlier agent has seen.
+    #[must_use]
+    pub fn after(outage: Outage, now_ms: u64) -> Self {
+        let earlier = outage.earlier_pods;
+
+        Self(match outage.returned_ms {
+            Some(since_ms) => Stage::Returning { earlier, since_ms },
+            None => Stage::Away {
+                earlier: Some(earlier),
+                since_ms: now_ms,
+            },
+        })
+    }
+
+    /// None unless the cluster is away or returning. One pod cannot return as fewer.
+    #[must_use]
+    pub fn outage(self) -> Option<Outage> {
+        Some(Outage {
+            earlier_pods: self.earlier_pods().filter(|pods| *pods > 1)?,
+            returned_ms: self.returned_ms(),
         })
     }
 

@@ -1,12 +1,13 @@
 //! The rules of a clusterset, as plain functions over plain data.
 //!
 //! Nothing in this crate reads a clock, draws entropy, opens a socket or spawns: `now` and `rng` are arguments. What every
-//! cluster must agree on ([`merge`]) and what each decides for itself ([`reachability`], [`select`], [`health`]) stand side
+//! cluster must agree on ([`merge`]) and what each decides for itself ([`reachability`], [`select`], [`balance`]) stand side
 //! by side here, so that the agent, the gateway, the DNS server, the sidecar, `explain` and the simulation all run the same
 //! code.
 //!
-//! The way of a new flow: [`link`] turns pings into a state and [`health`] outcomes into ejections; [`reachability`] joins
-//! link and lease into a verdict, [`verdicts`] does so for every member; [`select`] orders what [`snapshot`] holds; at the other end [`local`] picks the endpoint.
+//! The way of a new flow: [`link`] turns pings into a state; [`reachability`] joins
+//! link and lease into a verdict, [`verdicts`] does so for every member; [`select`] orders what [`snapshot`] holds, and [`balance`] corrects that by
+//! the results of calls; at the other end [`local`] picks the endpoint.
 //! [`explain`] tells all of it, and [`drill`] proves it. Operators move flows with [`steering`] and [`drain`]. [`evidence`] judges both by real calls.
 //! [`scaling`] lets pods follow the flows.
 #![warn(missing_docs)]
@@ -18,6 +19,8 @@
 
 pub mod affinity;
 pub mod app_protocol;
+pub mod balance;
+pub mod call_result;
 pub mod caller_reports;
 pub mod calls;
 pub mod capacity;
@@ -39,7 +42,6 @@ mod fixtures;
 pub mod fnv;
 pub mod foreign;
 pub mod gateway_health;
-pub mod health;
 pub mod link;
 pub mod listed;
 pub mod local;
@@ -51,7 +53,6 @@ pub mod moves;
 pub mod name;
 pub mod node_mode;
 pub mod open_call;
-pub mod overflow;
 pub mod places;
 pub mod pod_name;
 pub mod pods;

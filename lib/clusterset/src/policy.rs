@@ -102,18 +102,30 @@ pub fn follows_drains(spec: &ServiceSpec) -> bool {
     value.is_none_or(|value| !value.eq_ignore_ascii_case("false"))
 }
 
-/// Whether the service lets abandoned calls and a gradual failback move calls. None: only where they are HTTP. A wrong value
-/// forbids it.
+/// The value of [`ADAPTIVE_ANNOTATION`]. A wrong value counts as false.
 #[must_use]
-pub fn adaptive_choice(spec: &ServiceSpec) -> Option<bool> {
-    if spec.session_affinity == SessionAffinity::ClientIp {
-        return Some(false);
-    }
+pub fn adaptive_annotation(spec: &ServiceSpec) -> Option<bool> {
     Some(
         spec.annotations
             .get(ADAPTIVE_ANNOTATION)?
             .eq_ignore_ascii_case("true"),
     )
+}
+
+/// Whether the service lets results and a gradual failback move calls. None: only where they are HTTP.
+#[must_use]
+pub fn adaptive_choice(spec: &ServiceSpec) -> Option<bool> {
+    if spec.session_affinity == SessionAffinity::ClientIp {
+        return Some(false);
+    }
+    adaptive_annotation(spec)
+}
+
+/// Whether a connection to `port` may try another cluster while its own is only slow to accept it. `is_request` says that a sidecar
+/// has detected HTTP.
+#[must_use]
+pub fn races_clusters(spec: &ServiceSpec, port: &ServicePort, is_request: bool) -> bool {
+    adaptive_annotation(spec).unwrap_or_else(|| is_request || app_protocol(port) == AppProtocol::Http)
 }
 
 /// Whether the connections to `port` may be split among clusters that all have ready pods. That could harm a database.

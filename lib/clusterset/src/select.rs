@@ -12,15 +12,14 @@
 //! 5. endpoints that terminate but still serve
 //! 6. endpoints that outlier detection has ejected
 //!
-//! A cluster takes as many flows as it can, and passes the rest on (`clusters`). It can take fewer if endpoints are ejected
-//! (`spill`), if most of them are not ready (`readiness`), or during a failback or drain. The share of the own cluster is then divided among its
-//! tiers. Tiers 3 to 6 take no spill: they serve only when no better endpoint is left.
+//! A cluster takes as many flows as it can, and passes the rest on (`clusters`). It can take fewer if most of its endpoints are
+//! not ready (`readiness`), if a policy has ejected many (`spill`), or during a failback or drain. The share of the own cluster is then
+//! divided among its tiers. Tiers 3 to 6 take no spill: they serve only when no better endpoint is left.
 
 mod clusters;
 mod draw;
 mod locality;
 mod order;
-mod places;
 mod pools;
 mod readiness;
 mod spill;
@@ -42,7 +41,6 @@ pub use draw::{Draw, Located, draw, first_tier};
 pub(crate) use locality::Preference;
 pub use order::rtt_grains;
 pub(crate) use order::{nearest_first, verdict_over};
-pub use places::places;
 use pools::Exporter;
 pub(crate) use pools::Pools;
 use readiness::Counts;
@@ -163,6 +161,23 @@ impl Plan {
         self.tiers.iter().map(of_tier).sum()
     }
 
+    /// The clusters that get new flows. If no tier has a share, the first one gets all.
+    #[must_use]
+    pub fn clusters_with_calls(&self) -> Vec<ClusterId> {
+        let has_shares = self.tiers.iter().any(|tier| tier.share > 0);
+        let tiers = self
+            .tiers
+            .iter()
+            .enumerate()
+            .filter(|(at, tier)| tier.share > 0 || (*at == 0 && !has_shares));
+
+        let clusters: BTreeSet<&ClusterId> = tiers
+            .flat_map(|(_, tier)| &tier.candidates)
+            .map(|one| &one.cluster)
+            .collect();
+        clusters.into_iter().cloned().collect()
+    }
+
     /// Every candidate, best tier first.
     pub fn candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.tiers.iter().flat_map(|tier| &tier.candidates)
@@ -176,6 +191,8 @@ pub struct Signals {
     pub links: BTreeMap<ClusterId, Link>,
     /// Endpoints that outlier detection has ejected, as (cluster, address, port).
     pub ejected: BTreeSet<(ClusterId, IpAddr, u16)>,
+    /// Whether ejected endpoints lower the capacity of their cluster. See [`crate::balance::ejection::OutlierPolicy::is_explicit`].
+    pub ejections_spill: bool,
     /// Clusters in which a drill has taken the service down.
     pub hidden: BTreeSet<ClusterId>,
     /// How many endpoints of the own cluster are usually ready: the last result of [`usually_ready`]. None: unknown.
@@ -218,6 +235,7 @@ pub fn plan_in(
     let only_node = locality::only_node(&import.spec, from);
     let mut left_out = Vec::new();
     let mut pools = Pools::new(preference, is_local_first(&import.spec));
+    pools.ejections_spill = signals.ejections_spill;
     let min_ready = min_ready(&import.spec);
     for order::RankedExporter {
         id,
@@ -236,7 +254,7 @@ pub fn plan_in(
             .or(signals.usually_ready)
             .filter(|_| own);
         if group == 0 && !signals.hidden.contains(id) {
-            pools.demand = counts.demand(usually_ready, min_ready);
+            pools.needed_endpoints = counts.needed(usually_ready, min_ready);
         }
         let elsewhere = (only_node.is_some() && !own).then_some(LeftOut::OtherNode);
         if let Some(reason) = whole_cluster(id, imported, port, verdict, signals).or(elsewhere) {

@@ -79,7 +79,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             let placement = route.placement(&labels.cluster);
             let first = (attempts > 1).then(|| route.attempts[0].labels(&upstream.process.cluster).cluster);
             if let Some(first) = first.filter(|first| *first != labels.cluster) {
-                record.missed(&first);
+                record.missed(&first, &labels.cluster);
             }
             record.connected(labels, attempts);
             placement

@@ -217,7 +217,7 @@ impl Gateway {
             let (attempts, judged) = self.allowed_attempts(&mut caller, &id, opening).await?;
             record.judge(judged);
             if is_balanced {
-                record.report_to(upstream.overflow_of_flows(&id));
+                record.report_to(upstream.failover_of_flows(&id));
             }
             Ok((permit, attempts))
         });

@@ -11,6 +11,7 @@
 //! upstream                        endpoints, their health and their connections; the same for TCP and HTTP
 //! access                          asks access rules about a call
 //! telemetry                       one record for a flow or a request
+//! failover, moves                 moves calls between clusters by their results, and reports where they were served
 //! transport                       TLS and multiplexing
 //! codec                           HTTP/1 and HTTP/2
 //! process                         clock, identity, snapshot, policies, and the signal that open calls must be checked
@@ -34,6 +35,7 @@ mod changes;
 pub mod codec;
 pub mod drill;
 pub mod edge;
+mod failover;
 mod faults;
 mod flow;
 pub mod gateway;
@@ -45,7 +47,6 @@ pub mod listen;
 mod moves;
 pub mod outbound;
 mod outdated_keys;
-mod overflow;
 mod policies;
 mod process;
 mod stream;

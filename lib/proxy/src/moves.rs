@@ -1,12 +1,12 @@
-//! Tells the agent which calls have left the cluster for which they were meant.
+//! Tells the agent and the log which calls have left the cluster for which they were meant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move};
+use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::convert::move_message;
 use tombolo_wire::local::AgentConnection;
@@ -18,24 +18,20 @@ const REPORT_EVERY: Duration = Duration::from_secs(3);
 /// Pods are unreachable when so many flows in a row have not connected to them.
 const MISSES_MIN: u8 = 5;
 
-/// The moves since the last report.
+/// The reports of one process. It sends none while no call moves.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
-    calls: Mutex<BTreeMap<Move, u64>>,
     has_calls: Notify,
+    /// The flows in a row that have not reached the pods of this cluster.
     misses: Mutex<BTreeMap<ServiceKey, u8>>,
+    /// The moves with [`Cause::Unreachable`] since the last report.
+    unreachable: Mutex<BTreeMap<Move, MovedCalls>>,
 }
 
 impl Moves {
-    pub(crate) fn add(&self, moved: Move) {
-        let mut calls = self.calls.lock();
-        if calls.is_empty() {
-            self.has_calls.notify_one();
-        }
-
-        if calls.len() < MOVES_MAX || calls.contains_key(&moved) {
-            *calls.entry(moved).or_default() += 1;
-        }
+    /// A port has counted a move.
+    pub(crate) fn on_move(&self) {
+        self.has_calls.notify_one();
     }
 
     /// A flow that was meant for the pods of the cluster `own` has `reached` a cluster.
@@ -47,40 +43,90 @@ impl Moves {
         }
 
         if before + 1 >= MISSES_MIN {
-            self.add(Move {
+            let moved = Move {
                 service: service.clone(),
                 from: own.clone(),
                 to: reached.clone(),
                 cause: Cause::Unreachable,
-            });
+            };
+            self.unreachable.lock().entry(moved).or_default().new += 1;
+            self.on_move();
         } else if misses.len() < MOVES_MAX {
             misses.insert(service.clone(), before + 1);
         }
     }
 
-    /// Reports for as long as the process runs.
-    pub(crate) async fn report(&self, agent: &AgentConnection) {
+    /// Reports for as long as the process runs. `of_ports` returns the recent moves of all service ports.
+    pub(crate) async fn report(
+        &self,
+        agent: &AgentConnection,
+        of_ports: impl Fn() -> Vec<(Move, MovedCalls)>,
+    ) {
+        let mut notable = BTreeSet::new();
+
         loop {
-            self.has_calls.notified().await;
-
-            let calls = std::mem::take(&mut *self.calls.lock());
-            let report = v1::CallerReport {
-                moves: calls
-                    .iter()
-                    .map(|(moved, calls)| move_message(moved, *calls))
-                    .collect(),
-                ..Default::default()
-            };
-
-            let answer = timeout(REPORT_EVERY, agent.drain_client().report_callers(report)).await;
-            if !matches!(answer, Ok(Ok(_))) {
-                tracing::info!(
-                    ?calls,
-                    ?answer,
-                    "calls have moved, and the agent has not taken the report"
-                );
+            let mut moves = std::mem::take(&mut *self.unreachable.lock());
+            for (moved, calls) in of_ports() {
+                *moves.entry(moved).or_default() += calls;
             }
-            sleep(REPORT_EVERY).await;
+            notable = log_changes(&notable, &moves);
+
+            if moves.is_empty() {
+                self.has_calls.notified().await;
+            } else {
+                send(agent, &moves).await;
+                sleep(REPORT_EVERY).await;
+            }
         }
+    }
+}
+
+/// Logs the moves that have begun or ceased to be notable since `before`. Returns those that are notable now.
+fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> BTreeSet<Move> {
+    let mut notable = BTreeSet::new();
+
+    for (moved, calls) in moves.iter().filter(|(_, calls)| calls.are_notable()) {
+        let Move {
+            service,
+            from,
+            to,
+            cause,
+        } = moved;
+        if !before.contains(moved) {
+            let from_success_percent = calls.recent.and_then(|recent| recent.from.percent());
+            let to_success_percent = calls.recent.and_then(|recent| recent.to.percent());
+            tracing::info!(%service, %from, %to, ?cause, from_success_percent, to_success_percent, "calls begin to leave a cluster");
+        }
+        notable.insert(moved.clone());
+    }
+
+    for Move {
+        service,
+        from,
+        to,
+        cause,
+    } in before.difference(&notable)
+    {
+        tracing::info!(%service, %from, %to, ?cause, "calls no longer leave a cluster");
+    }
+    notable
+}
+
+async fn send(agent: &AgentConnection, moves: &BTreeMap<Move, MovedCalls>) {
+    let new = moves.iter().filter(|(_, calls)| calls.new > 0).take(MOVES_MAX);
+    let report = v1::CallerReport {
+        moves: new.map(|(moved, calls)| move_message(moved, calls)).collect(),
+        ..Default::default()
+    };
+    if report.moves.is_empty() {
+        return;
+    }
+
+    let answer = timeout(REPORT_EVERY, agent.drain_client().report_callers(report)).await;
+    if !matches!(answer, Ok(Ok(_))) {
+        tracing::info!(
+            ?answer,
+            "calls have moved, and the agent has not taken the report"
+        );
     }
 }

@@ -346,7 +346,7 @@ impl Outbound {
                 hostname = target.hostname().cloned();
                 record.judge(judged);
                 if target.endpoint.is_none() {
-                    record.report_to(self.upstream.overflow_of_flows(&id));
+                    record.report_to(self.upstream.failover_of_flows(&id));
                 }
                 attempts
             }

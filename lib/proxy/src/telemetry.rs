@@ -8,9 +8,9 @@ mod export;
 mod flow;
 mod ledger;
 mod metrics;
-mod outcome;
 mod public;
 mod record;
+mod refusing;
 mod successors;
 
 use std::collections::BTreeMap;
@@ -27,14 +27,14 @@ use tombolo_observability::report::Report;
 
 use self::arrivals::ArrivalCounts;
 pub use self::end::{End, ErrorKind, FlowError};
+pub(crate) use self::exchanges::is_half_close;
 pub(crate) use self::flow::FlowRecord;
 use self::ledger::Ledger;
 pub(crate) use self::ledger::{DrainedCluster, JudgedCall, JudgedService};
 pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics};
-pub use self::outcome::CallOutcome;
-pub(crate) use self::outcome::is_half_close;
 pub(crate) use self::public::PublicCalls;
 pub(crate) use self::record::{Admission, EndpointLabels, Record};
+pub use self::refusing::RefusingTargets;
 use crate::faults::Faults;
 use crate::process::Process;
 

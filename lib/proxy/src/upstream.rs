@@ -3,7 +3,7 @@
 //! ```text
 //! ports ─▶ backends ─▶ endpoints ─▶ Route ─▶ connect ─▶ connection ─▶ pool
 //! ```
-//! - Pure: [`backends`] (the endpoints of a service port in tiers), [`endpoints`] (the balancer), `load`.
+//! - Pure: [`backends`] (the endpoints of a service port in tiers), [`endpoints`] (the balancer).
 //! - Computed when a service, a link, an ejection or a policy changes: `ports`, and `external` for hosts
 //!   outside the clusterset.
 
@@ -19,7 +19,6 @@ pub(crate) mod egress_gateway;
 pub mod endpoints;
 mod external;
 mod health;
-pub(crate) mod load;
 mod open_calls;
 pub(crate) mod pool;
 pub(crate) mod port;
@@ -174,7 +173,10 @@ impl Upstream {
     /// process runs.
     pub fn report_drains(self: Arc<Self>, agent: AgentConnection) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::join!(self.telemetry.report_calls(&agent), self.moves.report(&agent));
+            tokio::join!(
+                self.telemetry.report_calls(&agent),
+                self.moves.report(&agent, || self.recent_moves())
+            );
         })
     }
 

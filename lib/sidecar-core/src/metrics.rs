@@ -16,7 +16,9 @@ use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_daemon::metrics::AddMetric;
 use tombolo_proxy::Callee;
-use tombolo_proxy::telemetry::{self, Bytes, DeniedCall, End, ErrorKind, FlowError, FlowInfo};
+use tombolo_proxy::telemetry::{
+    self, Bytes, DeniedCall, End, ErrorKind, FlowError, FlowInfo, RefusingTargets,
+};
 use tombolo_traffic::access::Denial;
 
 /// Number of services with their own label, to limit the size of the metrics. All others are counted as `other`.
@@ -144,6 +146,7 @@ pub struct Metrics {
     pub listeners: Gauge,
     /// UDP datagrams dropped at a limit.
     pub datagrams_dropped: Counter,
+    refusing: RefusingTargets,
     inbound: Family<InboundLabels, Counter>,
     denied_calls: Family<DeniedLabels, Counter>,
     request_retries: Family<ServiceLabels, Counter>,
@@ -173,6 +176,7 @@ impl Metrics {
             endpoints_ejected: registry.add("endpoints_ejected", "Endpoints ejected because of failures"),
             listeners: registry.add("listeners", "Outbound listeners that are bound"),
             datagrams_dropped: registry.add("datagrams_dropped", "UDP datagrams dropped at a limit"),
+            refusing: RefusingTargets::register(registry),
             inbound: registry.add("inbound_connections", "Inbound connections by result"),
             denied_calls: registry.add(
                 "denied_calls",
@@ -303,6 +307,10 @@ impl telemetry::Metrics for Metrics {
 
     fn datagram_dropped(&self) {
         self.datagrams_dropped.inc();
+    }
+
+    fn refusing(&self, service: &ServiceKey, has_begun: bool) {
+        self.refusing.count(service, has_begun);
     }
 
     fn endpoints_ejected(&self, count: usize) {

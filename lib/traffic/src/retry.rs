@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use rand::Rng;
+use tombolo_clusterset::call_result::CallEnd;
 
 use crate::model::{Retry, RetryOn};
 
@@ -32,21 +33,20 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Whether the endpoint is to blame, so that its health suffers.
+    /// How the try has ended as a call. None if that says nothing about its server: healthy ones close unused connections too.
     #[must_use]
-    pub fn is_failure(self) -> bool {
+    pub fn call_end(self) -> Option<CallEnd> {
         match self {
-            Self::Answered { status, grpc } => {
-                matches!(status, 502..=504) || grpc.is_some_and(|code| code == UNAVAILABLE)
-            }
-            Self::NotProcessed | Self::LostReused => false,
-            Self::Lost | Self::TimedOut => true,
+            Self::NotProcessed | Self::LostReused => None,
+            Self::Lost => Some(CallEnd::Broken),
+            Self::TimedOut => Some(CallEnd::TimedOut),
+            Self::Answered { status, grpc } => Some(CallEnd::Answered {
+                status,
+                grpc: grpc.and_then(|code| code.try_into().ok()),
+            }),
         }
     }
 }
-
-/// gRPC's status for a server that cannot take a call.
-const UNAVAILABLE: u16 = 14;
 
 /// What is known about a request besides the outcome.
 #[derive(Debug, Clone, Copy)]

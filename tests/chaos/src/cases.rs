@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::discovery::{self, generated, operations};
 use tombolo_chaos::network::{self, capacity, crowd, differential, liveness};
 use tombolo_chaos::{combined, goodput, report, verdicts};
+use tombolo_goodput::scenario::Scenario;
 use tombolo_lab::pair::Way;
 use tombolo_lab::{Lab, sandbox};
 use tombolo_test_support::repository;
@@ -32,7 +33,7 @@ pub(crate) enum Subject {
     Discovery(Args),
     /// Compare the reports of drains and drills with what clients count; the case `healthy` runs 50 drains with background errors
     Verdicts(Args),
-    /// Check that a failover serves more calls; the case `simulated-N` runs N seeds without processes, and `combined` has several faults at once
+    /// Compare the goodput of real processes with that of the simulation; the case `combined` has several faults at once
     Goodput(Args),
 }
 
@@ -137,12 +138,9 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
         }
 
         (Subject::Goodput(_), "combined") => combined::run(lab).await,
-        (Subject::Goodput(_), _) if let Some(count) = case.strip_prefix("simulated-") => {
-            goodput::simulated::run_seeds(0..seed(count)?)
-        }
         (Subject::Goodput(_), _) => {
-            let plan = goodput::plan::Plan::of(seed(case)?);
-            with_plan(goodput::real::run(lab, &plan).await, &plan)
+            let scenario = Scenario::for_processes(seed(case)?);
+            with_plan(goodput::run(lab, &scenario).await, &scenario)
         }
     }
 }

@@ -4,7 +4,8 @@
 //!   [`clusterset`], and [`load`], [`propagation`], [`cluster_observer`] and [`resources`] record what happens.
 //!   [`figures`], [`budget`], [`trend`] and [`outcome`] judge that without I/O.
 //! - [`network`] compares Tombolo with plain TCP on generated links. [`discovery`] runs brokers and agents on such links.
-//! - [`verdicts`] compares the reports of drains and drills with what clients count. [`goodput`] checks that a failover helps.
+//! - [`verdicts`] compares the reports of drains and drills with what clients count. [`goodput`] compares a failover with its
+//!   simulation.
 //! - [`combined`] has faults of a link, a process and the servers at once.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]

@@ -194,6 +194,7 @@ impl Agent {
                 watch: WatchState::restored(cached.watched, cached.confirmed_unix_ms),
                 local: cached.local,
                 proven: cached.proven,
+                outages: cached.outages,
             },
             _ => SavedState {
                 identities: identities.unwrap_or_default(),

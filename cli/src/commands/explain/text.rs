@@ -43,15 +43,21 @@ pub(super) fn of(explained: &ServiceExplanation) -> String {
     for missing in not_imported {
         lines.push(format!("  {}  not imported: {}", missing.cluster, missing.reason));
     }
-    let moved = warning_start(service);
-    let is_overflowing = findings.iter().any(|finding| finding.message.starts_with(&moved));
+    let start = warning_start(service);
+    let (moves, others): (Vec<&Finding>, Vec<&Finding>) = findings
+        .iter()
+        .partition(|finding| finding.message.starts_with(&start));
+    if !moves.is_empty() {
+        lines.extend([String::new(), paint(Tone::Bold, "Where calls are served now")]);
+        lines.extend(moves.iter().map(|finding| format!("  {}", finding.line())));
+    }
     for port in ports {
         lines.push(String::new());
-        lines.extend(port_lines(port, is_overflowing));
+        lines.extend(port_lines(port, !moves.is_empty()));
     }
-    if !findings.is_empty() {
+    if !others.is_empty() {
         lines.push(String::new());
-        lines.extend(findings.iter().map(Finding::line));
+        lines.extend(others.into_iter().map(Finding::line));
     }
     lines.join("\n")
 }
@@ -121,7 +127,7 @@ fn cluster_line(exporter: &Exporter, width: usize) -> String {
     format!("  {:width$}  {}", exporter.cluster, paint(tone, &exporter.why))
 }
 
-fn port_lines(port: &Port, is_overflowing: bool) -> Vec<String> {
+fn port_lines(port: &Port, has_moves: bool) -> Vec<String> {
     let name = if port.port.name.is_empty() {
         String::new()
     } else {
@@ -146,8 +152,8 @@ fn port_lines(port: &Port, is_overflowing: bool) -> Vec<String> {
             rank => rank,
         };
         lines.push(match port.listener_failure {
-            None if is_overflowing => {
-                format!("  {rank}: planned {share:.0}% of new flows, but see the warning below")
+            None if has_moves => {
+                format!("  {rank}: planned {share:.0}% of new flows, but calls move, as said above")
             }
             None => format!("  {rank}: {share:.0}% of new flows"),
             Some(_) => format!("  {rank}:"),

@@ -33,6 +33,8 @@ pub const ENDPOINT_POD: &str = "tombolo.io/endpoint-pod";
 
 /// Annotation of a ServiceImport with short names: the clusters that have had each of them.
 pub const NAME_CLAIMS: &str = "tombolo.io/name-claims";
+/// Annotation of a ServiceImport: the clusters that have no pods, or have returned with fewer.
+pub const OUTAGES: &str = "tombolo.io/outages";
 /// Annotation of a derived Service or stand-in: its gateway ports, as JSON.
 pub const GATEWAY_PORTS: &str = "tombolo.io/gateway-ports";
 /// Label of a gateway slice: the gateway pod that is its endpoint.

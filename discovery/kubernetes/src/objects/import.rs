@@ -7,11 +7,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition as ApiCondition, 
 use serde_json::{Value, json};
 use tombolo_clusterset::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_discovery::outages::Outages;
 use tombolo_discovery::short_names::Claims;
 
 use crate::api::ServiceImport;
 use crate::api::multicluster::{SLICES_PRESENT, ServiceImportSpec};
-use crate::api::well_known::{FIELD_MANAGER, NAME_CLAIMS};
+use crate::api::well_known::{FIELD_MANAGER, NAME_CLAIMS, OUTAGES};
 use crate::observe;
 
 /// A ServiceImport without its status.
@@ -79,6 +80,25 @@ impl OwnImport {
             true => self.annotations.remove(NAME_CLAIMS),
             false => self.annotations.insert(NAME_CLAIMS.to_owned(), claims.to_text()),
         };
+        self
+    }
+
+    /// The outages that it stores.
+    #[must_use]
+    pub fn outages(&self) -> Outages {
+        self.annotations
+            .get(OUTAGES)
+            .map(|text| Outages::from_text(text))
+            .unwrap_or_default()
+    }
+
+    /// The same with these outages. An exporter cannot set others.
+    #[must_use]
+    pub fn with_outages(mut self, outages: &Outages) -> Self {
+        self.annotations.remove(OUTAGES);
+        if !outages.is_empty() {
+            self.annotations.insert(OUTAGES.to_owned(), outages.to_text());
+        }
         self
     }
 

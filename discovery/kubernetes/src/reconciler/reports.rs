@@ -118,6 +118,10 @@ impl Reconciler {
                 .import
                 .and_then(|import| import.own.object.claims())
                 .unwrap_or_default(),
+            outages: own
+                .import
+                .map(|import| import.own.object.outages())
+                .unwrap_or_default(),
             problem: self.problems.get(key).cloned(),
         }
     }

@@ -62,6 +62,41 @@ fn a_large_http_service_fails_back_through_a_gateway_that_reaches_its_pods() {
 }
 
 #[test]
+fn a_new_agent_continues_a_failback_from_the_platform_or_its_cache() {
+    let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
+    let scale = |fixture: &mut Fixture, ready: usize| {
+        let own = export("here", VIP, &[("http", 80)], &pods[..ready]);
+        fixture.admit(1, export("far", VIP, &[("http", 80)], &pods));
+        fixture.admit(2, own.clone());
+        fixture.offer(own);
+        fixture.refresh();
+        fixture.state().import.history.returning.contains_key(&id("here"))
+    };
+
+    // The agent restarts during the outage, or after it.
+    for steps in [&[4, 0][..], &[4, 0, 1]] {
+        let mut first = platform(AssignedAddresses::default());
+        for ready in steps {
+            scale(&mut first, *ready);
+        }
+        let outages = first.state().required.outages.clone();
+
+        let mut from_cache = Fixture::new();
+        from_cache.view = ImportView::after([(key(), outages.clone())].into());
+        let from_platform = platform(AssignedAddresses {
+            outages,
+            ..AssignedAddresses::default()
+        });
+
+        for (mut next, is_gradual) in [(Fixture::new(), false), (from_cache, true), (from_platform, true)] {
+            assert_eq!(scale(&mut next, 1), is_gradual, "{steps:?}");
+            assert!(!scale(&mut next, 4));
+            assert!(next.state().required.outages.is_empty());
+        }
+    }
+}
+
+#[test]
 fn import_waits_until_the_platform_assigns_its_address() {
     let mut fixture = platform(AssignedAddresses::default());
     let mut offered = export("far", VIP, &[("http", 80)], &["10.0.0.1"]);

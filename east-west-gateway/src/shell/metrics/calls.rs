@@ -9,7 +9,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use tombolo_clusterset::ServiceKey;
-use tombolo_proxy::telemetry::CallOutcome;
+use tombolo_clusterset::call_result::CallEnd;
+use tombolo_clusterset::evidence::Outcome;
 
 /// Most services with their own three series. They take about 1 MB of `/metrics`.
 const SERVICES_MAX: usize = 2_000;
@@ -35,25 +36,25 @@ struct Counts {
 }
 
 impl Calls {
-    pub(super) fn count(&self, service: &ServiceKey, outcome: CallOutcome) {
+    pub(super) fn count(&self, service: &ServiceKey, end: CallEnd) {
         let table = &mut *self.0.lock();
 
         if let Some(counts) = table.services.get_mut(service) {
-            counts.add(outcome);
+            counts.add(end);
         } else if table.services.len() < SERVICES_MAX {
-            table.services.entry(service.clone()).or_default().add(outcome);
+            table.services.entry(service.clone()).or_default().add(end);
         } else {
-            table.further.get_or_insert_default().add(outcome);
+            table.further.get_or_insert_default().add(end);
         }
     }
 }
 
 impl Counts {
-    fn add(&mut self, outcome: CallOutcome) {
-        match outcome {
-            CallOutcome::Served => self.served += 1,
-            CallOutcome::Failed => self.failed += 1,
-            CallOutcome::Abandoned => self.abandoned += 1,
+    fn add(&mut self, end: CallEnd) {
+        match end.outcome() {
+            Outcome::Failure => self.failed += 1,
+            Outcome::Silence => self.abandoned += 1,
+            _ => self.served += 1,
         }
     }
 
@@ -103,7 +104,7 @@ mod tests {
     fn services_above_the_limit_share_their_series() {
         let calls = Calls::default();
         for number in (0..SERVICES_MAX + 2).chain([0]) {
-            calls.count(&format!("shop/s{number}").parse().unwrap(), CallOutcome::Failed);
+            calls.count(&format!("shop/s{number}").parse().unwrap(), CallEnd::Broken);
         }
 
         let table = calls.0.lock();

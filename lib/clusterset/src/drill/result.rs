@@ -229,6 +229,8 @@ struct Baseline {
     failed: usize,
     /// The failed requests that got no status.
     lost: usize,
+    /// The error of the first request that began before the failure and got no status. It may have timed out only afterwards.
+    first_loss: Option<String>,
 }
 
 impl Baseline {
@@ -238,7 +240,19 @@ impl Baseline {
             by_target: 0,
             failed: 0,
             lost: 0,
+            first_loss: None,
         };
+
+        let lost = samples
+            .iter()
+            .filter(|sample| sample.is_lost() && sample.started_us < phases.failure_start);
+        if let Some(Outcome::Failed { reason }) = lost
+            .min_by_key(|sample| sample.started_us)
+            .map(|sample| &sample.outcome)
+        {
+            baseline.first_loss = Some(reason.clone());
+        }
+
         for sample in samples
             .iter()
             .filter(|sample| sample.ended_us < phases.failure_start)
@@ -249,6 +263,15 @@ impl Baseline {
             baseline.by_target += usize::from(sample.served_by() == Some(&drill.target));
         }
         baseline
+    }
+
+    /// Why the service cannot be drilled, if most requests got no answer even before the failure.
+    fn why_unanswered(&self) -> Option<String> {
+        let reason = self.first_loss.as_ref().filter(|_| 2 * self.lost >= self.total)?;
+        Some(format!(
+            "the requests of the baseline got no answer, so the service has failed before the drill; repair it first. The first \
+             error: {reason}"
+        ))
     }
 
     fn share(&self) -> f64 {
@@ -272,6 +295,9 @@ fn verdict(
     let Drill {
         target, from, kind, ..
     } = drill;
+    if let Some(why) = baseline.why_unanswered() {
+        return inconclusive(why);
+    }
     if baseline.total == 0 {
         return inconclusive(
             "no request ended before the failure; use a longer baseline or a higher rate".to_owned(),

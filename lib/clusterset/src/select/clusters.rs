@@ -1,7 +1,13 @@
 //! Divides the flows among clusters.
 //!
-//! Equally near clusters form a group, and share its flows by weight times healthy endpoints. A group takes what it can, and passes
-//! the rest on. A drain then moves a part of a cluster's flows to where they would go without that cluster.
+//! Equally near clusters form a group, and share its flows by weight times healthy endpoints. Each group has one *capacity*: the
+//! share of the flows that it can take. Flows fill the groups in the order of preference.
+//!
+//! Readiness, ejection, a failback and a pace can lower a capacity, but never below the group's share of all healthy endpoints. So
+//! all flows find a place. For example, five of 20 local pods are ready, and a standby has one. The local pods could take half of
+//! the flows, but they keep five sixths.
+//!
+//! A drain then moves a part of a cluster's flows to where they would go without that cluster.
 
 use super::spill::{divide, part};
 use super::{Rank, SHARE_ALL};
@@ -26,21 +32,13 @@ pub(super) struct Offer {
     pub(super) returned_percent: Option<u8>,
 }
 
-/// The endpoints that the flows usually need.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Demand {
-    /// The endpoints that usually serve in the preferred cluster. 0: too few to tell.
-    pub(super) endpoints: usize,
-    /// Whether the service has named that number. It then holds also against a small receiver.
-    pub(super) is_explicit: bool,
-}
-
-/// The share of each offer. They add up to [`SHARE_ALL`] unless no offer has a capacity.
-pub(super) fn shares(offers: &[Offer], demand: Demand) -> Vec<u32> {
+/// The share of each offer. They add up to [`SHARE_ALL`] unless no offer has a capacity. `needed` is the number of endpoints that
+/// usually serve all flows.
+pub(super) fn shares(offers: &[Offer], needed: Option<usize>) -> Vec<u32> {
     let usable = offers.iter().filter(|offer| offer.capacity > 0);
     let best = usable.map(|offer| class(offer.rank)).min();
     let serves = |offer: &Offer| offer.capacity > 0 && Some(class(offer.rank)) == best;
-    let mut shares = by_group(offers, serves, demand, SHARE_ALL);
+    let mut shares = fill(offers, serves, needed, SHARE_ALL);
     let takes_more = |offer: &Offer| serves(offer) && offer.accepted_percent == ALL_PERCENT;
     if !offers.iter().any(takes_more) {
         return shares;
@@ -49,7 +47,7 @@ pub(super) fn shares(offers: &[Offer], demand: Demand) -> Vec<u32> {
         *share = *share * u32::from(offer.accepted_percent) / u32::from(ALL_PERCENT);
     }
     let moved = SHARE_ALL - shares.iter().sum::<u32>();
-    for (share, more) in shares.iter_mut().zip(by_group(offers, takes_more, demand, moved)) {
+    for (share, more) in shares.iter_mut().zip(fill(offers, takes_more, needed, moved)) {
         *share += more;
     }
     shares
@@ -67,47 +65,44 @@ fn class(rank: Rank) -> u8 {
 }
 
 /// Divides `load` among the offers that `serves` selects.
-fn by_group(offers: &[Offer], serves: impl Fn(&Offer) -> bool, demand: Demand, load: u32) -> Vec<u32> {
+fn fill(offers: &[Offer], serves: impl Fn(&Offer) -> bool, needed: Option<usize>, load: u32) -> Vec<u32> {
     let mut order: Vec<usize> = (0..offers.len()).filter(|at| serves(&offers[*at])).collect();
     order.sort_by_key(|at| offers[*at].group);
-    let groups: Vec<&[usize]> = order
-        .chunk_by(|a, b| offers[*a].group == offers[*b].group)
-        .collect();
-    let size = |at: &usize| offers[*at].healthy * usize::from(offers[*at].weight);
-    let all: usize = order.iter().map(size).sum();
-    let by_size = |group: &&[usize]| part(group.iter().map(size).sum(), all, SHARE_ALL.into());
-    let capacity = |group: &&[usize]| {
-        let of_each = group.iter().map(|at| offers[*at].capacity_from(by_size(group)));
-        of_each.max().unwrap_or(0).min(paced_share(offers, group, &order))
-    };
-    let mut loads = divide(load, &groups.iter().map(capacity).collect::<Vec<_>>());
-
-    // Flows that fail over must not overload the next group. Its endpoints take as many again as they usually have.
-    let preferred = usize::from(order.first().is_some_and(|at| offers[*at].group == 0));
-    let spilled: u32 = loads.iter().skip(preferred).sum();
-    if demand.endpoints > 0 && spilled > 0 {
-        let needed = demand.endpoints * usize::from(DEFAULT_WEIGHT) * spilled as usize;
-        let room = |group: &&[usize]| {
-            let endpoints = group.iter().map(size).sum::<usize>() * SHARE_ALL as usize;
-            // A capacity is a share of all flows, not only of the spilled ones.
-            let most = part(capacity(group) as usize, spilled as usize, load.into());
-            part(endpoints, needed, SHARE_ALL.into()).min(most)
-        };
-        let rooms: Vec<u32> = groups.iter().skip(preferred).map(room).collect();
-        loads.truncate(preferred);
-        loads.extend(divide(spilled, &rooms));
-    }
-
-    if preferred > 0 && !demand.is_explicit {
-        let sizes: Vec<usize> = groups.iter().map(|group| group.iter().map(size).sum()).collect();
-        level(&mut loads, &sizes);
-    }
+    let size_of = |some: &[usize]| some.iter().map(|at| offers[*at].size()).sum::<usize>();
 
     let mut shares = vec![0; offers.len()];
-    for (group, load) in groups.into_iter().zip(loads) {
-        let all: usize = group.iter().map(size).sum();
-        let parts = group.iter().map(|at| part(size(at), all, SHARE_ALL.into()));
-        for (at, share) in group.iter().zip(divide(load, &parts.collect::<Vec<_>>())) {
+    let mut left = load;
+    let mut groups = order
+        .chunk_by(|a, b| offers[*a].group == offers[*b].group)
+        .peekable();
+
+    while let Some(group) = groups.next() {
+        let size = size_of(group);
+        let by_size = part(size, size_of(&order), SHARE_ALL.into());
+        let of_each = group.iter().map(|at| offers[*at].capacity_from(by_size));
+        let of_load = |share: u32| share * load / SHARE_ALL;
+        let mut capacity = of_load(of_each.max().unwrap_or(0).min(paced_share(offers, group, &order)));
+
+        // Flows that fail over must not overload the next group. Its endpoints take as many again as they usually have.
+        if let Some(needed) = needed
+            && offers[group[0]].group > 0
+        {
+            capacity = capacity.min(part(size, needed * usize::from(DEFAULT_WEIGHT), SHARE_ALL.into()));
+        }
+
+        let is_last = groups.peek().is_none();
+        let taken = if is_last {
+            left
+        } else {
+            capacity.max(of_load(by_size)).min(left)
+        };
+        left -= taken;
+
+        let parts: Vec<u32> = group
+            .iter()
+            .map(|at| part(offers[*at].size(), size, SHARE_ALL.into()))
+            .collect();
+        for (at, share) in group.iter().zip(divide(taken, &parts)) {
             shares[*at] = share;
         }
     }
@@ -127,29 +122,11 @@ fn paced_share(offers: &[Offer], group: &[usize], all: &[usize]) -> u32 {
     }
 }
 
-/// Takes back what would give an endpoint of another group more flows than one of the first group.
-fn level(loads: &mut [u32], sizes: &[usize]) {
-    let load: u32 = loads.iter().sum();
-    let kept = loads[0]
-        .max(part(sizes[0], sizes.iter().sum(), load.into()))
-        .min(load);
-    let most = |at: usize| part(sizes[at], sizes[0], kept.into());
-
-    let mut left = load - kept;
-    for (at, share) in loads.iter_mut().enumerate().skip(1) {
-        *share = (*share).min(most(at)).min(left);
-        left -= *share;
-    }
-
-    for (at, share) in loads.iter_mut().enumerate().skip(1) {
-        let more = (most(at) - *share).min(left);
-        *share += more;
-        left -= more;
-    }
-    loads[0] = kept + left;
-}
-
 impl Offer {
+    fn size(&self) -> usize {
+        self.healthy * usize::from(self.weight)
+    }
+
     /// Its capacity. A gradual failback begins at the share `start`.
     fn capacity_from(&self, start: u32) -> u32 {
         let percent = self.returned_percent.unwrap_or(ALL_PERCENT);
@@ -191,17 +168,13 @@ mod tests {
             let mut offers = offers(&[(Rank::Remote(0), cheap, cheap), (Rank::Cluster, dear, dear)]);
             offers[0].pace = pace;
 
-            let demand = Demand {
-                endpoints: cheap,
-                is_explicit: false,
-            };
-            assert_eq!(shares(&offers, demand), [expected, SHARE_ALL - expected]);
+            assert_eq!(shares(&offers, Some(cheap)), [expected, SHARE_ALL - expected]);
         }
     }
 
     #[track_caller]
     fn check(clusters: &[(Rank, usize, usize)], expected: &[u32]) {
-        assert_eq!(shares(&offers(clusters), Demand::default()), expected);
+        assert_eq!(shares(&offers(clusters), None), expected);
     }
 
     #[test]
@@ -230,20 +203,10 @@ mod tests {
 
     #[test]
     fn a_remote_endpoint_gets_no_more_spill_than_a_local_one_keeps() {
-        check(&[(Cluster, 5, 20), (Remote(0), 1, 1)], &[8_334, 1_666]);
-        check(
-            &[(Cluster, 5, 20), (Remote(0), 1, 1), (Remote(1), 20, 20)],
-            &[3_500, 700, 5_800],
-        );
+        check(&[(Cluster, 5, 20), (Remote(0), 1, 1)], &[8_333, 1_667]);
 
-        let named = Demand {
-            endpoints: 20,
-            is_explicit: true,
-        };
-        assert_eq!(
-            shares(&offers(&[(Cluster, 5, 20), (Remote(0), 1, 1)]), named),
-            [3_500, 6_500]
-        );
+        let offers = offers(&[(Cluster, 5, 20), (Remote(0), 1, 1), (Remote(1), 20, 20)]);
+        assert_eq!(shares(&offers, Some(20)), [3_500, 500, 6_000]);
     }
 
     #[test]
@@ -252,7 +215,7 @@ mod tests {
 
         for (percent, expected) in [(0, 1_000), (50, 5_500), (100, 10_000)] {
             offers[0].returned_percent = Some(percent);
-            assert_eq!(shares(&offers, Demand::default())[0], expected);
+            assert_eq!(shares(&offers, None)[0], expected);
         }
     }
 
@@ -278,22 +241,16 @@ mod tests {
             (Remote(2), 9, 9),
         ]);
         offers[2].group = offers[1].group;
-        assert_eq!(shares(&offers, Demand::default()), [0, 2_500, 7_500, 0]);
+        assert_eq!(shares(&offers, None), [0, 2_500, 7_500, 0]);
         offers[1].weight = 300;
-        assert_eq!(shares(&offers, Demand::default()), [0, 5_000, 5_000, 0]);
+        assert_eq!(shares(&offers, None), [0, 5_000, 5_000, 0]);
     }
 
     #[test]
     fn failover_does_not_overload_the_nearest_cluster() {
         let of = |own, near, far| {
             let offers = offers(&[(Cluster, own, 20), (Remote(0), near, near), (Remote(1), far, far)]);
-            shares(
-                &offers,
-                Demand {
-                    endpoints: 20,
-                    is_explicit: false,
-                },
-            )
+            shares(&offers, Some(20))
         };
         assert_eq!(of(20, 5, 30), [10_000, 0, 0]);
         assert_eq!(of(0, 20, 30), [0, 10_000, 0]);
@@ -307,14 +264,14 @@ mod tests {
     fn a_draining_cluster_keeps_its_part_of_what_it_usually_gets() {
         let mut own = offers(&[(Cluster, 3, 3), (Remote(0), 3, 3), (Remote(1), 3, 3)]);
         own[0].accepted_percent = 90;
-        assert_eq!(shares(&own, Demand::default()), [9_000, 1_000, 0]);
+        assert_eq!(shares(&own, None), [9_000, 1_000, 0]);
 
         let mut equal = offers(&[(Remote(0), 3, 3), (Remote(1), 3, 3)]);
         (equal[1].group, equal[1].accepted_percent) = (0, 50);
-        assert_eq!(shares(&equal, Demand::default()), [7_500, 2_500]);
+        assert_eq!(shares(&equal, None), [7_500, 2_500]);
 
         let mut alone = offers(&[(Cluster, 3, 3), (Remote(0), 0, 3), (LastResort(0), 3, 3)]);
         alone[0].accepted_percent = 10;
-        assert_eq!(shares(&alone, Demand::default()), [10_000, 0, 0]);
+        assert_eq!(shares(&alone, None), [10_000, 0, 0]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::clusters::{self, Demand, Offer};
+use super::clusters::{self, Offer};
 use super::spill::{self, capacity};
 use super::{Candidate, LeftOut, Plan, Preference, Rank, SHARE_ALL, Tier};
 use crate::capacity::Pace;
@@ -19,7 +19,10 @@ pub(crate) struct Pools {
     by_rank: BTreeMap<Rank, Pool>,
     /// [`Rank::Cluster`] means the caller's cluster.
     clusters: BTreeMap<Rank, Exporter>,
-    pub(super) demand: Demand,
+    /// See [`clusters::shares`].
+    pub(super) needed_endpoints: Option<usize>,
+    /// See [`super::Signals::ejections_spill`].
+    pub(super) ejections_spill: bool,
     ejected: Vec<Candidate>,
 }
 
@@ -51,7 +54,8 @@ impl Pools {
             is_local_first,
             by_rank: BTreeMap::new(),
             clusters: BTreeMap::new(),
-            demand: Demand::default(),
+            needed_endpoints: None,
+            ejections_spill: false,
             ejected: Vec::new(),
         }
     }
@@ -118,7 +122,7 @@ impl Pools {
             .into_iter()
             .map(|(rank, pool)| self.offer(*rank, pool.healthy.len(), pool.total));
         let offers: Vec<Offer> = [own_cluster].into_iter().chain(others).collect();
-        let mut of_clusters = clusters::shares(&offers, self.demand).into_iter();
+        let mut of_clusters = clusters::shares(&offers, self.needed_endpoints).into_iter();
 
         let within: Vec<u32> = own
             .into_iter()
@@ -141,10 +145,12 @@ impl Pools {
             pace: None,
             returned_percent: None,
         });
+        let expected = if self.ejections_spill { total } else { healthy };
+
         Offer {
             rank,
             group: cluster.group,
-            capacity: capacity(healthy, total).min(cluster.limit),
+            capacity: capacity(healthy, expected).min(cluster.limit),
             healthy,
             weight: cluster.steering.weight,
             pace: cluster.pace,

@@ -3,7 +3,6 @@
 //! Two ready endpoints of 30 are too few after an outage, but enough during a scale-up from two. So the ready endpoints are compared
 //! with the number that is usually ready, which a client learns from the service's past.
 
-use super::clusters::Demand;
 use super::spill::part;
 use super::{SHARE_ALL, each_once};
 use crate::endpoint::{Endpoint, Readiness};
@@ -81,14 +80,10 @@ impl Counts {
         }
     }
 
-    /// How many endpoints the flows of this cluster need.
-    pub(super) fn demand(self, usually_ready: Option<usize>, min_ready: Option<usize>) -> Demand {
+    /// How many endpoints the flows of this cluster need. None if it has too few to tell.
+    pub(super) fn needed(self, usually_ready: Option<usize>, min_ready: Option<usize>) -> Option<usize> {
         let usual = self.usual(usually_ready).unwrap_or(self.all);
-        let usual = Some(usual).filter(|usual| *usual >= ENDPOINTS_MIN);
-        Demand {
-            endpoints: min_ready.or(usual).unwrap_or(0),
-            is_explicit: min_ready.is_some(),
-        }
+        min_ready.or((usual >= ENDPOINTS_MIN).then_some(usual))
     }
 
     fn usual(self, before: Option<usize>) -> Option<usize> {

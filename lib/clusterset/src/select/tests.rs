@@ -350,7 +350,14 @@ fn ejected_endpoints_count_in_the_total_and_come_last() {
         .member("far", "us")
         .serves("home", ready(&["10.0.0.1", "10.0.0.2"]))
         .serves("far", ready(&["10.1.0.1"]));
-    let one = world.eject("home", "10.0.0.1");
+    let mut one = world.eject("home", "10.0.0.1");
+    assert_eq!(
+        planned(&one, &zone("")).tiers[0].share,
+        SHARE_ALL,
+        "only an explicit policy spills"
+    );
+
+    one.signals.ejections_spill = true;
     check(
         &one,
         &zone(""),
@@ -478,11 +485,12 @@ fn a_client_draws_the_same_order_each_time() {
 
 #[test]
 fn draws_follow_the_shares() {
-    let world = World::new()
+    let mut world = World::new()
         .member("far", "us")
         .serves("home", ready(&["10.0.0.1", "10.0.0.2"]))
         .serves("far", ready(&["10.1.0.1"]))
         .eject("home", "10.0.0.1");
+    world.signals.ejections_spill = true;
     let plan = planned(&world, &zone(""));
     let mut rng = StdRng::seed_from_u64(7);
     let far = (0..10_000)

@@ -284,10 +284,10 @@ impl Serving {
         let reason = if is_complete {
             let reason = reason_to_leave(state, calling, &self.cluster);
             reason
-                .or_else(|| reason_to_spill(state, calling, &self.cluster))
+                .or_else(|| reason_to_spill(state, calling, &self.cluster, receiver))
                 .unwrap_or_default()
         } else if is_partial && reason_to_leave(state, calling, &self.cluster).is_none() {
-            reason_to_spill(state, calling, &self.cluster)?
+            reason_to_spill(state, calling, &self.cluster, receiver)?
         } else {
             return None;
         };
@@ -323,7 +323,13 @@ fn reason_to_leave(state: &State, (from, _, service): &Calling, cluster: &Cluste
 }
 
 /// The same for a cluster that may keep a part of its calls.
-fn reason_to_spill(state: &State, (.., service): &Calling, cluster: &ClusterId) -> Option<String> {
+fn reason_to_spill(
+    state: &State,
+    calling: &Calling,
+    cluster: &ClusterId,
+    receiver: &ClusterId,
+) -> Option<String> {
+    let (.., service) = calling;
     let endpoints = state
         .services
         .get(service)
@@ -333,10 +339,26 @@ fn reason_to_spill(state: &State, (.., service): &Calling, cluster: &ClusterId) 
         return Some(format!(" Only {ready} of {all} pods are ready in {cluster}."));
     }
 
-    let has_errors = state.edges.iter().any(|(edge, seen)| {
-        edge.service == *service && edge.to.as_ref() == Some(cluster) && seen.recent.errors > 0
-    });
-    has_errors.then(|| format!(" Calls to {cluster} failed or timed out."))
+    let here = success_percent(state, calling, cluster).filter(|percent| *percent < 100)?;
+    let there = success_percent(state, calling, receiver)?;
+    Some(format!(
+        " Calls to {cluster} failed or timed out: {here}% have succeeded there, and {there}% in {receiver}."
+    ))
+}
+
+/// The success rate of the recent calls that have gone to `cluster` from the cluster of a caller. None without calls.
+fn success_percent(state: &State, (from, _, service): &Calling, cluster: &ClusterId) -> Option<u64> {
+    let mut recent = Traffic::default();
+    for (edge, seen) in &state.edges {
+        if edge.from == *from && edge.service == *service && edge.to.as_ref() == Some(cluster) {
+            recent.add(&seen.recent);
+        }
+    }
+
+    calls(&recent)
+        .saturating_sub(recent.errors)
+        .saturating_mul(100)
+        .checked_div(calls(&recent))
 }
 
 fn link_events(
@@ -453,7 +475,8 @@ pub(crate) mod tests {
             (
                 2,
                 vec![
-                    "Some calls of shop/web in east to shop/cart moved from west to north. Calls to west failed or timed out.",
+                    "Some calls of shop/web in east to shop/cart moved from west to north. Calls to west failed or timed out: 97% have \
+                     succeeded there, and 100% in north.",
                 ],
             ),
         ] {

@@ -199,6 +199,7 @@ impl Exchange<'_> {
             read,
             tries: 0,
             visited: Visited::new(),
+            last_reason: None,
         };
         target.port.counts.retries.request();
 
@@ -225,6 +226,7 @@ impl Exchange<'_> {
                 break Err(failed);
             };
 
+            retries.last_reason = Some(*again);
             record.try_failed(reason);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
@@ -282,9 +284,17 @@ pub(super) struct Retries<'r> {
     tries: u32,
     /// Endpoints that were tried.
     visited: Visited,
+    /// Why the present try is made. None for the first one.
+    last_reason: Option<RetryReason>,
 }
 
 impl Retries<'_> {
+    /// Whether the present try is the last one that the policy asks for.
+    fn is_last_retry(&self) -> bool {
+        self.last_reason == Some(RetryReason::Wanted)
+            && self.policy.is_some_and(|policy| self.tries > policy.attempts)
+    }
+
     /// Whether to send the request again after `outcome`.
     fn again(&self, outcome: Outcome) -> Option<RetryReason> {
         let facts = Facts {

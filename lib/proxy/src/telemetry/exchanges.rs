@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use tombolo_clusterset::call_result::{CallEnd, CallResult};
 use tombolo_daemon::relay::{Event, Party};
 
-use super::outcome::{CallOutcome, is_half_close};
+/// A client that only half-closes does so at once. A later end means that it has given up.
+const HALF_CLOSE_MAX: Duration = Duration::from_millis(100);
 
 /// How HTTP/2 and TLS begin. Their clients also send bytes that need no answer.
 const FRAMED_OPENINGS: [&[u8]; 2] = [b"PRI * HTTP/2", b"\x16\x03"];
@@ -18,17 +20,7 @@ const SHORT_BODY_MAX: usize = 1 << 20;
 /// The length of a response with more headers is not known.
 const HEADERS_MAX: usize = 64;
 
-/// Bytes of the client, and what became of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Exchange {
-    pub(super) outcome: CallOutcome,
-    /// From the client's last bytes to the outcome.
-    pub(super) waited: Duration,
-    /// None unless the answer is HTTP/1.
-    pub(super) status: Option<u16>,
-}
-
-/// The exchanges of one flow.
+/// The exchanges of one flow. The wait of each begins with the client's last bytes.
 #[derive(Debug, Default)]
 pub(super) struct Exchanges {
     /// When the client last sent bytes. None if they have their outcome.
@@ -50,8 +42,8 @@ impl Exchanges {
         party: Party,
         event: Event<'_>,
         now: impl Fn() -> Instant,
-    ) -> Option<Exchange> {
-        let outcome = match (party, event) {
+    ) -> Option<CallResult> {
+        let end = match (party, event) {
             (Party::Client, Event::Data(data)) => {
                 self.on_request(data, now);
                 return None;
@@ -60,7 +52,7 @@ impl Exchanges {
                 self.is_half_closed = true;
                 return None;
             }
-            (Party::Client, Event::End | Event::Reset) => CallOutcome::Abandoned,
+            (Party::Client, Event::End | Event::Reset) => CallEnd::Abandoned,
             (Party::Server, Event::Data(data)) => {
                 self.is_last |= self.sent.is_some() && data.starts_with(UPGRADE);
                 if self.missing == 0 {
@@ -73,23 +65,24 @@ impl Exchanges {
                 if self.missing > 0 {
                     return None;
                 }
-                CallOutcome::Served
+                self.status.map_or(CallEnd::SUCCESS, CallEnd::answered)
             }
             // So ends a one-way message.
             (Party::Server, Event::End) if self.is_half_closed => return None,
             (Party::Server, Event::End | Event::Reset) => {
                 self.is_last = true;
-                CallOutcome::Failed
+                CallEnd::Broken
             }
         };
 
         let sent = self.sent.take()?;
-        let waited = now().saturating_duration_since(sent);
-        Some(Exchange {
-            outcome,
-            waited,
-            status: self.status,
-        })
+        let wait = now().saturating_duration_since(sent);
+        Some(CallResult { end, wait })
+    }
+
+    /// Whether the client has sent bytes that have no result yet.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.sent.is_some()
     }
 
     /// Whether `event` shows that the flow will have no exchanges.
@@ -112,6 +105,11 @@ impl Exchanges {
             self.sent = Some(now());
         }
     }
+}
+
+/// Whether a client that has `ended` its direction still wants the answer to what it has `sent`.
+pub(crate) fn is_half_close(sent: Instant, ended: Instant) -> bool {
+    ended < sent + HALF_CLOSE_MAX
 }
 
 /// The status of a response that begins with `data`.
@@ -140,17 +138,18 @@ fn missing_after(data: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::CallOutcome::{Abandoned, Failed, Served};
+    use super::CallEnd::{Abandoned, Broken};
     use super::Event::{Data, End, Reset};
     use super::Party::{Client, Server};
     use super::*;
 
+    const SERVED: CallEnd = CallEnd::SUCCESS;
     const GET: Event<'_> = Data(b"GET / HTTP/1.1");
     const OK: Event<'_> = Data(b"HTTP/1.1 200 OK");
 
     /// Times are in milliseconds.
     #[track_caller]
-    fn check(events: &[(u64, Party, Event<'_>)], expected: &[(CallOutcome, u128)]) {
+    fn check(events: &[(u64, Party, Event<'_>)], expected: &[(CallEnd, u128)]) {
         let begin = Instant::now();
         let mut exchanges = Exchanges::default();
 
@@ -159,7 +158,7 @@ mod tests {
             .filter_map(|(at, party, event)| {
                 exchanges.on_event(*party, *event, || begin + Duration::from_millis(*at))
             })
-            .map(|exchange| (exchange.outcome, exchange.waited.as_millis()))
+            .map(|result| (result.end, result.wait.as_millis()))
             .collect();
         assert_eq!(found, expected);
     }
@@ -170,7 +169,7 @@ mod tests {
 
         check(
             &[(0, Client, GET), (5, Server, head), (7, Server, Data(b"ok"))],
-            &[(Served, 7)],
+            &[(SERVED, 7)],
         );
         check(
             &[(0, Client, GET), (5, Server, head), (900, Client, End)],
@@ -178,7 +177,7 @@ mod tests {
         );
         check(
             &[(0, Client, Data(b"HEAD / HTTP/1.1")), (5, Server, head)],
-            &[(Served, 5)],
+            &[(SERVED, 5)],
         );
     }
 
@@ -186,13 +185,13 @@ mod tests {
     fn each_request_has_one_outcome() {
         check(
             &[(0, Client, GET), (5, Server, OK), (900, Client, End)],
-            &[(Served, 5)],
+            &[(SERVED, 5)],
         );
         check(
             &[(0, Client, GET), (900, Client, End), (950, Server, OK)],
             &[(Abandoned, 900)],
         );
-        check(&[(0, Client, GET), (5, Server, End)], &[(Failed, 5)]);
+        check(&[(0, Client, GET), (5, Server, End)], &[(Broken, 5)]);
         check(
             &[
                 (0, Client, GET),
@@ -201,7 +200,7 @@ mod tests {
                 (10, Client, GET),
                 (30, Client, Reset),
             ],
-            &[(Served, 5), (Abandoned, 20)],
+            &[(SERVED, 5), (Abandoned, 20)],
         );
     }
 
@@ -209,7 +208,7 @@ mod tests {
     fn a_half_close_is_no_abandonment() {
         check(
             &[(0, Client, GET), (1, Client, End), (900, Server, OK)],
-            &[(Served, 900)],
+            &[(SERVED, 900)],
         );
         check(&[(0, Client, GET), (1, Client, End), (900, Server, End)], &[]);
     }
@@ -226,7 +225,7 @@ mod tests {
                 (6, Client, Data(b"pong")),
                 (900, Client, End),
             ],
-            &[(Served, 5)],
+            &[(CallEnd::answered(101), 5)],
         );
     }
 }

@@ -7,25 +7,24 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::RwLockReadGuard;
+use tombolo_clusterset::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::evidence::Outcome;
-use tombolo_clusterset::overflow::{Ending, Sample};
-use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_clusterset::{ClusterId, ServiceKey, moves};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 
 use super::end::{End, ErrorKind, FlowError};
-use super::exchanges::{Exchange, Exchanges, status_of};
+use super::exchanges::{Exchanges, status_of};
 use super::ledger::Ticket;
 use super::metrics::{Bytes, Direction, FlowInfo};
-use super::outcome::CallOutcome;
 use super::record::{EndpointLabels, Record};
 use super::{JudgedCall, Telemetry};
 use crate::callee::Callee;
-use crate::overflow::{PortOverflow, ending_of};
+use crate::failover::PortFailover;
 
 /// A flow. If its task is dropped, it counts as reset at the drain.
 #[derive(Debug)]
@@ -41,7 +40,7 @@ pub(crate) struct FlowRecord<'t> {
     pub(crate) settings: Option<Arc<Settings>>,
     /// Whether the client expects an answer to all that it sends. Set it before the flow is connected.
     pub(crate) has_exchanges: bool,
-    overflow: Option<Arc<PortOverflow>>,
+    failover: Option<Arc<PortFailover>>,
     /// Held until the flow has a backend. Boxed, because the record outlasts it.
     pub(crate) until_connected: Option<Box<RwLockReadGuard<'t, ()>>>,
     is_over: bool,
@@ -86,7 +85,7 @@ impl<'t> FlowRecord<'t> {
             judged: None,
             settings: None,
             has_exchanges: false,
-            overflow: None,
+            failover: None,
             until_connected: None,
             is_over: false,
         }
@@ -97,10 +96,10 @@ impl<'t> FlowRecord<'t> {
         self.judged = call.and_then(|call| self.telemetry.begin_judged(call, false));
     }
 
-    /// The outcomes of the flow move later ones. Call it before the flow is connected.
-    pub(crate) fn report_to(&mut self, overflow: Option<Arc<PortOverflow>>) {
-        self.has_exchanges |= overflow.is_some();
-        self.overflow = overflow;
+    /// `failover` learns the results of the flow. Call this before the flow is connected.
+    pub(crate) fn report_to(&mut self, failover: Option<Arc<PortFailover>>) {
+        self.has_exchanges |= failover.as_ref().is_some_and(|failover| failover.moves_flows);
+        self.failover = failover;
     }
 
     /// The failure of a drill ends the flow.
@@ -171,17 +170,45 @@ impl<'t> FlowRecord<'t> {
             });
             self.is_call(record);
 
+            if !self.has_exchanges {
+                self.report_connect(self.cluster(), CallEnd::SUCCESS);
+            }
             if self.info.callee.protocol() == Protocol::Udp {
-                self.telemetry.metrics.called(&self.info, CallOutcome::Served);
+                self.telemetry.metrics.called(&self.info, CallEnd::SUCCESS);
             }
         }
     }
 
-    /// The flow has connected to another cluster than `first`. If that took long, later flows must not wait too.
-    pub(crate) fn missed(&self, first: &ClusterId) {
-        if let Some(overflow) = &self.overflow {
-            overflow.on_miss(first, self.after(), None, self.telemetry.process.now());
+    /// The flow was meant for the cluster `first`, and has connected to `reached`.
+    pub(crate) fn missed(&self, first: &ClusterId, reached: &ClusterId) {
+        if let Some(failover) = &self.failover {
+            failover.count_move(
+                first,
+                reached,
+                moves::Cause::Overflow,
+                self.telemetry.process.now(),
+            );
+            self.report_connect(Some(first), CallEnd::Broken);
         }
+    }
+
+    /// The connect is the only result that the flow has in `cluster`.
+    fn report_connect(&self, cluster: Option<&ClusterId>, end: CallEnd) {
+        if let Some((failover, cluster)) = self.failover.as_ref().zip(cluster) {
+            let wait = self.after();
+            failover.begin(cluster);
+            failover.finish(
+                cluster,
+                Some(CallResult { end, wait }),
+                None,
+                self.telemetry.process.now(),
+            );
+        }
+    }
+
+    /// The cluster that serves the flow.
+    fn cluster(&self) -> Option<&ClusterId> {
+        self.call.as_ref()?.record.labels.cluster.as_ref()
     }
 
     /// Counts the flow as the call of `record`.
@@ -210,12 +237,18 @@ impl<'t> FlowRecord<'t> {
         if let Some(call) = self.call.as_ref().filter(|_| self.has_exchanges) {
             let mut exchanges = call.exchanges.lock();
             if exchanges.opens_frames(party, event) {
-                self.telemetry.metrics.called(&self.info, CallOutcome::Served);
+                self.telemetry.metrics.called(&self.info, CallEnd::SUCCESS);
+                self.report_connect(self.cluster(), CallEnd::SUCCESS);
             }
 
-            let ended = exchanges.on_event(party, event, || self.telemetry.process.now());
-            if let Some(exchange) = ended {
-                self.exchange_ended(call, exchange);
+            let was_waiting = exchanges.is_waiting();
+            if let Some(result) = exchanges.on_event(party, event, || self.telemetry.process.now()) {
+                self.exchange_ended(result);
+            } else if !was_waiting
+                && exchanges.is_waiting()
+                && let Some((failover, cluster)) = self.failover.as_ref().zip(self.cluster())
+            {
+                failover.begin(cluster);
             }
 
             if let (Some(ticket), Party::Server, Event::Data(data)) = (self.judged, party, event)
@@ -246,48 +279,31 @@ impl<'t> FlowRecord<'t> {
         else {
             return;
         };
-        let outcome = match (party, event) {
+        let end = match (party, event) {
             (Party::Client, Event::Data(_)) => return,
-            (Party::Server, Event::Reset) => CallOutcome::Failed,
-            _ => CallOutcome::Served,
+            (Party::Server, Event::Reset) => CallEnd::Broken,
+            _ => CallEnd::SUCCESS,
         };
 
         call.has_outcome.store(true, Ordering::Relaxed);
-        call.is_lost
-            .store(outcome == CallOutcome::Failed, Ordering::Relaxed);
-        self.telemetry.metrics.called(&self.info, outcome);
+        call.is_lost.store(end == CallEnd::Broken, Ordering::Relaxed);
+        self.telemetry.metrics.called(&self.info, end);
     }
 
-    fn exchange_ended(&self, call: &Call<'_>, exchange: Exchange) {
-        let Exchange {
-            outcome,
-            waited,
-            status,
-        } = exchange;
-        let cluster = &call.record.labels.cluster;
-        tracing::trace!(flow = %self.info.callee, ?cluster, ?outcome, ?waited, "exchange ended");
-        let counted = match (outcome, status) {
-            (CallOutcome::Served, Some(500..)) => CallOutcome::Failed,
-            _ => outcome,
-        };
-        self.telemetry.metrics.called(&self.info, counted);
+    fn exchange_ended(&self, result: CallResult) {
+        tracing::trace!(flow = %self.info.callee, cluster = ?self.cluster(), ?result, "exchange ended");
+        self.telemetry.metrics.called(&self.info, result.end);
+        self.finish_exchange(Some(result));
 
-        if let (Some(overflow), Some(cluster)) = (&self.overflow, cluster) {
-            let sample = Sample {
-                ending: match outcome {
-                    CallOutcome::Served => status.map_or(Ending::Answer, |status| ending_of(status, None)),
-                    CallOutcome::Failed => Ending::Failure,
-                    CallOutcome::Abandoned => Ending::Loss,
-                },
-                waited,
-                was_placed: !call.has_outcome.swap(true, Ordering::Relaxed),
-            };
-            overflow.on_sample(cluster, sample, None, self.telemetry.process.now());
-        }
-
-        if let (Some(ticket), CallOutcome::Abandoned) = (self.judged, outcome) {
+        if let (Some(ticket), CallEnd::Abandoned) = (self.judged, result.end) {
             self.telemetry
-                .end_judged(ticket, |call| call.outcome = Outcome::Silence);
+                .end_judged(ticket, |call| call.outcome = result.end.outcome());
+        }
+    }
+
+    fn finish_exchange(&self, result: Option<CallResult>) {
+        if let Some((failover, cluster)) = self.failover.as_ref().zip(self.cluster()) {
+            failover.finish(cluster, result, None, self.telemetry.process.now());
         }
     }
 
@@ -353,6 +369,13 @@ impl<'t> FlowRecord<'t> {
     fn finish(&mut self, end: &Result<End, FlowError>) {
         self.is_over = true;
         self.end_judged(end);
+        if self
+            .call
+            .as_ref()
+            .is_some_and(|call| call.exchanges.lock().is_waiting())
+        {
+            self.finish_exchange(None);
+        }
         self.telemetry.metrics.ended(&self.info, end, self.after());
 
         if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end) {
@@ -363,7 +386,7 @@ impl<'t> FlowRecord<'t> {
                 ErrorKind::NoRoute => Cause::NoEndpoint,
                 _ => Cause::NotConnected,
             });
-            self.telemetry.metrics.called(&self.info, CallOutcome::Failed);
+            self.telemetry.metrics.called(&self.info, CallEnd::Broken);
             self.is_call(record);
         }
 
@@ -389,11 +412,10 @@ impl<'t> FlowRecord<'t> {
         let telemetry = self.telemetry;
         let is_reset = matches!(end, Ok(End::ResetByLocal(_) | End::ResetByTunnel(_)));
 
-        let served_by = self
-            .call
-            .as_ref()
-            .and_then(|call| call.record.labels.cluster.as_ref());
-        if let Some(cluster) = served_by.filter(|_| is_reset && self.info.direction == Direction::Outbound) {
+        if let Some(cluster) = self
+            .cluster()
+            .filter(|_| is_reset && self.info.direction == Direction::Outbound)
+        {
             telemetry
                 .ledger
                 .lock()

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tombolo_clusterset::ServiceKey;
+use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::edges::Security;
 use tombolo_traffic::access::Denial;
 
 use super::end::{End, FlowError};
-use super::outcome::CallOutcome;
 use crate::callee::Callee;
 
 /// Turns what happens to flows into the metrics of a role. [`Metrics::began`] and [`Metrics::ended`] are
@@ -29,9 +29,9 @@ pub trait Metrics: Send + Sync + Debug {
     /// The flow is over, `after` its arrival.
     fn ended(&self, flow: &FlowInfo, end: &Result<End, FlowError>, after: Duration);
 
-    /// A call in an outbound flow has its outcome. It is an exchange on a port known as HTTP, or else the
+    /// A call in an outbound flow has ended. It is an exchange on a port known as HTTP, or else the
     /// flow itself.
-    fn called(&self, _flow: &FlowInfo, _outcome: CallOutcome) {}
+    fn called(&self, _flow: &FlowInfo, _end: CallEnd) {}
 
     /// A datagram was dropped: a queue or a table was full, or the datagram was too long for the path.
     fn datagram_dropped(&self);
@@ -41,6 +41,9 @@ pub trait Metrics: Send + Sync + Debug {
 
     /// An HTTP request has ended that was sent again `retries` times.
     fn retried(&self, _service: &ServiceKey, _retries: u32) {}
+
+    /// The kernel has begun to refuse the clients of `service`, or has ceased to. Several of its ports or pods can be refused.
+    fn refusing(&self, _service: &ServiceKey, _has_begun: bool) {}
 
     /// The number of ejected endpoints has changed.
     fn endpoints_ejected(&self, _count: usize) {}

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::evidence::Outcome;
@@ -214,12 +215,15 @@ impl<'t> Record<'t> {
 
     fn outcome(&self) -> Outcome {
         let labels = &self.labels;
-        match labels.status {
-            _ if labels.is_failure() => Outcome::Failure,
-            CLIENT_GONE => Outcome::Silence,
-            _ if labels.cause == Some(Cause::ClientGone) => Outcome::Silence,
-            status => Outcome::of_response(status, labels.grpc_status),
-        }
+        let end = match labels.status {
+            _ if labels.is_failure() => CallEnd::Broken,
+            status if status == CLIENT_GONE || labels.cause == Some(Cause::ClientGone) => CallEnd::Abandoned,
+            status => CallEnd::Answered {
+                status,
+                grpc: labels.grpc_status,
+            },
+        };
+        end.outcome()
     }
 
     /// Whether the response needs more of its body to be an answer.

@@ -26,6 +26,7 @@ use tokio::net::UdpSocket;
 use tombolo_clusterset::dispatch::{Dispatch, Step};
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::policy::races_clusters;
 use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, UdpFlow};
@@ -203,11 +204,35 @@ impl Upstream {
         }
     }
 
+    /// Whether `route` may try another cluster while its first one is only slow. That would split the writes of a database. It would
+    /// also send a call that has failed over back to a cluster that accepts connections, but fails calls.
+    fn races_clusters(&self, route: &Route) -> bool {
+        let of_service = || {
+            let id = route.callee.service()?;
+            let snapshot = self.process.snapshots.current()?;
+            let service = snapshot.service(id.scope, &id.service)?;
+            let may_race = races_clusters(
+                &service.spec,
+                service.port(id.protocol, id.port)?,
+                route.version.is_some(),
+            );
+
+            let first = route.attempts.first()?.cluster().unwrap_or(&self.process.cluster);
+            Some(may_race && !self.is_standby(id, first))
+        };
+        of_service().unwrap_or(false)
+    }
+
     /// Records how a flow to the endpoint at `address` began.
     pub(crate) fn report(&self, callee: &Callee, address: SocketAddr, success: bool) {
         if let (Some(port), Some(snapshot)) = (callee.service(), self.process.snapshots.current()) {
+            let ejection = || {
+                self.ejection_of(port)
+                    .filter(|ejection| ejection.enabled)
+                    .unwrap_or_default()
+            };
             self.health
-                .report(&snapshot, port, address, success, self.process.now());
+                .on_connect(&snapshot, port, address, ejection, success, self.process.now());
         }
     }
 }
@@ -221,6 +246,10 @@ async fn race_attempts(
     let attempts = &route.attempts;
     let mut links = upstream.links.clone();
     let mut dispatch = Dispatch::new(attempts.len(), process.now());
+    let clusters: Vec<Option<&ClusterId>> = attempts.iter().map(Attempt::cluster).collect();
+    if clusters.iter().any(|cluster| *cluster != clusters[0]) && !upstream.races_clusters(route) {
+        dispatch.forbid_split(&clusters);
+    }
     let mut pending = FuturesUnordered::new();
 
     let mut remote: BTreeMap<usize, RemoteAttempt<'_>> = BTreeMap::new();
@@ -240,7 +269,9 @@ async fn race_attempts(
                 let delay = Delay::default();
                 dispatch.on_begun(number, link.and_then(|link| link.rtt), process.now());
                 if let Some((cluster, link)) = attempt.cluster().zip(link) {
-                    dispatch.on_remote(number);
+                    if !works(link.state) {
+                        dispatch.on_last_resort(number);
+                    }
                     let delay = Some(delay.clone());
                     remote.insert(number, RemoteAttempt { cluster, link, delay });
                 }
@@ -300,8 +331,11 @@ fn link(links: &Links, cluster: &ClusterId) -> Link {
 
 /// Whether the link has failed since the attempt began.
 fn is_worse(before: LinkState, after: LinkState) -> bool {
-    let works = |state| matches!(state, LinkState::Up | LinkState::Unknown);
     works(before) && !works(after)
+}
+
+fn works(state: LinkState) -> bool {
+    matches!(state, LinkState::Up | LinkState::Unknown)
 }
 
 async fn run_attempt(

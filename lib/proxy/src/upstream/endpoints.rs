@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use rand::Rng;
-use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::seq::IteratorRandom;
+use tombolo_clusterset::balance::load::{Load, least_latency, two_random};
+use tombolo_clusterset::balance::places::{cluster_of, tier_in};
 use tombolo_clusterset::dispatch::PENDING_MAX;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
@@ -17,10 +19,9 @@ use tombolo_traffic::model::{Balancing, Subset, Warmup};
 
 use super::backends::Backends;
 use super::health::Member;
-use super::load::Load;
 use super::pool::Pool;
 use super::route::Attempt;
-use crate::overflow::PortOverflow;
+use crate::failover::PortFailover;
 use crate::telemetry::EndpointLabels;
 
 /// Maximum number of endpoints of one cluster that a new connection tries. If five in a row fail, another
@@ -58,7 +59,7 @@ pub(crate) type EndpointTable = BTreeMap<Attempt, Arc<Endpoint>>;
 pub struct Endpoints {
     cluster: ClusterId,
     /// Best first.
-    tiers: Vec<Tier<Arc<Endpoint>>>,
+    pub(super) tiers: Vec<Tier<Arc<Endpoint>>>,
     /// The endpoints of each tier in the order of their lots, once that is needed.
     by_lot: Vec<OnceLock<Vec<Arc<Endpoint>>>>,
     /// See [`Backends::platform`]. It is also the last tier.
@@ -73,8 +74,8 @@ pub struct Endpoints {
     pub(super) has_choice: bool,
     /// Whether a policy has divided the calls among localities.
     pub(super) is_arranged: bool,
-    /// None if calls follow the shares of the tiers.
-    pub(crate) overflow: Option<Arc<PortOverflow>>,
+    /// None unless the endpoints are in several clusters.
+    pub(super) failover: Option<Arc<PortFailover>>,
 }
 
 /// How one flow or request is balanced.
@@ -143,12 +144,17 @@ impl Endpoints {
             is_selection: subset.is_some(),
             has_choice: false,
             is_arranged: false,
-            overflow: None,
+            failover: None,
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         self.tiers.iter().flat_map(|tier| &tier.candidates)
+    }
+
+    /// What must learn the results of calls to these endpoints.
+    pub(crate) fn failover(&self) -> Option<&PortFailover> {
+        self.failover.as_deref()
     }
 
     /// Whether an endpoint can take a request, as far as is known.
@@ -221,63 +227,101 @@ impl Endpoints {
         tried: &[Arc<Endpoint>],
         rng: &mut impl Rng,
     ) -> Option<Arc<Endpoint>> {
-        let is_new = |endpoint: &&Arc<Endpoint>| !tried.iter().any(|tried| Arc::ptr_eq(tried, endpoint));
-        let mut first = first_tier(&self.tiers, choice.key, rng);
+        let planned = first_tier(&self.tiers, choice.key, rng);
+        let moved = self.tier_after_failover(planned, choice, rng);
+        let first = moved.unwrap_or(planned);
 
-        if let Some(other) = self.overflow_from(first, choice, rng) {
-            let tiers: Vec<_> = self.healthy_tiers(other).collect();
-            if let Ok((at, _)) = tiers.choose_weighted(rng, |(_, size)| *size) {
-                first = *at;
-            } else if let Some(ejected) = self.ejected_in(other).filter(is_new).choose(rng) {
-                return Some(Arc::clone(ejected));
-            }
+        let chosen = if tried.is_empty() {
+            self.choose_in_tier(self.aperture(first, choice, rng), choice, rng)
+                .cloned()
+        } else {
+            let is_new = |endpoint: &Arc<Endpoint>| !tried.iter().any(|tried| Arc::ptr_eq(tried, endpoint));
+            let others = self.tiers.iter().enumerate().filter(|(at, _)| *at != first);
+            let tiers = self
+                .tiers
+                .get(first)
+                .into_iter()
+                .chain(others.map(|(_, tier)| tier));
+
+            self.choose_among(tiers, is_new, choice, rng)
+                .or_else(|| tried.first().cloned())
+        }?;
+
+        if let Some(failover) = self.failover().filter(|_| moved.is_none()) {
+            failover.on_planned(&chosen.labels.cluster, choice.now);
         }
-
-        if tried.is_empty() {
-            return self
-                .choose_in_tier(self.aperture(first, choice, rng), choice, rng)
-                .cloned();
-        }
-
-        let others = self.tiers.iter().enumerate().filter(|(at, _)| *at != first);
-        for tier in (self.tiers.get(first).into_iter()).chain(others.map(|(_, tier)| tier)) {
-            let left: Vec<Arc<Endpoint>> = tier.candidates.iter().filter(is_new).cloned().collect();
-            if let Some(chosen) = self.choose_in_tier(&left, choice, rng) {
-                return Some(Arc::clone(chosen));
-            }
-        }
-
-        tried.first().cloned()
+        Some(chosen)
     }
 
-    /// The cluster of a call that does not fit into that of the tier `drawn`.
-    fn overflow_from(&self, drawn: usize, choice: Choice<'_>, rng: &mut impl Rng) -> Option<&ClusterId> {
-        let overflow = self.overflow.as_ref().filter(|_| choice.key.is_none())?;
-        if choice.running.is_none() && !overflow.moves_flows {
+    /// An endpoint for a last retry, in another cluster than all earlier tries. None if the call cannot leave its cluster, or has
+    /// already done so.
+    pub(crate) fn choose_elsewhere(
+        &self,
+        choice: Choice<'_>,
+        tried: &[Arc<Endpoint>],
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Endpoint>> {
+        let failed = &tried.first()?.labels.cluster;
+        if choice.key.is_some() || tried.iter().any(|one| one.labels.cluster != *failed) {
             return None;
         }
 
-        let drawn = &self.tiers.get(drawn)?.candidates.first()?.labels.cluster;
-        overflow.other_cluster(drawn, choice.now, rng)
+        let other = self.failover()?.choose_for_retry(failed, choice.now)?;
+        self.choose_among(self.tiers.iter(), |one| one.labels.cluster == other, choice, rng)
     }
 
-    pub(super) fn ejected_in(&self, cluster: &ClusterId) -> impl Iterator<Item = &Arc<Endpoint>> {
+    /// The tier of a call that [`PortFailover`] moves out of the cluster of the tier `planned`.
+    fn tier_after_failover(&self, planned: usize, choice: Choice<'_>, rng: &mut impl Rng) -> Option<usize> {
+        let failover = self.failover()?;
+        let is_request = choice.running.is_some();
+        let may_move = if is_request {
+            failover.moves_requests
+        } else {
+            failover.moves_flows
+        };
+        if !may_move || choice.key.is_some() {
+            return None;
+        }
+
+        let other = failover.choose(cluster_of(self.tiers.get(planned)?)?, choice.now, rng)?;
+        tier_in(&self.tiers, &other, rng)
+    }
+
+    /// The best endpoint of the first of `tiers` that has one which `may_use` accepts.
+    fn choose_among<'t>(
+        &self,
+        mut tiers: impl Iterator<Item = &'t Tier<Arc<Endpoint>>>,
+        may_use: impl Fn(&Arc<Endpoint>) -> bool,
+        choice: Choice<'_>,
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Endpoint>> {
+        tiers.find_map(|tier| {
+            let usable: Vec<Arc<Endpoint>> = tier
+                .candidates
+                .iter()
+                .filter(|one| may_use(one))
+                .cloned()
+                .collect();
+            self.choose_in_tier(&usable, choice, rng).cloned()
+        })
+    }
+
+    /// Whether only results can have sent a call to `cluster`.
+    pub(super) fn is_standby(&self, cluster: &ClusterId) -> bool {
+        let mut planned = self.tiers.iter().filter(|tier| tier.share > 0).peekable();
+        !self.is_arranged && planned.peek().is_some() && planned.all(|tier| cluster_of(tier) != Some(cluster))
+    }
+
+    pub(super) fn has_ejected_in(&self, cluster: &ClusterId) -> bool {
         let ejected = self.tiers.iter().filter(|tier| tier.rank == Rank::Unhealthy);
         ejected
             .flat_map(|tier| &tier.candidates)
-            .filter(move |one| one.labels.cluster == *cluster)
+            .any(|one| one.labels.cluster == *cluster)
     }
 
-    /// The place and the size of each tier with healthy endpoints of `cluster`.
-    pub(super) fn healthy_tiers(&self, cluster: &ClusterId) -> impl Iterator<Item = (usize, usize)> {
-        let tiers = self.tiers.iter().enumerate().filter(|(_, tier)| {
-            tier.rank < Rank::Drained(0)
-                && tier
-                    .candidates
-                    .first()
-                    .is_some_and(|one| one.labels.cluster == *cluster)
-        });
-        tiers.map(|(at, tier)| (at, tier.candidates.len()))
+    pub(super) fn span_clusters(&self) -> bool {
+        let clusters = || self.iter().map(|one| &one.labels.cluster);
+        clusters().min() != clusters().max()
     }
 
     /// The endpoints of the tier `at` among which a first try is balanced. A policy that names all of them
@@ -395,18 +439,10 @@ impl Endpoints {
                 endpoints.get(self.turn.fetch_add(1, Ordering::Relaxed) % endpoints.len())
             }
             (Balancing::Random, _) => endpoints.get(rng.random_range(0..endpoints.len())),
-            (how, _) => {
-                let first = rng.random_range(0..endpoints.len());
-                let second = (first + rng.random_range(1..endpoints.len())) % endpoints.len();
-                let first = endpoints.get(first)?;
-                let second = endpoints.get(second)?;
-                let is_better = match how {
-                    Balancing::LeastRequests => second.load.pending() < first.load.pending(),
-                    _ => rng.random::<f32>() < second.load.share_against(&first.load, choice.now),
-                };
-
-                Some(if is_better { second } else { first })
-            }
+            (Balancing::LeastRequests, _) => two_random(endpoints, rng)?
+                .into_iter()
+                .min_by_key(|one| one.load.pending()),
+            _ => least_latency(endpoints, |one| &one.load, choice.now, rng),
         }
     }
 }

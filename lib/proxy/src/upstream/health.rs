@@ -3,7 +3,7 @@
 //! Health is kept per service port, because a pod that refuses one port may serve the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::health::{Change, Observation, OutlierPolicy, Outliers};
+use tombolo_clusterset::Snapshot;
+pub use tombolo_clusterset::balance::ejection::Member;
+use tombolo_clusterset::balance::ejection::{NewEjection, Outliers};
+use tombolo_clusterset::call_result::CallEnd;
+use tombolo_clusterset::endpoint::{Protocol, Readiness};
+use tombolo_clusterset::policy::adaptive_annotation;
 use tombolo_clusterset::snapshot::Scope;
-use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::model::Ejection;
 
 use crate::callee::PortId;
 use crate::process::Process;
 use crate::telemetry::Telemetry;
-
-/// An endpoint as the selection names it: cluster, address and port.
-pub type Member = (ClusterId, IpAddr, u16);
 
 /// Endpoints of one service port.
 pub(crate) type Members = BTreeSet<Member>;
@@ -33,7 +33,7 @@ pub(crate) type Members = BTreeSet<Member>;
 pub(crate) struct Health {
     /// Whether this process chooses among the endpoints of other clusters as well.
     knows_all_clusters: bool,
-    ports: Mutex<BTreeMap<PortId, Outliers<Member>>>,
+    ports: Mutex<BTreeMap<PortId, Outliers>>,
     /// Endpoints that no snapshot lists. Locked after `ports`.
     unlisted: Mutex<BTreeMap<PortId, Members>>,
     /// False while `ports` is empty, so that most requests need no lock.
@@ -67,67 +67,82 @@ impl Health {
         self.has_failures.load(Ordering::Relaxed)
     }
 
-    /// Records how a flow to `endpoint` began. Returns whether the endpoint was ejected.
-    pub(crate) fn report(
+    /// Whether the ejections of `port` can move calls to other clusters.
+    pub(crate) fn is_explicit(&self, port: &PortId) -> bool {
+        self.ports.lock().get(port).is_some_and(Outliers::is_explicit)
+    }
+
+    /// Records whether `endpoint` of this cluster has accepted a connection. `ejection` is what the policies say about the port.
+    /// Those of a subset stay in force once a request has named them.
+    pub(crate) fn on_connect(
         &self,
         snapshot: &Snapshot,
         port: &PortId,
         endpoint: SocketAddr,
-        success: bool,
+        ejection: impl FnOnce() -> Ejection,
+        is_success: bool,
         now: Instant,
-    ) -> bool {
+    ) {
+        if is_success && !self.has_failures() {
+            return;
+        }
+
+        // The policies are behind a lock of their own.
+        let is_first_failure = !is_success && !self.ports.lock().contains_key(port);
+        let ejection = is_first_failure.then(ejection);
+
         let member = (snapshot.cluster.clone(), endpoint.ip(), endpoint.port());
-        let observation = if success {
-            Observation::Success
-        } else {
-            Observation::Failure
-        };
-        self.report_member(snapshot, port, &member, None, observation, now)
+        let record = |known: &mut Outliers| known.on_connect(&member, is_success, now);
+        self.record(snapshot, port, &member, ejection.as_ref(), record, now);
     }
 
-    /// Like [`Health::report`], for an endpoint of any cluster. `ejection` is what the policies say; None
-    /// keeps the last one.
-    pub(crate) fn report_member(
+    /// Records how a request to an endpoint of any cluster has ended.
+    pub(crate) fn on_call(
+        &self,
+        snapshot: &Snapshot,
+        port: &PortId,
+        member: &Member,
+        ejection: &Ejection,
+        end: CallEnd,
+        now: Instant,
+    ) {
+        let record = |known: &mut Outliers| known.on_call(member, end, now);
+        self.record(
+            snapshot,
+            port,
+            member,
+            end.is_failure().then_some(ejection),
+            record,
+            now,
+        );
+    }
+
+    /// A port is followed from its first `ejection` on, which comes with a failure.
+    fn record(
         &self,
         snapshot: &Snapshot,
         port: &PortId,
         member: &Member,
         ejection: Option<&Ejection>,
-        observation: Observation,
+        record: impl FnOnce(&mut Outliers) -> Option<NewEjection>,
         now: Instant,
-    ) -> bool {
-        let counts_5xx = ejection.is_some_and(|ejection| ejection.consecutive_5xx.is_some());
-        let success =
-            observation == Observation::Success || (observation == Observation::ServerError && !counts_5xx);
-        if success && !self.has_failures() {
-            return false;
-        }
-
+    ) {
         let mut ports = self.ports.lock();
-        if success {
-            if let Some(known) = ports.get_mut(port) {
-                known.on_success(member, now);
-            }
-            return false;
-        }
-
-        self.has_failures.store(true, Ordering::Relaxed);
-        let known = ports.entry(port.clone()).or_insert_with(|| {
-            let mut new = Outliers::new(OutlierPolicy::default());
-            new.set_members(self.members(snapshot, port));
-            new
-        });
-
         if let Some(ejection) = ejection {
-            known.set_policy(ejection.policy, ejection.consecutive_5xx);
+            self.has_failures.store(true, Ordering::Relaxed);
+            let known = ports.entry(port.clone()).or_insert_with(|| {
+                let mut new = Outliers::default();
+                new.set_members(self.members(snapshot, port));
+                new
+            });
+
+            let mut policy = ejection.policy;
+            policy.is_explicit |= fails_over_by_ejection(snapshot, port);
+            known.set_policy(policy, ejection.consecutive_5xx);
         }
 
-        let change = match observation {
-            Observation::ServerError => known.on_server_error(member, now),
-            Observation::Success | Observation::Failure => known.on_failure(member, now),
-        };
-        let Some(Change::Ejected { cause, until, .. }) = change else {
-            return false;
+        let Some(NewEjection { cause, until }) = ports.get_mut(port).and_then(record) else {
+            return;
         };
 
         let (cluster, address, number) = member;
@@ -135,7 +150,6 @@ impl Health {
         let seconds = until.saturating_duration_since(now).as_secs();
         tracing::info!(service = %port.service, port = port.port, %cluster, %endpoint, ?cause, seconds, "endpoint ejected");
         self.publish(&ports);
-        true
     }
 
     /// The endpoints of `port`, which no snapshot lists, are `members` from now on. Empty: nothing uses the
@@ -165,14 +179,9 @@ impl Health {
         self.has_failures.store(!ports.is_empty(), Ordering::Relaxed);
 
         for (port, known) in ports.iter_mut() {
-            for change in known.poll(now) {
-                if let Change::Readmitted {
-                    key: (_, address, number),
-                } = change
-                {
-                    let endpoint = SocketAddr::new(address, number);
-                    tracing::info!(service = %port.service, port = port.port, %endpoint, "endpoint readmitted");
-                }
+            for (_, address, number) in known.poll(now) {
+                let endpoint = SocketAddr::new(address, number);
+                tracing::info!(service = %port.service, port = port.port, %endpoint, "endpoint readmitted");
             }
         }
 
@@ -206,9 +215,9 @@ impl Health {
         self.ports.lock().values().filter_map(Outliers::deadline).min()
     }
 
-    fn publish(&self, ports: &BTreeMap<PortId, Outliers<Member>>) {
+    fn publish(&self, ports: &BTreeMap<PortId, Outliers>) {
         let old = self.ejected.load();
-        let of_port = |(port, known): (&PortId, &Outliers<Member>)| {
+        let of_port = |(port, known): (&PortId, &Outliers)| {
             let ejected: Members = known.ejected().cloned().collect();
             let old = old.get(port).filter(|old| ***old == ejected);
             let ejected = old.cloned().unwrap_or_else(|| Arc::new(ejected));
@@ -272,6 +281,30 @@ impl Health {
     }
 }
 
+/// Resolves when the snapshot does not list `endpoint` as one that may have flows on `port`.
+pub(super) async fn unlisted(process: &Process, port: &PortId, endpoint: SocketAddr) {
+    let lists = |snapshot: &Snapshot| {
+        members(snapshot, port).any(|(_, address, number)| SocketAddr::new(address, number) == endpoint)
+    };
+
+    let mut snapshots = process.snapshots.receiver();
+    if snapshots
+        .wait_for(|snapshot| !snapshot.as_deref().is_some_and(lists))
+        .await
+        .is_err()
+    {
+        // The last snapshot stays valid.
+        std::future::pending().await
+    }
+}
+
+/// Whether only ejections can move the calls of `port` away from a failing cluster. A UDP flow has no connect that could be refused.
+fn fails_over_by_ejection(snapshot: &Snapshot, port: &PortId) -> bool {
+    let service = snapshot.service(port.scope, &port.service);
+    port.protocol == Protocol::Udp
+        || service.is_some_and(|service| adaptive_annotation(&service.spec) == Some(false))
+}
+
 /// The endpoints of this cluster that may have flows on `port`.
 fn members<'a>(snapshot: &'a Snapshot, port: &'a PortId) -> impl Iterator<Item = Member> + 'a {
     let service = match port.scope {
@@ -304,8 +337,6 @@ fn members<'a>(snapshot: &'a Snapshot, port: &'a PortId) -> impl Iterator<Item =
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol;
-
     use super::*;
     use tombolo_test_support::fixtures::{self, key};
 
@@ -328,8 +359,8 @@ mod tests {
     }
 
     fn fail(health: &Health, snapshot: &Snapshot, port: &PortId, endpoint: SocketAddr, now: Instant) {
-        for _ in 0..OutlierPolicy::default().consecutive_failures {
-            health.report(snapshot, port, endpoint, false, now);
+        for _ in 0..Ejection::default().policy.consecutive_failures {
+            health.on_connect(snapshot, port, endpoint, Ejection::default, false, now);
         }
     }
 

@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::overflow::Place;
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::egress::GatewayName;
@@ -21,8 +19,7 @@ use super::endpoints::{EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
 use super::route::Fallback;
 use crate::callee::PortId;
-use crate::moves::Moves;
-use crate::overflow::PortOverflow;
+use crate::failover::PortFailover;
 use crate::telemetry::{JudgedCall, JudgedService};
 
 /// A service port.
@@ -124,47 +121,29 @@ impl Port {
         }
     }
 
-    /// Lets calls overflow among `places`. Each subset has its own windows, and keeps those of `old`.
-    pub(super) fn allow_overflow(
+    /// Gives all endpoints, and each subset, the failover that `new` makes for them. Its second argument is their failover in
+    /// `old`.
+    pub(super) fn add_failover(
         &mut self,
-        places: &[Place<ClusterId>],
-        moves_flows: bool,
-        moves: &Arc<Moves>,
         old: Option<&Self>,
+        new: impl Fn(&Endpoints, Option<&PortFailover>) -> PortFailover,
     ) {
         let subsets = self.subsets.iter_mut().map(|(name, one)| (Some(&**name), one));
 
         for (subset, endpoints) in subsets.chain([(None, &mut self.all)]) {
-            let within = |place: &Place<ClusterId>| Place {
-                ready: endpoints
-                    .healthy_tiers(&place.cluster)
-                    .map(|(_, size)| size)
-                    .sum(),
-                ..place.clone()
-            };
-            let places: Vec<_> = places
-                .iter()
-                .map(within)
-                .filter(|place| {
-                    place.ready > 0
-                        || (place.is_preferred && endpoints.ejected_in(&place.cluster).next().is_some())
-                })
-                .collect();
-            if places.len() < 2 || endpoints.is_arranged {
-                continue;
+            if endpoints.span_clusters() {
+                let before = old.and_then(|old| old.endpoints(subset)?.failover());
+                endpoints.failover = Some(Arc::new(new(endpoints, before)));
             }
-
-            let before = old.and_then(|old| old.endpoints(subset)?.overflow.as_ref());
-            endpoints.overflow = Some(Arc::new(PortOverflow {
-                service: self.id.service.clone(),
-                memory: before
-                    .map(|before| before.memory_for(&places))
-                    .unwrap_or_default(),
-                places,
-                moves_flows,
-                moves: Arc::clone(moves),
-            }));
         }
+    }
+
+    /// The failovers of all endpoints and of the subsets.
+    pub(super) fn failovers(&self) -> impl Iterator<Item = &PortFailover> {
+        self.subsets
+            .values()
+            .chain([&self.all])
+            .filter_map(Endpoints::failover)
     }
 
     /// Whether `backend`, which means this port, can take requests.

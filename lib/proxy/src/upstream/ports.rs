@@ -11,13 +11,15 @@ use std::sync::atomic::Ordering;
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use tombolo_clusterset::app_protocol::is_http2;
+use tombolo_clusterset::balance::places::places;
+use tombolo_clusterset::moves::{Move, MovedCalls};
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::policy::{is_adaptive, requires_end_to_end};
 use tombolo_clusterset::reachability::WITHDRAW_GRACE;
-use tombolo_clusterset::select::{Plan, Signals, places, plan_in, rtt_grains, usually_ready};
+use tombolo_clusterset::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
 use tombolo_clusterset::snapshot::{LocalExport, Scope};
 use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
-use tombolo_traffic::model::{Balancing, HashOn};
+use tombolo_traffic::model::{Balancing, Ejection, HashOn};
 
 use super::backends::{self, Backends, Map, Side};
 use super::endpoints::Choice;
@@ -27,7 +29,7 @@ use super::route::{Attempt, NoRoute};
 use super::{Links, Upstream};
 use crate::callee::PortId;
 use crate::changes::ActiveDrill;
-use crate::overflow::PortOverflow;
+use crate::failover::{PortFailover, Spill};
 use crate::policies::PolicySet;
 use crate::telemetry::{DrainedCluster, JudgedCall, JudgedService};
 
@@ -92,10 +94,31 @@ impl Upstream {
         Ok((self.balance(&port, None, key), port.judged_call(None)))
     }
 
-    /// What must learn the outcomes of a flow that was just routed to the port `id`.
-    pub(crate) fn overflow_of_flows(&self, id: &PortId) -> Option<Arc<PortOverflow>> {
-        let overflow = self.ports.imports.read().get(id)?.port.all.overflow.clone();
-        overflow.filter(|overflow| overflow.moves_flows)
+    /// What must learn the results of a flow that was just routed to the port `id`.
+    pub(crate) fn failover_of_flows(&self, id: &PortId) -> Option<Arc<PortFailover>> {
+        self.ports.imports.read().get(id)?.port.all.failover.clone()
+    }
+
+    /// Whether the plan of the port `id` gives its calls to other clusters than `cluster`.
+    pub(super) fn is_standby(&self, id: &PortId, cluster: &ClusterId) -> bool {
+        let imports = self.ports.imports.read();
+        imports
+            .get(id)
+            .is_some_and(|entry| entry.port.all.is_standby(cluster))
+    }
+
+    /// What the policies of the port `id` say about ejection. None if no client of this cluster has called it.
+    pub(super) fn ejection_of(&self, id: &PortId) -> Option<Ejection> {
+        Some(self.ports.imports.read().get(id)?.port.settings.policy.ejection)
+    }
+
+    /// The recent calls of all ports that have left their cluster.
+    pub(super) fn recent_moves(&self) -> Vec<(Move, MovedCalls)> {
+        let now = self.process.now();
+        let ports = self.ports.in_use();
+
+        let failovers = ports.iter().flat_map(|port| port.failovers());
+        failovers.flat_map(|failover| failover.report(now)).collect()
     }
 
     /// The attempts of a flow to `port`, or to a subset of it.
@@ -208,6 +231,7 @@ impl Upstream {
         Signals {
             links: links.clone(),
             ejected: self.health.ejected_of(id).as_deref().cloned().unwrap_or_default(),
+            ejections_spill: self.health.is_explicit(id),
             hidden: self.down_in(snapshot, id).into_iter().collect(),
             usually_ready: import.and_then(usual),
         }
@@ -251,10 +275,8 @@ impl Upstream {
         let mut new = Port::new(id, &backends, policies, old, now);
         new.is_http2 = is_http2(port);
 
-        let places = places(snapshot, import, &backends.plan, from, signals);
-        new.allow_overflow(&places, is_adaptive(&import.spec, port), &self.moves, old);
-
-        let due = |cluster: &ClusterId| {
+        let policy = Arc::clone(&new.settings.policy);
+        let without_ejections = || {
             let all_healthy = Signals {
                 ejected: Members::new(),
                 ..signals.clone()
@@ -263,12 +285,32 @@ impl Upstream {
                 plan: plan_in(snapshot, id.scope, import, port, None, from, &all_healthy),
                 ..backends.clone()
             };
-            let rules = new.settings.policy.localities.as_ref();
-            let arranged = rules.and_then(|rules| usual.arranged(rules));
+            let arranged = policy.localities.as_ref().and_then(|rules| usual.arranged(rules));
 
-            arranged.unwrap_or(usual).plan.share_of(cluster)
+            arranged.unwrap_or(usual).plan
         };
-        new.judged = self.judged(id.scope, import, due);
+        new.judged = self.judged(id.scope, import, |cluster| without_ejections().share_of(cluster));
+
+        let may_spill = signals.ejections_spill && !signals.ejected.is_empty();
+        let spill = may_spill
+            .then(|| spill_of(&without_ejections(), &signals.ejected))
+            .flatten();
+        new.add_failover(old, |endpoints, before| {
+            let failover = PortFailover {
+                service: id.service.clone(),
+                moves_requests: !endpoints.is_arranged,
+                moves_flows: !endpoints.is_arranged && is_adaptive(&import.spec, port),
+                spill: spill
+                    .clone()
+                    .filter(|spill| endpoints.has_ejected_in(&spill.from)),
+                moves: Arc::clone(&self.moves),
+                memory: before
+                    .map(|before| Arc::clone(&before.memory))
+                    .unwrap_or_default(),
+            };
+            failover.set_places(places(snapshot, import, &endpoints.tiers, from, signals));
+            failover
+        });
 
         if let Some(compiled) = view.policies {
             new.connections = compiled.policies.connection_routes(&id.service, port);
@@ -353,6 +395,17 @@ impl Ports {
 
         version
     }
+}
+
+/// None if none of the `ejected` endpoints is in a cluster that gets calls by the `usual` plan.
+fn spill_of(usual: &Plan, ejected: &Members) -> Option<Spill> {
+    let usual = usual.clusters_with_calls();
+    let (from, ..) = ejected.iter().find(|(cluster, ..)| usual.contains(cluster))?;
+
+    Some(Spill {
+        from: from.clone(),
+        usual,
+    })
 }
 
 /// The pods of this cluster for which a policy disables mTLS.

@@ -3,10 +3,8 @@
 //! A proxy accepts before it has a server, and can then only reset. Many clients try their next host only after a refusal. So
 //! a failed flow starts a [`RefusalProbe`], and the kernel refuses further clients until a probe connects.
 
-mod period;
 mod spares;
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +12,6 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
@@ -22,17 +19,19 @@ use tombolo_clusterset::extra_ports::is_extra_port;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::snapshot::{Scope, Snapshot};
 
-use self::period::Period;
 use self::spares::Spares;
 use super::backends::Side;
 use super::{Attempt, BackendConnection, Route, Upstream, View};
 use crate::callee::{Callee, PortId};
-use crate::telemetry::{Direction, FlowError, FlowRecord};
+use crate::telemetry::FlowError;
 
 /// Most targets that one process probes. The clients of further ones are reset.
 const REFUSED_TARGETS_MAX: usize = 256;
 
-/// A probe without a result by then proves nothing. An endpoint counts as silent in less time.
+/// The proxy does not see refused clients. So a refusal ends after this time, and the next client must begin it again.
+const REFUSAL_MAX: Duration = Duration::from_secs(30);
+
+/// A probe without a result by then proves nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between probes grows with the outage, so that it lengthens a short one only a little.
@@ -47,8 +46,6 @@ const ENDPOINTS_MAX: usize = 16;
 pub(super) struct Probes {
     places: Arc<Semaphore>,
     spares: Arc<Spares>,
-    /// The last periods at whose end the target still refused, each with that time.
-    expired: Mutex<VecDeque<(Subject, Period, Instant)>>,
 }
 
 impl Default for Probes {
@@ -56,23 +53,7 @@ impl Default for Probes {
         Self {
             places: Arc::new(Semaphore::new(REFUSED_TARGETS_MAX)),
             spares: Arc::default(),
-            expired: Mutex::default(),
         }
-    }
-}
-
-impl Probes {
-    fn next_period(&self, subject: &Subject, now: Instant) -> Period {
-        let mut expired = self.expired.lock();
-        let at = expired.iter().position(|(other, ..)| other == subject);
-        at.and_then(|at| expired.remove(at))
-            .map_or(Period::FIRST, |(_, period, end)| period.next(now - end))
-    }
-
-    fn expire(&self, subject: Subject, period: Period, now: Instant) {
-        let mut expired = self.expired.lock();
-        expired.push_front((subject, period, now));
-        expired.truncate(REFUSED_TARGETS_MAX);
     }
 }
 
@@ -104,8 +85,8 @@ pub struct RefusalProbe {
     subject: Subject,
     client: SocketAddr,
     began: Instant,
-    counted: Instant,
-    period: Period,
+    /// Whether clients are refused, and the metrics say so.
+    is_confirmed: bool,
     place: Option<OwnedSemaphorePermit>,
 }
 
@@ -123,8 +104,7 @@ impl RefusalProbe {
             subject,
             client,
             began: now,
-            counted: now,
-            period: Period::FIRST,
+            is_confirmed: false,
             place: None,
         })
     }
@@ -148,7 +128,8 @@ impl RefusalProbe {
             .iter()
             .all(Option::is_some);
         if is_refused {
-            self.period = self.upstream.probes.next_period(&self.subject, self.began);
+            self.is_confirmed = true;
+            self.count(true);
         } else {
             // Failing clients must not multiply the connections to a struggling server.
             sleep(PAUSE_MAX).await;
@@ -158,29 +139,16 @@ impl RefusalProbe {
 
     /// Pauses, and probes again. It returns within six seconds.
     pub async fn still_refuses(&mut self) -> bool {
-        let Some((callee, error)) = self.next_refusal().await else {
-            return false;
-        };
+        self.next_refusal().await.is_some() && self.upstream.process.now() < self.began + REFUSAL_MAX
+    }
 
-        let now = self.upstream.process.now();
-        if now >= self.began + self.period.length {
+    fn count(&self, has_begun: bool) {
+        if let Subject::Service(_, target) = &self.subject {
             self.upstream
-                .probes
-                .expire(self.subject.clone(), self.period, now);
-            return false;
+                .telemetry
+                .metrics
+                .refusing(&target.service, has_begun);
         }
-
-        // The probes count instead of the refused clients, so that the outage raises its alert.
-        if self
-            .period
-            .client_every
-            .is_some_and(|every| now >= self.counted + every.max(PAUSE_MAX))
-        {
-            self.counted = now;
-            FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, self.client)
-                .end(Err(error));
-        }
-        true
     }
 
     /// Whether the failed flow has called `target`.
@@ -189,7 +157,7 @@ impl RefusalProbe {
     }
 
     /// The result of the first probe that ends. Probes overlap, because a silent endpoint must not delay the end of the outage.
-    async fn next_refusal(&self) -> Option<(Callee, FlowError)> {
+    async fn next_refusal(&self) -> Option<FlowError> {
         let age = self.upstream.process.now() - self.began;
         let mut running = FuturesUnordered::new();
 
@@ -202,10 +170,7 @@ impl RefusalProbe {
             }
 
             let route = self.ways()?.route;
-            running.push(async move {
-                let error = self.probe(&route).await?;
-                Some((route.callee, error))
-            });
+            running.push(async move { self.probe(&route).await });
         }
     }
 
@@ -299,5 +264,13 @@ impl RefusalProbe {
             ..Route::new(Callee::Service(id), self.client, attempts)
         };
         Some(Ways { route, endpoints })
+    }
+}
+
+impl Drop for RefusalProbe {
+    fn drop(&mut self) {
+        if self.is_confirmed {
+            self.count(false);
+        }
     }
 }

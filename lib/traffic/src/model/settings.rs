@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tombolo_clusterset::health::OutlierPolicy;
+use tombolo_clusterset::balance::ejection::OutlierPolicy;
 use tombolo_clusterset::{ClusterId, Endpoint};
 
 use super::{Retry, Share, Timeouts};

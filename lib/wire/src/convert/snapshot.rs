@@ -54,6 +54,7 @@ pub fn meta_of(snapshot: &Snapshot) -> v1::SnapshotMeta {
         confirmed_unix_ms: snapshot.confirmed_unix_ms,
         proven: Vec::new(),
         needs: 0,
+        outages: Vec::new(),
     }
 }
 

@@ -2,21 +2,26 @@
 
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::policy::ADAPTIVE_ANNOTATION;
 use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
 
 use super::log;
 use super::site::{Remote, Site, World, backend, in_time, reached};
 use tombolo_test_support::fixtures::{self, service_port};
 
-#[tokio::test]
-async fn silent_endpoints_do_not_delay_the_failover_to_another_cluster() {
-    let world = World::new();
+const IN_GKE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 80);
+
+/// A sidecar whose own cluster has only silent endpoints of `shop/checkout`. Another cluster has one that works.
+async fn with_silent_endpoints(world: &World) -> (Site, Remote) {
     let silent: Vec<SocketAddr> = (1..=8).map(|last| ([10, 0, 1, last], 8080).into()).collect();
     let known = silent.clone();
     let network = FaultyNetwork::dialling(move |peer| {
@@ -24,21 +29,59 @@ async fn silent_endpoints_do_not_delay_the_failover_to_another_cluster() {
             .contains(&peer)
             .then(|| Box::pin(pending::<io::Result<Stream>>()) as _)
     });
-    let mut site = Site::start_on(&world, Arc::new(network));
-    let gke = Remote::start(&world, "gke", None).await;
+
+    let mut site = Site::start_on(world, Arc::new(network));
+    let gke = Remote::start(world, "gke", None).await;
     site.member("gke", &[gke.address]);
-    let remote = ["10.0.0.7:80".parse().unwrap()];
     site.import(
         "shop/checkout",
         1,
         Protocol::Tcp,
-        &[("home", &silent), ("gke", &remote)],
+        &[("home", &silent), ("gke", &[IN_GKE])],
     );
+    (site, gke)
+}
+
+#[tokio::test]
+async fn silent_endpoints_do_not_delay_the_failover_of_an_adaptive_port() {
+    let world = World::new();
+    let (mut site, _gke) = with_silent_endpoints(&world).await;
+    let import = Arc::make_mut(
+        site.snapshot
+            .imports
+            .get_mut(&fixtures::key("shop/checkout"))
+            .unwrap(),
+    );
+    import
+        .spec
+        .annotations
+        .insert(ADAPTIVE_ANNOTATION.to_owned(), "true".to_owned());
     site.publish().await;
+
     assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
     let metrics = site.admin("/metrics").await;
     let given_up = r#"attempts_total{way="Endpoint",connected="false"}"#;
     assert!(!metrics.contains(given_up), "an attempt timed out: {metrics}");
+}
+
+#[tokio::test]
+async fn a_connection_to_a_database_waits_for_silent_endpoints_while_they_are_ready() {
+    let world = World::new();
+    let (mut site, _gke) = with_silent_endpoints(&world).await;
+    site.publish().await;
+
+    let mut answer = pin!(reached(site.listener(1)));
+    let early = timeout(Duration::from_secs(5), &mut answer).await;
+    assert!(early.is_err(), "the connection has ended or moved: {early:?}");
+
+    site.import(
+        "shop/checkout",
+        1,
+        Protocol::Tcp,
+        &[("home", &[]), ("gke", &[IN_GKE])],
+    );
+    site.publish().await;
+    assert_eq!(answer.await.as_deref(), Some("gke"));
 }
 
 #[tokio::test]

@@ -23,8 +23,23 @@ const PROCESSES: [&str; 8] = [
 ];
 
 /// Metrics that appear with an event that this test does not cause. Each has the file that registers it.
-const RARE: [(&str, &str, &str); 7] = [
+const RARE: [(&str, &str, &str); 10] = [
     ("", "tombolo_agent_overflow_calls", "discovery/src/shell/moves.rs"),
+    (
+        "",
+        "tombolo_agent_overflow_success_ratio",
+        "discovery/src/shell/moves.rs",
+    ),
+    (
+        "tombolo_gateway_",
+        "refusing_targets",
+        "lib/proxy/src/telemetry/refusing.rs",
+    ),
+    (
+        "tombolo_sidecar_",
+        "refusing_targets",
+        "lib/proxy/src/telemetry/refusing.rs",
+    ),
     ("tombolo_dns_", "forwards", "dns/src/shell/metrics.rs"),
     (
         "tombolo_gateway_",

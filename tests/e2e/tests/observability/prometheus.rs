@@ -18,11 +18,14 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// These need Kubernetes or an overflow. The tests of sidecars in real clusters and of outages read them.
-const TESTED_ELSEWHERE: [&str; 3] = [
+/// These need Kubernetes, an overflow or a refusal. The tests of sidecars in real clusters and of outages read them.
+const TESTED_ELSEWHERE: [&str; 6] = [
     "tombolo_agent_kubernetes_names_resolve",
     "tombolo_agent_kubernetes_sidecar_lags",
     "tombolo_agent_overflow_calls_total",
+    "tombolo_agent_overflow_success_ratio",
+    "tombolo_gateway_refusing_targets",
+    "tombolo_sidecar_refusing_targets",
 ];
 
 /// Repeats requests that get 500.

@@ -147,6 +147,7 @@ fn check_cache(state: &WatchState) {
         confirmed_unix_ms: state.confirmed_unix_ms(),
         local: 7,
         proven: &proven,
+        outages: &[],
     };
     let cached = cache::decode(&here, &cache::encode(&head, state.current())).expect("the cache is valid");
     let without_drills = ClustersetState {

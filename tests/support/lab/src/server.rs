@@ -1,20 +1,24 @@
 //! The scripted server: all pods of one service in one cluster.
 
-mod behaviour;
 pub(crate) mod http;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
+use tombolo_goodput::pods::Pods;
+pub use tombolo_goodput::pods::{Behaviour, Queue, Share};
+use tombolo_goodput::scenario::Scenario;
 
-pub use self::behaviour::{Answer, Behaviour, Pods, Queue, Share};
 use crate::clusterset::{Protocol, Service};
 use crate::exchange;
 use crate::wide_area::Node;
@@ -47,6 +51,8 @@ struct State {
     node: Node,
     began: Instant,
     pods: Mutex<Pods>,
+    /// Decides which calls a random share hits.
+    luck: Mutex<StdRng>,
     visits: Mutex<Vec<Visit>>,
 }
 
@@ -54,6 +60,18 @@ impl Server {
     /// Changes how further HTTP requests are answered.
     pub fn behave(&self, behaviour: Behaviour) {
         self.state.pods.lock().behaviour = behaviour;
+    }
+
+    /// Behaves as `cluster` does in `scenario`, whose time begins now. Returns after the last change.
+    pub async fn follow(&self, scenario: &Scenario, cluster: usize) {
+        let start = Instant::now();
+
+        for time in scenario.changes() {
+            sleep_until(start + Duration::from_secs_f64(time)).await;
+            let mut behaviour = scenario.behaviour(cluster, time);
+            behaviour.paused_until += (start - self.state.began).as_secs_f64();
+            self.behave(behaviour);
+        }
     }
 
     /// The HTTP requests until now.
@@ -84,7 +102,8 @@ impl Server {
         let state = State {
             node,
             began: Instant::now(),
-            pods: Mutex::new(Pods::new(node.number.into())),
+            pods: Mutex::default(),
+            luck: Mutex::new(StdRng::seed_from_u64(node.number.into())),
             visits: Mutex::default(),
         };
 

@@ -178,7 +178,7 @@ const PROXY: &[&str] = &[
     "access",
     "telemetry",
     "faults",
-    "overflow",
+    "failover",
     "moves",
     "transport",
     "codec",

@@ -50,6 +50,9 @@ fn verdict(
     ended_us: Option<u64>,
 ) -> DrillVerdict {
     let inconclusive = |why: String| DrillVerdict::Inconclusive { why };
+    if let Some(why) = baseline.why_unanswered() {
+        return inconclusive(why);
+    }
     if baseline.total == 0 {
         return inconclusive(
             "no request ended before the faults began; use a longer baseline or a higher rate".to_owned(),

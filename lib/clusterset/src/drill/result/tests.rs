@@ -344,3 +344,27 @@ fn statuses_fail_a_drill_only_if_they_get_worse() {
     check(with_errors(50, 0), DrillKind::ServiceDown, passed);
     check(with_errors(3, 110), DrillKind::ServiceDown, failed);
 }
+
+#[test]
+fn a_baseline_that_times_out_is_named_as_the_cause() {
+    // The timeout is shorter than the baseline, or longer.
+    for timeout_ms in [5_000, 12_000] {
+        let timed_out = |at: u64| Sample {
+            outcome: Outcome::Failed {
+                reason: "no answer in time".to_owned(),
+            },
+            ..sample(100 * at, 100 * at + timeout_ms, "")
+        };
+
+        let result = check(
+            (0..250).map(timed_out).collect(),
+            DrillKind::ClusterDown,
+            inconclusive,
+        );
+        assert!(
+            matches!(&result.verdict, DrillVerdict::Inconclusive { why } if why.ends_with("no answer in time")),
+            "{:?}",
+            result.verdict
+        );
+    }
+}

@@ -25,7 +25,7 @@ use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
 use crate::http::target::Target;
-use crate::telemetry::{CallOutcome, Record};
+use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
 use crate::upstream::endpoints::Endpoint;
@@ -86,11 +86,13 @@ impl<'t> Try<'t> {
             return Err(TryError::Client(error));
         }
 
+        let is_last_retry = retries.is_last_retry();
+
         // Boxed, because most requests do not wait.
         let gone = async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
         let mut lease = tokio::select! {
             biased;
-            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited) => found?,
+            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited, is_last_retry) => found?,
             error = gone => return Err(TryError::Client(error)),
             () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };
@@ -352,7 +354,7 @@ fn check_response(
         false => outcome,
     };
     if let Some(again) = retries.again(outcome) {
-        progress.tell(|feedback| feedback.conclude(CallOutcome::Served));
+        progress.tell(Feedback::on_served);
         return Err(Failure::answered(response.status).retried(Some(again)));
     }
 

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tombolo_observability::call::Cause;
 
 use super::failure::{Event, Failure};
-use super::feedback::DialFeedback;
+use super::feedback::OpenCall;
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
@@ -83,6 +83,7 @@ pub(super) async fn find(
     target: &Target<'_>,
     head: &RequestHead,
     visited: &mut Visited,
+    is_last_retry: bool,
 ) -> Result<Lease, Failure> {
     let process = &session.upstream.process;
     let port = &target.port;
@@ -121,7 +122,10 @@ pub(super) async fn find(
         running: Some(port.counts.requests.load(Ordering::Relaxed) as usize),
         now: process.now(),
     };
-    let chosen = endpoints.choose(choice, visited, &mut process.rng());
+    let elsewhere = is_last_retry.then(|| endpoints.choose_elsewhere(choice, visited, &mut process.rng()));
+    let chosen = elsewhere
+        .flatten()
+        .or_else(|| endpoints.choose(choice, visited, &mut process.rng()));
     let chosen = chosen.ok_or_else(none)?;
     visited.push(Arc::clone(&chosen));
 
@@ -238,11 +242,10 @@ async fn open(
         Capacity::New(open) => open,
         Capacity::Used(lease) => return Ok(lease),
     };
-    let mut feedback = DialFeedback::begin(session, endpoints, chosen);
+    let now = session.upstream.process.now();
+    let in_cluster = OpenCall::begin(session, endpoints.failover(), &chosen.labels.cluster, now);
     let dialled = dial(session, target, selection, demand, open).await;
-    if let Ok(lease) = &dialled {
-        feedback.on_connected(&lease.endpoint);
-    }
+    in_cluster.finish_dial(dialled.as_ref().map(|lease| &*lease.endpoint));
 
     session.downstream.has_dialled();
     drop(turn);

@@ -1,41 +1,35 @@
-//! Reports a try to the load and the health of its endpoint.
+//! Reports the result of a try to the load and the health of its endpoint, and to the failover of its port.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::health::Observation;
-use tombolo_clusterset::overflow::{self, Ending};
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::call_result::{CallEnd, CallResult};
+use tombolo_clusterset::moves::Cause;
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_traffic::retry::Outcome;
 
+use super::failure::Failure;
 use crate::codec::message::Frame;
+use crate::failover::PortFailover;
 use crate::http::downstream::Session;
 use crate::http::target::Target;
-use crate::overflow::{PortOverflow, ending_of};
-use crate::telemetry::CallOutcome;
 use crate::upstream::endpoints::{Endpoint, Endpoints};
-use crate::upstream::load::Sample;
-
-/// gRPC's codes for trouble of the server: UNKNOWN, UNIMPLEMENTED, INTERNAL and DATA_LOSS. Their HTTP status
-/// is 500 or 501.
-const GRPC_SERVER_ERRORS: [u16; 4] = [2, 12, 13, 15];
-
-/// gRPC's RESOURCE_EXHAUSTED. Its HTTP status is 429.
-const GRPC_EXHAUSTED: u16 = 8;
 
 /// Counts a request to the load of an endpoint until it is dropped.
+///
+/// The endpoint is judged by the head of the response. Its cluster is judged when the call is served, which can need the body.
 pub(super) struct Feedback<'f> {
     session: &'f Session,
     target: &'f Target<'f>,
     endpoint: &'f Endpoint,
-    /// None after the report.
+    /// When the try began. None once the endpoint is judged.
     began: Option<Instant>,
-    /// When the try began. None once it has its outcome.
-    waits_since: Option<Instant>,
     /// The time to a head of gRPC that has no status.
     head_after: Option<Duration>,
-    /// What its answer means.
-    answer: Ending,
+    /// How the try ends if its answer arrives whole.
+    answer: CallEnd,
+    in_cluster: OpenCall<'f>,
 }
 
 impl<'f> Feedback<'f> {
@@ -46,62 +40,41 @@ impl<'f> Feedback<'f> {
             endpoint.pool.signs.on_request(now);
         }
 
+        let failover = match target.dedicated {
+            Some(_) => None,
+            None => target
+                .port
+                .endpoints(target.subset().map(AsRef::as_ref))
+                .and_then(Endpoints::failover),
+        };
+
         Self {
             session,
             target,
             endpoint,
             began: Some(now),
-            waits_since: Some(now),
             head_after: None,
-            answer: Ending::Answer,
+            answer: CallEnd::SUCCESS,
+            in_cluster: OpenCall::begin(session, failover, &endpoint.labels.cluster, now),
         }
     }
 
-    /// The try has its outcome. An answer with any status is served. Only the first outcome counts.
-    pub(super) fn conclude(&mut self, outcome: CallOutcome) {
-        self.end(match outcome {
-            CallOutcome::Served => self.answer,
-            CallOutcome::Failed => Ending::Failure,
-            CallOutcome::Abandoned => Ending::Loss,
-        });
+    /// The client has its answer, with any status.
+    pub(super) fn on_served(&mut self) {
+        self.conclude(self.answer);
+    }
+
+    /// The try has ended. Only its first end counts.
+    pub(super) fn conclude(&mut self, end: CallEnd) {
+        self.in_cluster.finish(Some(end));
     }
 
     /// The try ends, and its endpoint is not the cause.
     pub(super) fn dismiss(&mut self) {
-        self.end(Ending::Unknown);
+        self.in_cluster.finish(None);
     }
 
-    fn end(&mut self, ending: Ending) {
-        let Some(since) = self
-            .waits_since
-            .take()
-            .filter(|_| self.target.dedicated.is_none())
-        else {
-            return;
-        };
-        let endpoints = self
-            .target
-            .port
-            .endpoints(self.target.subset().map(AsRef::as_ref));
-        let Some(overflow) = endpoints.and_then(|endpoints| endpoints.overflow.as_ref()) else {
-            return;
-        };
-
-        let now = self.session.upstream.process.now();
-        let sample = overflow::Sample {
-            ending,
-            waited: now.saturating_duration_since(since),
-            was_placed: true,
-        };
-        overflow.on_sample(
-            &self.endpoint.labels.cluster,
-            sample,
-            public_client(self.session),
-            now,
-        );
-    }
-
-    /// The outcome of a gRPC call is unknown until a message or the trailers follow its head.
+    /// The status of a gRPC call is unknown until a message or the trailers follow its head.
     pub(super) fn await_grpc_status(&mut self) {
         let now = self.session.upstream.process.now();
         self.head_after = self.began.map(|began| now.saturating_duration_since(began));
@@ -122,92 +95,114 @@ impl<'f> Feedback<'f> {
 
     /// Reports the status of the response, or why there is none.
     pub(super) fn report(&mut self, outcome: Outcome) {
-        match outcome {
-            Outcome::Answered { status, grpc } => {
-                self.answer = ending_of(status, grpc.and_then(|code| code.try_into().ok()));
-                self.endpoint.pool.signs.on_response();
-            }
-            Outcome::TimedOut => self.end(Ending::Loss),
-            Outcome::NotProcessed | Outcome::LostReused => self.dismiss(),
-            _ => self.conclude(CallOutcome::Failed),
-        }
+        let Some(end) = outcome.call_end() else {
+            self.began = None;
+            return self.dismiss();
+        };
 
-        let (Some(began), Some(observation)) = (self.began.take(), observation(outcome)) else {
+        if let CallEnd::Answered { .. } = end {
+            self.answer = end;
+            self.endpoint.pool.signs.on_response();
+        } else {
+            self.conclude(end);
+        }
+        self.judge_endpoint(end);
+    }
+
+    fn judge_endpoint(&mut self, end: CallEnd) {
+        let Some(began) = self.began.take() else {
             return;
         };
 
         let upstream = &self.session.upstream;
-        let ejection = &self.target.policy().ejection;
         let now = upstream.process.now();
-        let sample = sample(
-            outcome,
-            self.head_after.unwrap_or(now.saturating_duration_since(began)),
-        );
-        self.endpoint.load.observe(sample, now);
+        let wait = self.head_after.unwrap_or(now.saturating_duration_since(began));
+        self.endpoint.load.observe(CallResult { end, wait }, now);
 
+        let ejection = &self.target.policy().ejection;
         if ejection.enabled
             && self.target.dedicated.is_none()
-            && (observation != Observation::Success || upstream.health.has_failures())
+            && (end.is_failure() || upstream.health.has_failures())
             && let Some(snapshot) = upstream.process.snapshots.current()
         {
-            let port = &self.target.port.id;
             let member = self.endpoint.member();
-            (upstream.health).report_member(&snapshot, port, &member, Some(ejection), observation, now);
+            upstream
+                .health
+                .on_call(&snapshot, &self.target.port.id, &member, ejection, end, now);
         }
     }
 }
 
 impl Drop for Feedback<'_> {
     fn drop(&mut self) {
-        // Every other end has its outcome by now.
-        self.conclude(CallOutcome::Abandoned);
-
         self.endpoint.load.end();
-        if let Some(began) = self.began {
-            let now = self.session.upstream.process.now();
-            let waited = self.head_after.unwrap_or(now.saturating_duration_since(began));
-            self.endpoint.load.observe(Sample::Cancellation(waited), now);
-        }
+        self.judge_endpoint(CallEnd::Abandoned);
     }
 }
 
-/// Counts a dial against the cluster of its endpoint when it is dropped, unless it has connected there.
-pub(super) struct DialFeedback<'d> {
-    session: &'d Session,
-    overflow: Option<&'d PortOverflow>,
-    chosen: &'d Endpoint,
+/// A try, or its dial, that counts as open in a cluster. If it is dropped without a result, its client has abandoned it.
+pub(super) struct OpenCall<'o> {
+    session: &'o Session,
+    /// None once the call has ended, and if it cannot move.
+    failover: Option<&'o PortFailover>,
+    cluster: &'o ClusterId,
     began: Instant,
 }
 
-impl<'d> DialFeedback<'d> {
-    pub(super) fn begin(session: &'d Session, endpoints: &'d Endpoints, chosen: &'d Endpoint) -> Self {
+impl<'o> OpenCall<'o> {
+    pub(super) fn begin(
+        session: &'o Session,
+        failover: Option<&'o PortFailover>,
+        cluster: &'o ClusterId,
+        now: Instant,
+    ) -> Self {
+        if let Some(failover) = failover {
+            failover.begin(cluster);
+        }
+
         Self {
             session,
-            overflow: endpoints.overflow.as_deref(),
-            chosen,
-            began: session.upstream.process.now(),
+            failover,
+            cluster,
+            began: now,
         }
     }
 
-    pub(super) fn on_connected(&mut self, endpoint: &Endpoint) {
-        if endpoint.labels.cluster == self.chosen.labels.cluster {
-            self.overflow = None;
-        }
+    /// The dial has reached an endpoint, or has failed. It counts against its cluster unless it has connected there.
+    pub(super) fn finish_dial(mut self, reached: Result<&Endpoint, &Failure>) {
+        let end = match reached.map(|endpoint| &endpoint.labels.cluster) {
+            Ok(cluster) if cluster == self.cluster => None,
+            Ok(other) => {
+                if let Some(failover) = self.failover {
+                    failover.count_move(
+                        self.cluster,
+                        other,
+                        Cause::Overflow,
+                        self.session.upstream.process.now(),
+                    );
+                }
+                Some(CallEnd::Broken)
+            }
+            Err(failure) => Some(CallEnd::answered(failure.status)),
+        };
+        self.finish(end);
+    }
+
+    fn finish(&mut self, end: Option<CallEnd>) {
+        let Some(failover) = self.failover.take() else {
+            return;
+        };
+
+        let now = self.session.upstream.process.now();
+        let wait = now.saturating_duration_since(self.began);
+        let result = end.map(|end| CallResult { end, wait });
+        failover.finish(self.cluster, result, public_client(self.session), now);
     }
 }
 
-impl Drop for DialFeedback<'_> {
+impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        if let Some(overflow) = self.overflow {
-            let now = self.session.upstream.process.now();
-            let waited = now.saturating_duration_since(self.began);
-            overflow.on_miss(
-                &self.chosen.labels.cluster,
-                waited,
-                public_client(self.session),
-                now,
-            );
-        }
+        self.finish(Some(CallEnd::Abandoned));
     }
 }
 
@@ -215,28 +210,6 @@ fn public_client(session: &Session) -> Option<IpAddr> {
     session
         .downstream
         .public
-        .as_ref()
-        .map(|_| source_of(session.affinity))
-}
-
-/// None if the outcome does not show the endpoint's health. Healthy servers close unused connections too.
-fn observation(outcome: Outcome) -> Option<Observation> {
-    match outcome {
-        Outcome::NotProcessed | Outcome::LostReused => None,
-        _ if outcome.is_failure() => Some(Observation::Failure),
-        Outcome::Answered { status: 500.., .. } => Some(Observation::ServerError),
-        Outcome::Answered { grpc: Some(code), .. } if GRPC_SERVER_ERRORS.contains(&code) => {
-            Some(Observation::ServerError)
-        }
-        _ => Some(Observation::Success),
-    }
-}
-
-/// An endpoint that refuses work is quick, but must not attract more.
-fn sample(outcome: Outcome, latency: Duration) -> Sample {
-    let is_overloaded = matches!(outcome, Outcome::Answered { status, grpc } if status == 429 || grpc == Some(GRPC_EXHAUSTED));
-    match observation(outcome) {
-        Some(Observation::Success) if !is_overloaded => Sample::Success(latency),
-        _ => Sample::Failure(latency),
-    }
+        .is_some()
+        .then(|| source_of(session.affinity))
 }

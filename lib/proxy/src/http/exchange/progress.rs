@@ -1,9 +1,11 @@
 //! Follows one try to its outcome, and tells both the record and the endpoint's feedback.
 
+use tombolo_clusterset::call_result::CallEnd;
+
 use super::feedback::Feedback;
 use crate::codec::body::CopyError;
 use crate::codec::message::{Frame, ResponseHead};
-use crate::telemetry::{CallOutcome, Record};
+use crate::telemetry::Record;
 
 /// How far the answer has come. Upload and download share it.
 pub(super) struct Progress<'p, 't> {
@@ -44,31 +46,29 @@ impl<'p, 't> Progress<'p, 't> {
     pub(super) fn on_give_up(&mut self) {
         if !self.is_served {
             self.record.abandon();
-            self.tell(|feedback| feedback.conclude(CallOutcome::Abandoned));
+            self.tell(|feedback| feedback.conclude(CallEnd::Abandoned));
         }
     }
 
     /// The response is complete, or `error` has cut it off.
     pub(super) fn on_end(&mut self, error: Option<&CopyError>) {
-        let outcome = match error {
-            None => CallOutcome::Served,
-            Some(CopyError::From(_)) => CallOutcome::Failed,
-            Some(CopyError::To(_)) => CallOutcome::Abandoned,
-        };
-        self.is_served |= outcome == CallOutcome::Served;
-
+        self.is_served |= error.is_none();
         if let Some(error) = error {
             self.record.cut_off(error);
         }
         if let Some(mut feedback) = self.feedback.take() {
-            feedback.conclude(outcome);
+            match error {
+                None => feedback.on_served(),
+                Some(CopyError::From(_)) => feedback.conclude(CallEnd::Broken),
+                Some(CopyError::To(_)) => feedback.conclude(CallEnd::Abandoned),
+            }
         }
     }
 
     fn check_answer(&mut self) {
         if !self.is_served && !self.record.lacks_answer() {
             self.is_served = true;
-            self.tell(|feedback| feedback.conclude(CallOutcome::Served));
+            self.tell(Feedback::on_served);
         }
     }
 }

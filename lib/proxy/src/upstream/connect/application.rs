@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::time::timeout;
+use tombolo_clusterset::dispatch::OPEN_LIMIT;
 use tombolo_clusterset::mesh::{SWAP_PORT_MASK, SWAP_PRIORITY};
 use tombolo_daemon::seam::net::{Network, Stream};
 
@@ -15,21 +16,21 @@ use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::{Backend, endpoint};
 use crate::upstream::Upstream;
 
-/// Connects to the application on behalf of `caller`.
+/// Connects to the application on behalf of `caller`. A full accept queue delays that, as it would without a sidecar.
 pub(super) async fn dial(
     upstream: &Upstream,
     address: SocketAddr,
     caller: Option<IpAddr>,
 ) -> Result<Backend, ConnectError> {
     let Some(caller) = caller.filter(|caller| can_swap(*caller, address)) else {
-        let (stream, own) = endpoint::dial(upstream, address, CONNECT_TIMEOUT).await?;
+        let (stream, own) = endpoint::dial(upstream, address, OPEN_LIMIT).await?;
         return Ok(Backend::Connection(stream, own));
     };
 
     let named =
         |error: io::Error| io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"));
     let stream = timeout(
-        CONNECT_TIMEOUT,
+        OPEN_LIMIT,
         dial_swapped(&*upstream.process.seams.network, caller, address),
     )
     .await

@@ -2,12 +2,15 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tombolo_clusterset::dispatch::OPEN_LIMIT;
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
@@ -23,15 +26,11 @@ use crate::transport::opening::{Content, Mode, Opening, Origin};
 use crate::transport::{foreign, mtls};
 use crate::upstream::retirement::{AGE_MAX, Retirement, Way};
 use crate::upstream::route::{Peer, Route};
-use crate::upstream::{Upstream, egress_gateway};
+use crate::upstream::{Upstream, egress_gateway, health};
 
 /// An egress gateway resolves a host for each new connection. With this age, requests follow a host that has
 /// moved.
 const GATEWAY_AGE_MAX: Duration = Duration::from_secs(30);
-
-/// Time limit for a connection to an address that belongs to no service. There is nothing else to try, and
-/// the client has a limit of its own.
-const PASSTHROUGH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum number of handshakes if the answer is not TLS. After 10 ms of silence, a permissive sidecar
 /// connects the caller to the application, which may send a greeting. A caller on a busy machine can be
@@ -103,6 +102,8 @@ pub(super) async fn connect_tcp(
 
 /// Connects, and reports the result to the health of the endpoint. The connection continues in its own task
 /// when another attempt wins, because a silent endpoint must be recognised as silent.
+///
+/// A server with a full accept queue is silent too. So the client may wait for it while it is ready.
 async fn connect_and_report(
     upstream: &Arc<Upstream>,
     route: &Route,
@@ -118,31 +119,47 @@ async fn connect_and_report(
 
     let upstream = Arc::clone(upstream);
     let callee = route.callee.clone();
-    let limit = match callee {
-        Callee::Address(_) => PASSTHROUGH_TIMEOUT,
-        _ => CONNECT_TIMEOUT,
-    };
+    let (mut waiting, _waiter) = oneshot::channel::<()>();
 
     let connecting = tokio::spawn(async move {
         let _turn = turn;
         let connecting = async {
             match &sidecar {
                 Some((sidecar, opening)) => {
-                    connect_to_sidecar(&upstream, callee.service(), sidecar, opening, limit).await
+                    connect_to_sidecar(&upstream, callee.service(), sidecar, opening, OPEN_LIMIT).await
                 }
-                None => connect_to_application(&upstream, callee.service(), address, limit).await,
+                None => connect_to_application(&upstream, callee.service(), address, OPEN_LIMIT).await,
             }
         };
+        let mut connecting = pin!(timeout(OPEN_LIMIT, connecting));
+        let silent = || Err(ConnectError::Silent { address });
 
-        let connected = timeout(limit, connecting).await;
-        let connected = connected.unwrap_or(Err(ConnectError::Silent { address }));
-        if connected.as_ref().err().is_none_or(ConnectError::blames_endpoint) {
-            upstream.report(&callee, address, connected.is_ok());
+        if let Ok(Ok(connected)) = timeout(CONNECT_TIMEOUT, &mut connecting).await {
+            if connected.as_ref().err().is_none_or(ConnectError::blames_endpoint) {
+                upstream.report(&callee, address, connected.is_ok());
+            }
+            return connected;
         }
-        connected
+
+        upstream.report(&callee, address, false);
+        tokio::select! {
+            connected = connecting => connected.unwrap_or_else(|_| silent()),
+            () = waiting.closed() => silent(),
+            () = is_given_up(&upstream, &callee, address) => silent(),
+        }
     });
 
     connecting.await?
+}
+
+/// Resolves when no client should wait any longer for the silent endpoint at `address`.
+async fn is_given_up(upstream: &Upstream, callee: &Callee, address: SocketAddr) {
+    match (callee, callee.service()) {
+        // There is nothing else to try, and the client has a limit of its own.
+        (Callee::Address(_), _) => std::future::pending().await,
+        (_, Some(port)) => health::unlisted(&upstream.process, port, address).await,
+        (_, None) => {}
+    }
 }
 
 /// The sidecar that answers at `address`, if one does.

@@ -13,8 +13,8 @@ use crate::callee::Callee;
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::upstream::egress_gateway::GatewayError;
 
-/// Time limit for a connection within the cluster. A lost SYN packet is sent again after 1 s (RFC 6298 §2.1).
-/// Meanwhile other endpoints are tried.
+/// An endpoint counts as silent if it has not accepted a connection within this time. A lost SYN packet is sent
+/// again after 1 s (RFC 6298 §2.1). Meanwhile other endpoints are tried.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why one attempt failed. No byte of the flow has reached a backend.
@@ -25,7 +25,7 @@ pub(super) enum ConnectError {
     #[error(transparent)]
     Endpoint(io::Error),
     /// The endpoint did not answer in time.
-    #[error("{address} did not answer within {} s", CONNECT_TIMEOUT.as_secs())]
+    #[error("{address} did not answer in time")]
     Silent {
         /// The endpoint.
         address: SocketAddr,
@@ -84,14 +84,13 @@ impl ConnectError {
         matches!(self, Self::Endpoint { .. } | Self::Silent { .. })
     }
 
-    /// Whether the endpoint accepts no connection from any caller.
+    /// Whether the endpoint accepts no connection from any caller. A silent one may only have a full accept queue.
     fn is_refusal(&self) -> bool {
         match self {
             Self::Endpoint(error) => matches!(
                 error.kind(),
                 io::ErrorKind::ConnectionRefused | io::ErrorKind::HostUnreachable
             ),
-            Self::Silent { .. } => true,
             Self::Tunnel(OpenError::Refused { refusal, .. }) => {
                 matches!(refusal, Refusal::BackendRefused | Refusal::NoEndpoint)
             }

@@ -2,13 +2,14 @@ use std::collections::BTreeMap;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tombolo_clusterset::balance::places::Place;
+use tombolo_clusterset::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::select::{Plan, SHARE_ALL};
 use tombolo_clusterset::{Endpoint as Address, Readiness};
 use tombolo_test_support::fixtures::cluster;
 
 use super::*;
 use crate::upstream::Peer;
-use crate::upstream::load::Sample;
 
 fn candidate(id: &str, address: &str, version: &str) -> Candidate {
     Candidate {
@@ -101,8 +102,9 @@ fn requests_go_to_the_faster_endpoint_and_to_others_only_when_it_was_tried() {
     let endpoints = Endpoints::new(&backends(), None, &mut EndpointTable::new());
     let all: Vec<_> = endpoints.iter().cloned().collect();
     for (endpoint, ms) in all.iter().zip([500, 1]) {
-        let latency = std::time::Duration::from_millis(ms);
-        endpoint.load.observe(Sample::Success(latency), now);
+        let wait = std::time::Duration::from_millis(ms);
+        let end = CallEnd::SUCCESS;
+        endpoint.load.observe(CallResult { end, wait }, now);
     }
     let least = Balancing::LeastLatency;
     assert_eq!(chosen(&endpoints, &least, None, &[]), ["10.0.0.2"]);
@@ -221,4 +223,43 @@ fn a_sidecar_calls_only_as_many_endpoints_of_another_cluster_as_its_requests_nee
     assert_eq!(called(1, &usual, None).len(), 1_000);
     assert_eq!(called(1, &Balancing::RoundRobin, Some(1)).len(), 1_000);
     assert_ne!(called(1, &usual, Some(1)), called(2, &usual, Some(1)));
+}
+
+#[test]
+fn a_last_retry_leaves_its_cluster_once_unless_the_call_has_a_key() {
+    let place = |id, is_planned| Place {
+        cluster: cluster(id),
+        pods: 1,
+        is_planned,
+        takes_moved_calls: true,
+        round_trip: Default::default(),
+    };
+    let failover = PortFailover {
+        service: "shop/web".parse().unwrap(),
+        moves_requests: true,
+        moves_flows: true,
+        spill: None,
+        moves: Arc::default(),
+        memory: Arc::default(),
+    };
+    failover.set_places(vec![place("home", true), place("far", false)]);
+
+    let mut endpoints = Endpoints::of(&backends());
+    endpoints.failover = Some(Arc::new(failover));
+    let all: Vec<_> = endpoints.iter().cloned().collect();
+
+    let elsewhere = |tried: &[Arc<Endpoint>], key| {
+        let choice = Choice {
+            how: &Balancing::LeastLatency,
+            key,
+            running: Some(1),
+            now: Instant::now(),
+        };
+        endpoints
+            .choose_elsewhere(choice, tried, &mut StdRng::seed_from_u64(1))
+            .map(|chosen| address(&chosen))
+    };
+    assert_eq!(elsewhere(&all[..1], None).as_deref(), Some("10.1.0.1"));
+    assert_eq!(elsewhere(&all[1..], None), None);
+    assert_eq!(elsewhere(&all[..1], Some([192, 0, 2, 1].into())), None);
 }

@@ -490,6 +490,7 @@ impl OutlierDetection {
             ..Ejection::default()
         };
         let policy = &mut ejection.policy;
+        policy.is_explicit = true;
         policy.consecutive_failures = gateway_errors.unwrap_or(u32::MAX);
         // Istio does not eject by the success rate.
         policy.success_percent_min = 0;

@@ -382,6 +382,11 @@ impl EjectionSpec {
             ..Default::default()
         };
         let policy = &mut ejection.policy;
+        policy.is_explicit = self.enabled == Some(true)
+            || self.consecutive_failures.is_some()
+            || self.time.is_some()
+            || self.max_time.is_some()
+            || self.max_percent.is_some();
         if let Some(failures) = self.consecutive_failures {
             if failures == 0 {
                 findings.problem(

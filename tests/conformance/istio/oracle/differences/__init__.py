@@ -15,7 +15,6 @@ from . import authorizers, edge, tls, tokens, traffic
 QUESTIONS: dict[str, Callable[[Istio, Question, Request], Question]] = {
     "paths, hosts, methods and headers in access rules": traffic.unclear_conditions,
     "retries without `retries`": traffic.no_default_retries,
-    "ejection without `outlierDetection`": traffic.default_ejection,
     "`maxEjectionPercent` below one endpoint": traffic.one_ejection,
     "`STRICT` behind an older PeerAuthentication without a mode": traffic.strict_is_not_hidden,
     "the hosts `web.shop` and `web.shop.svc`": traffic.full_hosts,

@@ -24,18 +24,6 @@ def no_default_retries(_: Istio, question: Question, request: Request) -> Questi
     return replace(question, retries=False) if "x-fail" in request.get("headers", {}) else question
 
 
-def default_ejection(_: Istio, question: Question, request: Request) -> Question:
-    if request.get("form") != "series" or "outlierDetection" in json.dumps(question.objects):
-        return question
-    detection = {"consecutiveGatewayErrors": 3, "consecutive5xxErrors": 0, "maxEjectionPercent": 50}
-
-    def changed(one: Object) -> Object:
-        policy = {**one["spec"].get("trafficPolicy", {}), "outlierDetection": detection}
-        return {**one, "spec": {**one["spec"], "trafficPolicy": policy}} if one["kind"] == "DestinationRule" else one
-
-    return replace(question, objects=list(map(changed, question.objects)))
-
-
 def one_ejection(_: Istio, question: Question, request: Request) -> Question:
     """One of the two endpoints is 50 %."""
     objects = copy.deepcopy(question.objects)

@@ -16,7 +16,7 @@ use tokio::task::unconstrained;
 
 use super::{Caller, ClientKind, Reply, Request};
 use crate::exchange::connect;
-use crate::server::http::{CALL, GRPC_CODES, MESSAGE, NODE, WORK, duplicate, number};
+use crate::server::http::{CALL, DEADLINE, FAULTY, GRPC_CODES, MESSAGE, NODE, WORK, duplicate, number};
 
 type Body = Full<Bytes>;
 
@@ -45,7 +45,13 @@ impl Connections {
     pub(super) async fn send(&self, caller: Caller, id: u64, request: Request) -> Result<Reply> {
         let mut head = Builder::new().header(CALL, id);
         if let Some(work) = request.work {
-            head = head.header(WORK, work.as_micros().to_string());
+            head = head.header(WORK, work.as_secs_f64().to_string());
+        }
+        if let Some(deadline) = request.deadline {
+            head = head.header(DEADLINE, deadline.as_secs_f64().to_string());
+        }
+        if request.is_faulty {
+            head = head.header(FAULTY, "1");
         }
         if caller.kind == ClientKind::Grpc {
             return self.send_grpc(caller.address, head).await;

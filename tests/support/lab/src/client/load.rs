@@ -1,11 +1,11 @@
 //! When a client calls, and what it asks for.
 
-use std::f64::consts::TAU;
 use std::fmt;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tombolo_goodput::calls::{Call, exponential, normal};
 
 /// A call that is due.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -16,6 +16,8 @@ pub struct Request {
     pub work: Option<Duration>,
     /// The client leaves after this time. None: it waits.
     pub deadline: Option<Duration>,
+    /// Whether it gets 500 from any server.
+    pub is_faulty: bool,
 }
 
 /// The calls of one client. By default the loop is open: a call begins however many are waiting.
@@ -49,6 +51,18 @@ impl Request {
             at: Duration::ZERO,
             work: Some(Duration::ZERO),
             deadline: Some(deadline),
+            is_faulty: false,
+        }
+    }
+}
+
+impl From<&Call> for Request {
+    fn from(call: &Call) -> Self {
+        Self {
+            at: Duration::from_secs_f64(call.at),
+            work: call.work.map(Duration::from_secs_f64),
+            deadline: Duration::try_from_secs_f64(call.patience).ok(),
+            is_faulty: call.is_faulty,
         }
     }
 }
@@ -110,7 +124,7 @@ impl Mix {
 
     /// A call that is due `at`.
     pub fn draw(&self, at: Duration, rng: &mut impl Rng) -> Request {
-        let normal = (2.0 * exponential(rng)).sqrt() * (TAU * rng.random::<f64>()).cos();
+        let normal = normal(rng);
         let work = match rng.random::<f64>() {
             lot if lot < self.cache_hits => Duration::ZERO,
             lot if lot < self.cache_hits + self.slow_calls => self.slow_work,
@@ -124,6 +138,7 @@ impl Mix {
             at,
             work: Some(work),
             deadline: cancelled_after.or(self.deadline),
+            is_faulty: false,
         }
     }
 }
@@ -132,8 +147,4 @@ impl fmt::Debug for Load {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Load").finish_non_exhaustive()
     }
-}
-
-fn exponential(rng: &mut impl Rng) -> f64 {
-    -(1.0 - rng.random::<f64>()).ln()
 }

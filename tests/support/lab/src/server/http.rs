@@ -18,14 +18,19 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use rand::Rng;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
+use tombolo_goodput::pods::Job;
 
 use super::{State, Visit};
 
-/// The headers of a request: its id, and its work in microseconds. A request without work is never answered.
+/// The headers of a request: its id, its work and its deadline in seconds, and whether it must fail. A request without work is never
+/// answered.
 pub(crate) const CALL: &str = "lab-call";
 pub(crate) const WORK: &str = "lab-work";
+pub(crate) const DEADLINE: &str = "lab-deadline";
+pub(crate) const FAULTY: &str = "lab-faulty";
 
 /// The header of a response with the number of the server's node.
 pub(crate) const NODE: &str = "lab-node";
@@ -80,8 +85,13 @@ async fn answer(
     state.visits.lock().extend(visit);
 
     let now = state.began.elapsed().as_secs_f64();
-    let work = number(&head.headers, WORK).map(Duration::from_micros);
-    let Some(answer) = work.and_then(|work| state.pods.lock().answer(pod, now, work)) else {
+    let job = number(&head.headers, WORK).map(|work| Job {
+        work,
+        patience: number(&head.headers, DEADLINE).unwrap_or(f64::INFINITY),
+        is_faulty: head.headers.contains_key(FAULTY),
+        luck: state.luck.lock().random(),
+    });
+    let Some(answer) = job.and_then(|job| state.pods.lock().answer(pod, now, job)) else {
         return hang(head.version, &connection).await;
     };
 

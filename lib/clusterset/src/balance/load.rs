@@ -5,9 +5,13 @@
 //! difference in latency fades when nothing confirms it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use rand::Rng;
+
+use crate::call_result::{CallEnd, CallResult};
+use crate::evidence::Outcome;
 
 /// An estimate loses two thirds of its weight in this time. The largest difference is gone after three times
 /// as long.
@@ -30,20 +34,9 @@ const FAILURE: Duration = Duration::from_secs(10);
 /// requests.
 const SHARPNESS: i32 = 3;
 
-/// What a request has shown about its endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sample {
-    /// The response began after this time.
-    Success(Duration),
-    /// The endpoint failed after this time.
-    Failure(Duration),
-    /// The client gave up after this time. The response would have taken longer.
-    Cancellation(Duration),
-}
-
 /// The load of one endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Load {
+pub struct Load {
     pending: AtomicU32,
     /// None before the first response.
     latency: Mutex<Option<Estimate>>,
@@ -66,14 +59,15 @@ impl Estimate {
 }
 
 impl Load {
-    pub(crate) fn pending(&self) -> u32 {
+    /// The requests that run.
+    pub fn pending(&self) -> u32 {
         self.pending.load(Ordering::Relaxed)
     }
 
     /// The share of the requests that this endpoint should get if the choice is between it and `other`.
-    pub(crate) fn share_against(&self, other: &Self, now: Instant) -> f32 {
-        let own = *self.latency.lock();
-        let slower = match (own, *other.latency.lock()) {
+    fn share_against(&self, other: &Self, now: Instant) -> f32 {
+        let own = *self.latency();
+        let slower = match (own, *other.latency()) {
             (Some(own), Some(other)) => {
                 let difference = (own.log - other.log) * own.weight(now).min(other.weight(now));
                 (difference.abs() - TOLERANCE.ln()).max(0.0).copysign(difference)
@@ -84,39 +78,89 @@ impl Load {
         1.0 / (1.0 + (slower.exp() * busier).powi(SHARPNESS))
     }
 
-    pub(crate) fn begin(&self) {
+    /// A request begins.
+    pub fn begin(&self) {
         self.pending.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn end(&self) {
+    /// A request has ended.
+    pub fn end(&self) {
         self.pending.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn observe(&self, sample: Sample, now: Instant) {
-        let latency = match sample {
-            Sample::Success(latency) | Sample::Cancellation(latency) => latency,
-            Sample::Failure(latency) => latency.max(FAILURE),
+    /// Learns from a request. Its wait is the time to the head of its response.
+    pub fn observe(&self, result: CallResult, now: Instant) {
+        // An endpoint that fails or refuses work is quick, but must not attract more.
+        let latency = match result.end.outcome() {
+            Outcome::Failure | Outcome::RateLimit => result.wait.max(FAILURE),
+            _ => result.wait,
         };
         let seen = (latency + NOISE).as_secs_f32().ln();
-        let mut estimate = self.latency.lock();
+        let mut estimate = self.latency();
         let log = match *estimate {
-            Some(old) if seen < old.log && matches!(sample, Sample::Cancellation(_)) => return,
+            // The response would have taken longer.
+            Some(old) if seen < old.log && result.end == CallEnd::Abandoned => return,
             Some(old) => old.log + (seen - old.log) * (1.0 - old.weight(now)).max(SAMPLE_WEIGHT_MIN),
             None => seen,
         };
         *estimate = Some(Estimate { log, updated: now });
     }
+
+    fn latency(&self) -> MutexGuard<'_, Option<Estimate>> {
+        self.latency.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Two different items at random. None if there are fewer.
+pub fn two_random<'i, T>(items: &'i [T], rng: &mut impl Rng) -> Option<[&'i T; 2]> {
+    if items.len() < 2 {
+        return None;
+    }
+
+    let first = rng.random_range(0..items.len());
+    let second = (first + rng.random_range(1..items.len())) % items.len();
+    Some([&items[first], &items[second]])
+}
+
+/// Of two random `endpoints`, probably the one with the lower product of latency and pending requests.
+pub fn least_latency<'e, E>(
+    endpoints: &'e [E],
+    load_of: impl Fn(&'e E) -> &'e Load,
+    now: Instant,
+    rng: &mut impl Rng,
+) -> Option<&'e E> {
+    let Some([first, second]) = two_random(endpoints, rng) else {
+        return endpoints.first();
+    };
+
+    let is_better = rng.random::<f32>() < load_of(second).share_against(load_of(first), now);
+    Some(if is_better { second } else { first })
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::SeedableRng;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
 
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
     const SECOND: Duration = Duration::from_secs(1);
+
+    fn success(wait: Duration) -> CallResult {
+        let end = CallEnd::SUCCESS;
+        CallResult { end, wait }
+    }
+
+    fn failure(wait: Duration) -> CallResult {
+        let end = CallEnd::answered(503);
+        CallResult { end, wait }
+    }
+
+    fn cancellation(wait: Duration) -> CallResult {
+        let end = CallEnd::Abandoned;
+        CallResult { end, wait }
+    }
 
     /// Two endpoints that get one request after the other. The second one always answers after `usual`.
     struct Pair {
@@ -140,14 +184,14 @@ mod tests {
 
         /// Sends requests for `time`. Returns the share of the first endpoint, whose requests end as `first`
         /// says.
-        fn run(&mut self, time: Duration, mut first: impl FnMut() -> Sample) -> f32 {
+        fn run(&mut self, time: Duration, mut first: impl FnMut() -> CallResult) -> f32 {
             let end = self.now + time;
             let mut counts = [0.0; 2];
             while self.now < end {
                 let share = self.loads[0].share_against(&self.loads[1], self.now);
                 let (chosen, sample) = match self.rng.random::<f32>() < share {
                     true => (0, first()),
-                    false => (1, Sample::Success(self.usual)),
+                    false => (1, success(self.usual)),
                 };
                 self.loads[chosen].observe(sample, self.now);
                 counts[chosen] += 1.0;
@@ -160,20 +204,20 @@ mod tests {
     #[test]
     fn an_equal_endpoint_has_half_of_its_share_again_within_30_seconds() {
         let troubles = [
-            Sample::Success(SECOND),
-            Sample::Success(600 * SECOND),
-            Sample::Failure(MS),
-            Sample::Cancellation(30 * SECOND),
+            success(SECOND),
+            success(600 * SECOND),
+            failure(MS),
+            cancellation(30 * SECOND),
         ];
         for usual in [MS / 10, 20 * MS, SECOND] {
             for every in [MS, 100 * MS] {
                 for (trouble, lasts) in troubles.into_iter().flat_map(|one| [(one, 1), (one, 120)]) {
                     let mut pair = Pair::new(usual, every);
-                    pair.run(10 * SECOND, || Sample::Success(usual));
+                    pair.run(10 * SECOND, || success(usual));
                     pair.loads[0].observe(trouble, pair.now);
                     pair.run(lasts * SECOND, || trouble);
-                    pair.run(20 * SECOND, || Sample::Success(usual));
-                    let share = pair.run(10 * SECOND, || Sample::Success(usual));
+                    pair.run(20 * SECOND, || success(usual));
+                    let share = pair.run(10 * SECOND, || success(usual));
                     assert!(share > 0.25, "{share}: {usual:?} {every:?} {trouble:?} {lasts}");
                 }
             }
@@ -182,11 +226,7 @@ mod tests {
 
     #[test]
     fn a_slow_failing_or_silent_endpoint_gets_few_requests() {
-        for trouble in [
-            Sample::Success(500 * MS),
-            Sample::Failure(MS),
-            Sample::Cancellation(SECOND),
-        ] {
+        for trouble in [success(500 * MS), failure(MS), cancellation(SECOND)] {
             let share = Pair::new(20 * MS, 10 * MS).run(60 * SECOND, || trouble);
             assert!(share < 0.02, "{share}: {trouble:?}");
         }
@@ -198,8 +238,8 @@ mod tests {
         let share = Pair::new(MS, MS).run(60 * SECOND, || {
             count += 1;
             match count % 100 {
-                0 => Sample::Failure(MS),
-                _ => Sample::Success(MS),
+                0 => failure(MS),
+                _ => success(MS),
             }
         });
         assert!(share > 0.35, "{share}");

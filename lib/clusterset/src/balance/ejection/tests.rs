@@ -1,15 +1,28 @@
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
 use super::*;
+use crate::fixtures::id;
+
+/// The endpoints from 100 on are in another cluster.
+fn member(key: u8) -> Member {
+    (
+        id(if key < 100 { "east" } else { "west" }),
+        [10, 0, 0, key].into(),
+        80,
+    )
+}
 
 /// One group under the default policy, driven by a script of (milliseconds, endpoint, outcome).
 struct Script {
-    outliers: Outliers<u8>,
+    outliers: Outliers,
     start: Instant,
 }
 
 impl Script {
     fn new(members: u8) -> Self {
-        let mut outliers = Outliers::new(OutlierPolicy::default());
-        outliers.set_members(0..members);
+        let mut outliers = Outliers::default();
+        outliers.set_members((0..members).map(member));
         Self {
             outliers,
             start: Instant::now(),
@@ -20,18 +33,33 @@ impl Script {
         self.start + Duration::from_millis(ms)
     }
 
-    /// Fails `key` `times` times at `ms`; whether it is out then.
+    /// `key` refuses `times` connections at `ms`. Returns whether it is out then.
     fn fail(&mut self, ms: u64, key: u8, times: u32) -> bool {
         let now = self.at(ms);
         for _ in 0..times {
-            self.outliers.on_failure(&key, now);
+            self.outliers.on_connect(&member(key), false, now);
         }
-        self.outliers.ejected().any(|out| *out == key)
+        self.outliers.ejected().any(|out| *out == member(key))
     }
 
     fn succeed(&mut self, ms: u64, key: u8) {
         let now = self.at(ms);
-        self.outliers.on_success(&key, now);
+        self.outliers.on_connect(&member(key), true, now);
+    }
+
+    /// Returns whether this answer ejects `key`.
+    fn answer(&mut self, key: u8, status: u16) -> bool {
+        self.outliers
+            .on_call(&member(key), CallEnd::answered(status), self.start)
+            .is_some()
+    }
+
+    fn make_explicit(&mut self, consecutive_5xx: Option<u32>) {
+        let policy = OutlierPolicy {
+            is_explicit: true,
+            ..OutlierPolicy::default()
+        };
+        self.outliers.set_policy(policy, consecutive_5xx);
     }
 
     fn poll(&mut self, ms: u64) -> usize {
@@ -56,11 +84,11 @@ fn failures_in_a_row_eject_and_a_success_between_does_not() {
 #[test]
 fn server_errors_have_their_own_limit_and_end_a_row_of_failures() {
     let mut script = Script::new(4);
-    script.outliers.set_policy(OutlierPolicy::default(), Some(6));
+    script.make_explicit(Some(6));
     assert!(!script.fail(0, 0, 2));
-    assert_eq!(script.outliers.on_server_error(&0, script.at(1)), None);
+    assert!(!script.answer(0, 500));
     assert!(!script.fail(2, 0, 2));
-    assert!(script.outliers.on_server_error(&0, script.at(3)).is_some());
+    assert!(script.answer(0, 500));
 }
 
 #[test]
@@ -120,16 +148,82 @@ fn never_more_than_the_part_allowed_and_never_the_last() {
 fn a_member_that_leaves_is_forgotten_and_strangers_do_not_count() {
     let mut script = Script::new(4);
     assert!(script.fail(0, 0, 3));
-    script.outliers.set_members(1..4);
+    script.outliers.set_members((1..4).map(member));
     assert_eq!(script.outliers.ejected().count(), 0);
     assert!(!script.fail(1, 0, 10), "no member");
-    script.outliers.set_members(0..4);
+    script.outliers.set_members((0..4).map(member));
     assert!(!script.fail(2, 0, 2), "its history is gone");
 }
 
 #[test]
 fn memory_is_bounded() {
-    let mut outliers = Outliers::new(OutlierPolicy::default());
-    outliers.set_members(0..2 * MEMBERS_MAX);
+    let mut outliers = Outliers::default();
+    outliers.set_members((0..2 * MEMBERS_MAX as u16).map(|port| (id("east"), [10, 0, 0, 1].into(), port)));
     assert_eq!(outliers.members.len(), MEMBERS_MAX);
+}
+
+#[test]
+fn a_status_ejects_only_an_endpoint_whose_neighbours_do_better() {
+    // (the status of the others, their calls between two failures, the failures that eject)
+    for (others, between, expected) in [
+        (200, 40, Some(3)),
+        (200, 3, Some(8)),
+        (404, 3, Some(8)),
+        (503, 3, None),
+        (200, 0, None),
+    ] {
+        let mut script = Script::new(4);
+        let ejects = |_: &u32| {
+            for call in 0..between {
+                assert!(!script.answer(1 + call % 3, others));
+            }
+            script.answer(0, 500)
+        };
+
+        assert_eq!((1..100).find(ejects), expected, "{others} {between}");
+    }
+}
+
+#[test]
+fn errors_of_all_endpoints_rarely_eject_one() {
+    let mut rng = StdRng::seed_from_u64(1);
+
+    for failure_rate in [0.02, 0.25, 0.6, 0.95] {
+        let mut script = Script::new(6);
+        let mut call = || {
+            script.answer(
+                rng.random_range(0..6),
+                if rng.random_bool(failure_rate) { 503 } else { 200 },
+            )
+        };
+
+        let ejections = (0..5_000).filter(|_| call()).count();
+        assert_eq!(ejections, 0, "{failure_rate}");
+    }
+}
+
+#[test]
+fn only_an_explicit_policy_ejects_a_whole_cluster() {
+    for (is_explicit, expected) in [(false, 1), (true, 2)] {
+        let mut script = Script::new(0);
+        script.outliers.set_members([0, 1, 100, 101].map(member));
+        if is_explicit {
+            script.make_explicit(None);
+        }
+
+        script.fail(0, 0, 3);
+        script.fail(0, 1, 3);
+        assert_eq!(script.outliers.ejected().count(), expected);
+    }
+}
+
+#[test]
+fn an_explicit_policy_ejects_without_a_comparison() {
+    let mut script = Script::new(4);
+    script.make_explicit(None);
+
+    assert_eq!(
+        [500, 500, 500, 503, 503, 503].map(|status| script.answer(0, status)),
+        [false, false, false, false, false, true]
+    );
 }

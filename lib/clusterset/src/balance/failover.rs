@@ -1,0 +1,353 @@
+//! Moves calls from a cluster to another one that serves clearly more of them, and back. It needs no clock.
+//!
+//! A cluster's *success rate* is the share of its last calls that it has served. Its *window* is a limit of open calls, as in
+//! TCP. A *planned* cluster gets calls from the [plan](crate::select), and a *standby* gets none.
+//!
+//! 1. A call goes to its planned cluster if it fits into the window there, else to another one where it fits, else it stays.
+//! 2. A planned cluster has no window until its success rate is clearly below another's. Then failures shrink its window, and
+//!    answers open it again.
+//! 3. A standby's window starts at its proportion of pods, and grows with each answer. Only timeouts during a run of late calls
+//!    shrink it, because they show a queue.
+//! 4. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster.
+//!
+//! For example, `east` is planned and hangs while 20 calls are open. Its success rate falls to 80 % after seven timeouts, and
+//! `west` has 100 %. So `east` gets a window of its open calls, and each further timeout shrinks it. New calls go to `west`,
+//! whose window doubles with each round of answers. Probes show when `east` has recovered.
+//!
+//! The fraction of a window is a probability. At 0.1, a cluster without open calls gets one call in ten. So hundreds of callers
+//! can share one pod.
+
+#[cfg(test)]
+mod tests;
+
+use rand::Rng;
+
+use super::places::Place;
+use crate::call_result::{CallEnd, CallResult};
+use crate::name::ClusterId;
+
+/// A success rate is a moving average over so many calls.
+const MEMORY: f64 = 32.0;
+
+/// A cluster that was never tried counts as having served so many calls. Otherwise a new caller would never try a standby.
+const ASSUMED_SUCCESSES: f64 = 3.0;
+
+/// Two success rates differ clearly if they are further apart than this gap plus so many standard errors.
+const CLEAR_GAP: f64 = 0.05;
+const CLEAR_STANDARD_ERRORS: f64 = 2.5;
+
+/// The largest share of probes. It is also the smallest window of a cluster that is as large as the planned ones.
+const PROBE_SHARE: f64 = 0.03;
+
+/// A call is late after so many times the usual latency.
+const LATE_FACTOR: f64 = 1.5;
+
+/// So many late calls in a row show a queue. A queue delays every call, and a slow route only some.
+const QUEUE_RUN: u32 = 5;
+
+/// A failure takes so much from a window. An answer adds 1, unless the cluster is under pressure.
+const CUT: f64 = 0.5;
+
+/// A window under pressure still grows while fewer than about this share of its calls fail needlessly.
+const TOLERATED_FAILURES: f64 = 0.1;
+
+/// A planned cluster loses its window when that is so many times the open calls of the caller.
+const HEADROOM: f64 = 3.0;
+
+/// The usual latency is a moving average over so many answers for each open call.
+const LATENCY_MEMORY: f64 = 1000.0;
+
+/// What one caller knows about the clusters of one service port.
+///
+/// Call [`Self::set_places`] when the plan changes, and [`Self::choose`] for each call. Call [`Self::begin`] when the call is
+/// sent, and then [`Self::finish`] once.
+#[derive(Debug, Default)]
+pub struct Failover {
+    /// In the order of preference.
+    clusters: Vec<Cluster>,
+    /// The open calls to clusters that are no places now. They count again if their cluster returns.
+    open_elsewhere: Vec<(ClusterId, u32)>,
+    /// The mean latency of answers while no planned cluster has a window, in seconds.
+    usual_latency: f64,
+    /// The answers behind that mean.
+    answers: f64,
+}
+
+#[derive(Debug)]
+struct Cluster {
+    place: Place,
+    /// Its pods, divided by those of the planned clusters.
+    size: f64,
+    /// Infinite if it has none.
+    window: f64,
+    open: u32,
+    success_rate: f64,
+    /// The calls behind that rate, at most [`MEMORY`].
+    samples: f64,
+    /// The late calls since the last prompt answer.
+    late_run: u32,
+}
+
+impl Failover {
+    /// Calls may use `places` from now on. A cluster that has been away begins anew.
+    pub fn set_places(&mut self, places: Vec<Place>) {
+        let planned_pods: usize = places
+            .iter()
+            .filter(|one| one.is_planned)
+            .map(|one| one.pods)
+            .sum();
+        let mut before = std::mem::take(&mut self.clusters);
+
+        for place in places {
+            let size = place.pods as f64 / planned_pods.max(1) as f64;
+            let mut cluster = Cluster::new(place, size);
+
+            if let Some(at) = before
+                .iter()
+                .position(|old| old.place.cluster == cluster.place.cluster)
+            {
+                cluster.continue_from(&before.remove(at));
+            }
+            let returned = self
+                .open_elsewhere
+                .extract_if(.., |(id, _)| *id == cluster.place.cluster);
+            cluster.open += returned.map(|(_, open)| open).sum::<u32>();
+            self.clusters.push(cluster);
+        }
+
+        let left = before.into_iter().filter(|old| old.open > 0);
+        self.open_elsewhere
+            .extend(left.map(|old| (old.place.cluster, old.open)));
+    }
+
+    /// The cluster for a call that the plan has drawn for `planned`. None: the call stays there.
+    pub fn choose(&self, planned: &ClusterId, rng: &mut impl Rng) -> Option<&ClusterId> {
+        let planned = &self.clusters[self.position(planned)?];
+        let doubt = if planned.has_window() {
+            1.0
+        } else {
+            1.0 - planned.success_rate
+        };
+
+        let chosen = if doubt > 0.0 && rng.random::<f64>() < PROBE_SHARE * doubt {
+            self.of_random_pod(planned, rng)
+        } else if planned.has_room(rng) {
+            None
+        } else {
+            best_of(self.alternatives(planned).filter(|other| other.has_room(rng)))
+        };
+        chosen.map(|other| &other.place.cluster)
+    }
+
+    /// The cluster for the last retry of a call that has `failed` in its present one. None if all others are clearly worse.
+    #[must_use]
+    pub fn choose_for_retry(&self, failed: &ClusterId) -> Option<&ClusterId> {
+        let failed = &self.clusters[self.position(failed)?];
+        best_of(self.alternatives(failed)).map(|other| &other.place.cluster)
+    }
+
+    /// A call to `cluster` is open from now on.
+    pub fn begin(&mut self, cluster: &ClusterId) {
+        if let Some(at) = self.position(cluster) {
+            self.clusters[at].open += 1;
+        } else if let Some((_, open)) = self.open_elsewhere.iter_mut().find(|(id, _)| id == cluster) {
+            *open += 1;
+        } else {
+            self.open_elsewhere.push((cluster.clone(), 1));
+        }
+    }
+
+    /// A call to `cluster` has ended. None: its result says nothing about the cluster.
+    pub fn finish(&mut self, cluster: &ClusterId, result: Option<CallResult>) {
+        let Some(at) = self.position(cluster) else {
+            return self.open_elsewhere.retain_mut(|(id, open)| {
+                *open -= u32::from(id == cluster);
+                *open > 0
+            });
+        };
+
+        if let Some(result) = result {
+            self.learn(at, result);
+        }
+        self.clusters[at].open = self.clusters[at].open.saturating_sub(1);
+    }
+
+    fn learn(&mut self, at: usize, result: CallResult) {
+        let place = &self.clusters[at].place;
+        let latency = result.wait.saturating_sub(place.round_trip).as_secs_f64();
+        // A status of 4xx moves no call from its planned cluster, so nobody escapes a rate limit. It also attracts none.
+        let is_served = result.end.is_success() || (place.is_planned && result.end.is_rejection());
+        let all_open = f64::from(self.clusters.iter().map(|one| one.open).sum::<u32>().max(1));
+
+        // During a failover, a standing queue would become usual. Only a new caller must learn then.
+        if is_served && (self.answers < MEMORY || !self.is_failing_over()) {
+            self.answers += 1.0;
+            self.usual_latency +=
+                (latency - self.usual_latency) / self.answers.min(LATENCY_MEMORY * all_open);
+        }
+
+        let cluster = &mut self.clusters[at];
+        cluster.count(is_served, latency > LATE_FACTOR * self.usual_latency);
+        let has_queued = cluster.late_run >= QUEUE_RUN && latency > LATE_FACTOR * self.usual_latency;
+
+        if !cluster.place.is_planned {
+            cluster.adjust_as_standby(result.end, has_queued);
+        } else if cluster.has_window() || !is_served {
+            self.adjust_planned(at, is_served, has_queued, all_open);
+        }
+    }
+
+    fn adjust_planned(&mut self, at: usize, is_served: bool, has_queued: bool, all_open: f64) {
+        let others = self.others(&self.clusters[at]);
+        let best = others.map(|other| other.success_rate).fold(0.0, f64::max);
+        let cluster = &mut self.clusters[at];
+        let is_worse = cluster.is_clearly_below(best);
+
+        // The weights `best` and `1 - best` cancel the failures that the best other cluster has too.
+        match (is_served, is_worse) {
+            (false, false) => {}
+            (false, true) => cluster.shrink(CUT * best),
+            (true, false) if !has_queued => cluster.window += 1.0,
+            (true, _) => cluster.window += CUT * (1.0 - best + TOLERATED_FAILURES),
+        }
+
+        if is_served && cluster.window > HEADROOM * (all_open + 1.0) {
+            cluster.window = f64::INFINITY;
+            if !self.is_failing_over() {
+                self.clusters.iter_mut().for_each(Cluster::reset_window);
+            }
+        }
+    }
+
+    fn is_failing_over(&self) -> bool {
+        self.clusters
+            .iter()
+            .any(|one| one.place.is_planned && one.has_window())
+    }
+
+    /// None if the pod is in the cluster `planned`.
+    fn of_random_pod<'f>(&'f self, planned: &'f Cluster, rng: &mut impl Rng) -> Option<&'f Cluster> {
+        let other_pods: usize = self.others(planned).map(|other| other.place.pods).sum();
+        let pod = rng.random_range(0..other_pods + planned.place.pods);
+
+        let mut passed = 0;
+        self.others(planned).find(|other| {
+            passed += other.place.pods;
+            pod < passed
+        })
+    }
+
+    /// The clusters that may take calls of `cluster`, and are not clearly worse. One that serves next to nothing gains no call, and its
+    /// 404 could do more harm than a failure.
+    fn alternatives<'f>(&'f self, cluster: &'f Cluster) -> impl Iterator<Item = &'f Cluster> {
+        self.others(cluster)
+            .filter(|other| other.success_rate > CLEAR_GAP && !other.is_clearly_below(cluster.success_rate))
+    }
+
+    /// The clusters that may take calls of `cluster`.
+    fn others<'f>(&'f self, cluster: &'f Cluster) -> impl Iterator<Item = &'f Cluster> {
+        let may_take =
+            move |other: &&Cluster| other.place.takes_moved_calls && !std::ptr::eq(*other, cluster);
+        self.clusters.iter().filter(may_take)
+    }
+
+    fn position(&self, cluster: &ClusterId) -> Option<usize> {
+        self.clusters.iter().position(|one| one.place.cluster == *cluster)
+    }
+}
+
+impl Cluster {
+    fn new(place: Place, size: f64) -> Self {
+        let mut cluster = Self {
+            place,
+            size,
+            window: 0.0,
+            open: 0,
+            success_rate: 1.0,
+            samples: ASSUMED_SUCCESSES,
+            late_run: 0,
+        };
+        cluster.reset_window();
+        cluster
+    }
+
+    /// Takes over what was known about the same cluster under an earlier plan.
+    fn continue_from(&mut self, old: &Self) {
+        self.open = old.open;
+        self.success_rate = old.success_rate;
+        self.samples = old.samples;
+        self.late_run = old.late_run;
+
+        if self.place.is_planned == old.place.is_planned {
+            self.window = old.window;
+        }
+    }
+
+    /// Few samples need a larger difference. Otherwise one failed call would move the next calls of a new caller.
+    fn is_clearly_below(&self, success_rate: f64) -> bool {
+        let mean = f64::midpoint(self.success_rate, success_rate);
+        let standard_error = (mean * (1.0 - mean) / self.samples).sqrt();
+
+        success_rate - self.success_rate > CLEAR_GAP + CLEAR_STANDARD_ERRORS * standard_error
+    }
+
+    fn has_window(&self) -> bool {
+        self.window.is_finite()
+    }
+
+    fn has_room(&self, rng: &mut impl Rng) -> bool {
+        !self.has_window() || f64::from(self.open) + rng.random::<f64>() < self.window
+    }
+
+    fn reset_window(&mut self) {
+        self.window = if self.place.is_planned {
+            f64::INFINITY
+        } else {
+            self.size
+        };
+    }
+
+    fn count(&mut self, is_served: bool, is_late: bool) {
+        self.samples = (self.samples + 1.0).min(MEMORY);
+        self.success_rate += (f64::from(is_served) - self.success_rate) / self.samples;
+
+        // A quick error or an early cancellation says nothing about a queue.
+        if is_late {
+            self.late_run = self.late_run.saturating_add(1);
+        } else if is_served {
+            self.late_run = 0;
+        }
+    }
+
+    /// An error changes nothing. The way to a standby makes all quick calls late, so errors would close its window without a queue.
+    fn adjust_as_standby(&mut self, end: CallEnd, has_queued: bool) {
+        // Below one call, each step is a part of the window.
+        let step = self.window.min(1.0);
+
+        if end.is_success() {
+            self.window += if has_queued {
+                step * CUT * TOLERATED_FAILURES
+            } else {
+                step
+            };
+        } else if end.is_timeout() && has_queued {
+            self.shrink(step * CUT);
+        }
+    }
+
+    /// The part of the window that is not in use goes first.
+    fn shrink(&mut self, by: f64) {
+        self.window = (self.window.min(self.open.into()) - by).max(PROBE_SHARE * self.size);
+    }
+}
+
+/// The first of `clusters`, unless a later one is clearly better.
+fn best_of<'c>(clusters: impl Iterator<Item = &'c Cluster>) -> Option<&'c Cluster> {
+    clusters.reduce(|best, next| {
+        if best.is_clearly_below(next.success_rate) {
+            next
+        } else {
+            best
+        }
+    })
+}

@@ -1,0 +1,159 @@
+//! Single rules. The goodput test has queues, many callers and changing plans.
+
+use std::time::Duration;
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::*;
+use crate::call_result::CallEnd::{Abandoned, Broken, TimedOut};
+use crate::fixtures::id;
+
+const NAMES: [&str; 3] = ["east", "west", "north"];
+const OK: CallEnd = CallEnd::SUCCESS;
+
+/// One client that makes one call after the other. The plan gives them all to the first of three clusters.
+struct Caller {
+    failover: Failover,
+    rng: StdRng,
+}
+
+fn places() -> Vec<Place> {
+    let place = |name| Place {
+        cluster: id(name),
+        pods: 4,
+        is_planned: name == NAMES[0],
+        takes_moved_calls: true,
+        round_trip: Duration::ZERO,
+    };
+    NAMES.map(place).into()
+}
+
+impl Caller {
+    fn new(places: Vec<Place>) -> Self {
+        let mut failover = Failover::default();
+        failover.set_places(places);
+
+        let rng = StdRng::seed_from_u64(1);
+        Self { failover, rng }
+    }
+
+    /// The percentage of 1,000 calls that each cluster gets while its calls end so.
+    fn call(&mut self, ends: [CallEnd; 3]) -> [usize; 3] {
+        let planned = id(NAMES[0]);
+        let mut calls = [0; 3];
+
+        for _ in 0..1_000 {
+            let cluster = self
+                .failover
+                .choose(&planned, &mut self.rng)
+                .unwrap_or(&planned)
+                .clone();
+            let at = NAMES.iter().position(|name| *name == cluster.as_str()).unwrap();
+            let end = ends[at];
+            let wait = Duration::from_millis(if matches!(end, Abandoned | TimedOut) {
+                1_000
+            } else {
+                50
+            });
+
+            self.failover.begin(&cluster);
+            self.failover.finish(&cluster, Some(CallResult { end, wait }));
+            calls[at] += 1;
+        }
+        calls.map(|calls| calls / 10)
+    }
+}
+
+#[test]
+fn calls_go_to_the_nearest_cluster_that_serves_them_and_return() {
+    let status = CallEnd::answered;
+    let table = [
+        ([Abandoned, OK, OK], 1),
+        ([TimedOut, OK, OK], 1),
+        ([Broken, OK, OK], 1),
+        ([status(500), OK, OK], 1),
+        ([Abandoned, Abandoned, OK], 2),
+        ([status(503), status(503), OK], 2),
+        ([status(503), status(403), OK], 2),
+        ([status(503), status(404), status(429)], 0),
+        ([Abandoned, Abandoned, Abandoned], 0),
+    ];
+
+    for (ends, expected) in table {
+        let mut caller = Caller::new(places());
+        caller.call([OK; 3]);
+        caller.call(ends);
+        let calls = caller.call(ends);
+        assert!(calls[expected] >= 90, "{ends:?}: {calls:?}");
+
+        caller.call([OK; 3]);
+        assert_eq!(caller.call([OK; 3]), [100, 0, 0], "{ends:?}");
+    }
+}
+
+#[test]
+fn one_failure_moves_no_call_of_a_new_caller() {
+    let mut failover = Caller::new(places()).failover;
+    let (end, wait) = (CallEnd::answered(500), Duration::ZERO);
+
+    failover.begin(&id("east"));
+    failover.finish(&id("east"), Some(CallResult { end, wait }));
+    assert!(!failover.is_failing_over());
+}
+
+#[test]
+fn errors_close_no_window_of_a_standby_that_is_only_far() {
+    let mut caller = Caller::new(places());
+    caller.call([OK; 3]);
+    caller.call([Broken, OK, Broken]);
+
+    let west = id("west");
+    for end in [OK, CallEnd::answered(429), CallEnd::answered(503)].repeat(100) {
+        let wait = Duration::from_millis(200);
+        caller.failover.begin(&west);
+        caller.failover.finish(&west, Some(CallResult { end, wait }));
+    }
+    assert!(caller.failover.clusters[1].window >= 1.0);
+}
+
+#[test]
+fn no_call_escapes_a_status_of_4xx() {
+    for status in [400, 403, 404, 429] {
+        let calls = Caller::new(places()).call([CallEnd::answered(status), OK, OK]);
+        assert_eq!(calls, [100, 0, 0], "{status}");
+    }
+}
+
+#[test]
+fn no_call_moves_to_a_cluster_whose_drain_is_judged() {
+    let mut places = places();
+    places[1].takes_moved_calls = false;
+    let mut caller = Caller::new(places);
+
+    assert_eq!(caller.call([Broken, OK, OK])[1], 0);
+    assert_eq!(caller.failover.choose_for_retry(&id("east")), Some(&id("north")));
+}
+
+#[test]
+fn the_last_retry_goes_to_no_cluster_that_is_clearly_worse() {
+    let mut caller = Caller::new(places());
+    assert_eq!(caller.failover.choose_for_retry(&id("east")), Some(&id("west")));
+
+    caller.call([Broken, OK, Broken]);
+    assert_eq!(caller.failover.choose_for_retry(&id("west")), None);
+}
+
+#[test]
+fn open_calls_are_counted_while_their_cluster_is_away() {
+    let mut failover = Caller::new(places()).failover;
+    failover.begin(&id("north"));
+    failover.begin(&id("north"));
+
+    failover.set_places(places()[..2].to_vec());
+    failover.finish(&id("north"), None);
+    failover.set_places(places());
+
+    assert_eq!(failover.clusters[2].open, 1);
+    assert_eq!(failover.open_elsewhere, []);
+}

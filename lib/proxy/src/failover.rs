@@ -1,0 +1,128 @@
+//! The [failover by results](tombolo_clusterset::balance::failover) of one service port, which all its calls share.
+
+mod public_clients;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rand::Rng;
+use tombolo_clusterset::balance::failover::Failover;
+use tombolo_clusterset::balance::places::Place;
+use tombolo_clusterset::balance::served::ServedCalls;
+use tombolo_clusterset::call_result::CallResult;
+use tombolo_clusterset::moves::{Cause, Move, MovedCalls};
+use tombolo_clusterset::{ClusterId, ServiceKey};
+
+use self::public_clients::PublicClients;
+use crate::moves::Moves;
+
+/// Moves the calls of a port that has endpoints in several clusters, and counts where they are served.
+#[derive(Debug)]
+pub(crate) struct PortFailover {
+    pub(crate) service: ServiceKey,
+    /// Whether results move requests. A locality policy forbids that.
+    pub(crate) moves_requests: bool,
+    /// Whether results move connections.
+    pub(crate) moves_flows: bool,
+    pub(crate) spill: Option<Spill>,
+    pub(crate) moves: Arc<Moves>,
+    pub(crate) memory: Arc<Mutex<Memory>>,
+}
+
+/// The calls that ejections move.
+#[derive(Debug, Clone)]
+pub(crate) struct Spill {
+    /// The cluster with the ejected endpoints.
+    pub(crate) from: ClusterId,
+    /// The clusters that would get calls without any ejection.
+    pub(crate) usual: Vec<ClusterId>,
+}
+
+/// What a port keeps when its endpoints change.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    rule: Failover,
+    served: ServedCalls,
+    public: PublicClients,
+}
+
+impl PortFailover {
+    pub(crate) fn set_places(&self, places: Vec<Place>) {
+        self.memory.lock().rule.set_places(places);
+    }
+
+    /// The cluster of a new call that the plan has drawn for `planned`. None: the call stays there.
+    pub(crate) fn choose(&self, planned: &ClusterId, now: Instant, rng: &mut impl Rng) -> Option<ClusterId> {
+        let other = self.memory.lock().rule.choose(planned, rng)?.clone();
+        self.count_move(planned, &other, Cause::Overflow, now);
+        Some(other)
+    }
+
+    /// The cluster for the last retry of a call that has `failed` in its present one. None: there is no other.
+    pub(crate) fn choose_for_retry(&self, failed: &ClusterId, now: Instant) -> Option<ClusterId> {
+        let other = self.memory.lock().rule.choose_for_retry(failed)?.clone();
+        self.count_move(failed, &other, Cause::Overflow, now);
+        Some(other)
+    }
+
+    /// The plan has sent a call to `cluster`.
+    pub(crate) fn on_planned(&self, cluster: &ClusterId, now: Instant) {
+        if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.usual.contains(cluster)) {
+            self.count_move(&spill.from, cluster, Cause::Ejection, now);
+        }
+    }
+
+    /// A call to `cluster` is open from now on. [`Self::finish`] must follow.
+    pub(crate) fn begin(&self, cluster: &ClusterId) {
+        self.memory.lock().rule.begin(cluster);
+    }
+
+    /// A call to `cluster` has ended. Without a `result`, it says nothing about the cluster. `public` is its client, if that
+    /// can be anyone.
+    pub(crate) fn finish(
+        &self,
+        cluster: &ClusterId,
+        result: Option<CallResult>,
+        public: Option<IpAddr>,
+        now: Instant,
+    ) {
+        let memory = &mut *self.memory.lock();
+        let Some(result) = result else {
+            return memory.rule.finish(cluster, None);
+        };
+
+        let counts = public.is_none_or(|client| memory.public.counts(cluster, client, result.end, now));
+        memory.rule.finish(cluster, counts.then_some(result));
+        memory.served.on_result(cluster, result.end.is_success(), now);
+    }
+
+    /// Counts a call that goes to another cluster than the one that it was meant for.
+    pub(crate) fn count_move(&self, from: &ClusterId, to: &ClusterId, cause: Cause, now: Instant) {
+        self.memory
+            .lock()
+            .served
+            .on_move((from.clone(), to.clone(), cause), now);
+        self.moves.on_move();
+    }
+
+    /// The moves of recent calls.
+    pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = (Move, MovedCalls)> {
+        let ways = self.memory.lock().served.report(now);
+
+        ways.into_iter().map(|((from, to, cause), new, recent)| {
+            let service = self.service.clone();
+            let recent = Some(recent);
+            (
+                Move {
+                    service,
+                    from,
+                    to,
+                    cause,
+                },
+                MovedCalls { new, recent },
+            )
+        })
+    }
+}
