@@ -35,7 +35,7 @@ use crate::samples::{Samples, in_turns};
 use crate::tools::Tool;
 
 pub(crate) use self::edge::run as run_edge;
-pub(crate) use self::peers::HAPROXY;
+pub(crate) use self::peers::{ENVOY, HAPROXY};
 pub(crate) use self::policies::run as run_policies;
 pub(crate) use self::profile::{Load, profile};
 pub(crate) use self::relay::relay;
@@ -44,7 +44,7 @@ pub(crate) use self::tombolo::Clusterset;
 pub(crate) use self::workers::run as run_workers;
 
 /// Programs besides Tombolo.
-pub(crate) const TOOLS: &[Tool] = &[peers::ENVOY, peers::HAPROXY];
+pub(crate) const TOOLS: &[Tool] = &[ENVOY, HAPROXY];
 
 /// Where the backend listens, over TCP and UDP.
 const BACKEND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 22, 1, 1)), 8080);

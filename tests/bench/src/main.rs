@@ -13,6 +13,7 @@ mod bed;
 mod broker;
 mod curve;
 mod dns;
+mod failover;
 mod gateway;
 mod lab;
 mod link;
@@ -77,6 +78,12 @@ const WORKS: &[Work] = &[
         about: "calls and downloads between clusters with delay and loss, compared with HAProxy",
         tools: network::TOOLS,
         run: network::run,
+    },
+    Work {
+        name: "failover",
+        about: "calls that are served in a failure, compared with Envoy and HAProxy",
+        tools: failover::TOOLS,
+        run: failover::run,
     },
     Work {
         name: "sidecar",
@@ -172,6 +179,9 @@ enum Command {
     /// The same for `link`
     #[command(hide = true)]
     LinkLab(lab::Args),
+    /// The same for `failover`
+    #[command(hide = true)]
+    FailoverLab(lab::Args),
     /// Run a plain relay, the lower limit for any gateway
     #[command(hide = true)]
     Relay { listen: SocketAddr, target: SocketAddr },
@@ -213,6 +223,7 @@ fn main() -> Result<()> {
         }
         Command::NetworkLab(args) => lab::as_child(&args, network::measure),
         Command::LinkLab(args) => lab::as_child(&args, link::measure),
+        Command::FailoverLab(args) => lab::as_child(&args, failover::measure),
         Command::Echo { listen } => dns::echo(listen),
         Command::Relay { listen, target } => gateway::relay(listen, target),
     }
