@@ -158,11 +158,8 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     let rows = CASES.iter().zip(figures).map(|(case, rounds)| {
         let [ours, envoy, haproxy] =
             [0, 1, 2].map(|at| rounds.iter().map(|round| round[at]).collect::<Samples>());
-        let (name, better) = if envoy.median() >= haproxy.median() {
-            ("Envoy", envoy.median())
-        } else {
-            ("HAProxy", haproxy.median())
-        };
+        // The goal is no ratio, because both peers may serve nothing.
+        let least = envoy.median().max(haproxy.median()) + case.lead;
 
         Row {
             peers: vec![
@@ -175,7 +172,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
                     samples: haproxy,
                 },
             ],
-            goal: Goal::at_least((better + case.lead) / better, name),
+            goal: Goal::no_less_than(least.max(0.0)),
             ..Row::new(case.figure, "%", ours)
         }
     });

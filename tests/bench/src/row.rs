@@ -87,6 +87,14 @@ impl Goal {
             bound: Bound::AtMost(most),
         })
     }
+
+    /// Tombolo's figure is at least `least`.
+    pub(crate) const fn no_less_than(least: f64) -> Option<Goal> {
+        Some(Goal {
+            over: None,
+            bound: Bound::AtLeast(least),
+        })
+    }
 }
 
 impl Bound {
@@ -176,6 +184,8 @@ mod tests {
             (Goal::at_least(0.0, "BIND"), Verdict::Missed),
             (Goal::no_more_than(4.0), Verdict::Met),
             (Goal::no_more_than(3.9), Verdict::Missed),
+            (Goal::no_less_than(4.0), Verdict::Met),
+            (Goal::no_less_than(4.1), Verdict::Missed),
             (None, Verdict::NoGoal),
         ];
         for (goal, expected) in table {
