@@ -294,6 +294,8 @@ fn is_drained_call_by_call(scenario: &Scenario) -> bool {
         && clients.way != Way::KeptConnections
         && !clients.is_closed_loop
         && clients.policy == Policy::None
+        // Long polls are not counted, so nothing could be measured.
+        && scenario.calls != Calls::LongPolls(1.0)
 }
 
 /// The points by which home keeps more calls than its drain allows.
