@@ -79,8 +79,8 @@ impl PortFailover {
         self.memory.lock().rule.begin(cluster);
     }
 
-    /// A call to `cluster` has ended. Without a `result`, it says nothing about the cluster. `public` is its client, if that
-    /// can be anyone.
+    /// Records the end of a call to `cluster`. Without a `result`, only the number of open calls changes. `public` is the
+    /// client's address at an ingress gateway.
     pub(crate) fn finish(
         &self,
         cluster: &ClusterId,

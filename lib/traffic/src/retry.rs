@@ -33,7 +33,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// How the try has ended as a call. None if that says nothing about its server: healthy ones close unused connections too.
+    /// The result of the try for failover and ejection. None if a healthy server can cause it, as by closing an idle connection.
     #[must_use]
     pub fn call_end(self) -> Option<CallEnd> {
         match self {

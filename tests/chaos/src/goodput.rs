@@ -55,11 +55,9 @@ pub async fn run(lab: &mut Lab, scenario: &Scenario) -> Result<String> {
         };
         Score::of(scenario, &simulate(scenario, &calls, Placement::Product)).goodput
     };
-    let (lowest, highest) = (0..SIMULATIONS)
-        .map(goodput)
-        .fold((100.0, 0.0), |(lowest, highest), one| {
-            (one.min(lowest), one.max(highest))
-        });
+    let simulated = Vec::from_iter((0..SIMULATIONS).map(goodput));
+    let lowest = simulated.iter().copied().fold(100.0, f64::min);
+    let highest = simulated.iter().copied().fold(0.0, f64::max);
 
     let figures = format!(
         "{:.1} % were served, and {lowest:.1} to {highest:.1} % in the simulation; {:.1} % left their cluster",

@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
 
-/// With these variables, `tombolo` would act on the clusterset of whoever runs the tests.
+/// These variables point `tombolo` at the user's real clusters, so tests must not inherit them.
 const USER_VARIABLES: [&str; 5] = [
     "TOMBOLO_BROKER",
     "TOMBOLO_DATA_DIR",

@@ -157,7 +157,7 @@ impl Failover {
         }
     }
 
-    /// A call to `cluster` has ended. None: its result says nothing about the cluster.
+    /// Records the end of a call to `cluster`. Without a `result`, only the number of open calls changes.
     pub fn finish(&mut self, cluster: &ClusterId, result: Option<CallResult>) {
         let Some(at) = self.position(cluster) else {
             return self.open_elsewhere.retain_mut(|(id, open)| {
@@ -175,7 +175,7 @@ impl Failover {
     fn learn(&mut self, at: usize, result: CallResult) {
         let place = &self.clusters[at].place;
         let latency = result.wait.saturating_sub(place.round_trip).as_secs_f64();
-        // A status of 4xx moves no call from its planned cluster, so nobody escapes a rate limit. It also attracts none.
+        // 4xx counts as served in a planned cluster, so that failover does not bypass a rate limit. In a standby it counts as failed.
         let is_served = result.end.is_success() || (place.is_planned && result.end.is_rejection());
         let all_open = f64::from(self.clusters.iter().map(|one| one.open).sum::<u32>().max(1));
 
@@ -311,7 +311,7 @@ impl Cluster {
         self.samples = (self.samples + 1.0).min(MEMORY);
         self.success_rate += (f64::from(is_served) - self.success_rate) / self.samples;
 
-        // A quick error or an early cancellation says nothing about a queue.
+        // A call that fails quickly leaves the run unchanged, because it may have failed before it reached the queue.
         if is_late {
             self.late_run = self.late_run.saturating_add(1);
         } else if is_served {

@@ -1,7 +1,7 @@
 //! Keeps one client of an ingress gateway from moving the calls of the others. Pure.
 //!
 //! Anyone can abandon requests, or send some that fail. So only two failures in a row count for one client, unless the cluster
-//! answers nobody.
+//! has stopped serving all clients.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::call_result::CallEnd;
 
-/// A cluster answers nobody if it has served no call for so long.
+/// Every failure counts once a cluster has served no call for this time.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]

@@ -95,7 +95,8 @@ fn calls_go_to_the_nearest_cluster_that_serves_them_and_return() {
 #[test]
 fn one_failure_moves_no_call_of_a_new_caller() {
     let mut failover = Caller::new(places()).failover;
-    let (end, wait) = (CallEnd::answered(500), Duration::ZERO);
+    let end = CallEnd::answered(500);
+    let wait = Duration::ZERO;
 
     failover.begin(&id("east"));
     failover.finish(&id("east"), Some(CallResult { end, wait }));
