@@ -23,7 +23,7 @@ declare_fields! {
         per_try_timeout: Option<String> = Shape::Seconds,
         retry_on: Option<String>,
         backoff: Option<String> = Shape::Seconds,
-        + ignored("retryRemoteLocalities", "the last retry goes to another cluster in any case"),
+        + ignored("retryRemoteLocalities", "the last retry goes to another cluster if locality allows"),
         + ignored("retryIgnorePreviousHosts", "retries prefer other endpoints in any case"),
     }
 }
