@@ -36,7 +36,7 @@ NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 GROUPS := dependencies search failover standby links control-plane mesh node-mode ingress installation releases
 GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
-GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts drains spot-nodes shared-network
+GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains spot-nodes shared-network
 GROUP.standby := standby-drain standby-loss standby-price databases
 GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways
 GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
@@ -154,7 +154,7 @@ capacity: build release ## One sidecar, and one ingress gateway, each hold 10,00
 
 .PHONY: liveness
 liveness: build release ## Calls leave a vanished cluster within a second and avoid a sick replica, and a link with loss stays up; needs root
-	$(RELEASED) $(NETWORK_TEST) vanishing sick-replica lossy
+	$(RELEASED) $(NETWORK_TEST) vanishing vanishing-kept sick-replica lossy
 
 .PHONY: soak
 soak: build release ## 18 minutes of churn: memory, file descriptors and disk stay flat
@@ -202,7 +202,7 @@ $(OAUTH2_PROXY):
 # These parts only run their tests, with the release program in real clusters. They need root.
 IN_CLUSTERS := walkthrough gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
     node-mode-clusters node-mode-installation node-mode-servers node-mode-conformance node-agent outage drains spot-nodes \
-    real-verdicts policies balancers own-dns recovery production rollouts shared-network standby-drain standby-loss standby-price
+    real-verdicts kept-connections policies balancers own-dns recovery production rollouts shared-network standby-drain standby-loss standby-price
 
 .PHONY: $(IN_CLUSTERS)
 $(IN_CLUSTERS): programs release
@@ -226,6 +226,7 @@ outage: ## Pods with sidecars work for ten minutes without agents and brokers
 drains: ## A drain, a failback, and the failover of a Service's own name, under traffic in real clusters
 spot-nodes: ## Calls leave a spot node before its end, in real clusters
 real-verdicts: ## Drills, a closing drain, a dead node and the findings of `status` and `check`, in real clusters
+kept-connections: ## A Go pool and a gRPC channel without sidecars: failover, a rollout of gateways, failback and a drain, in real clusters
 policies: ipset ## `verify` in clusters that enforce NetworkPolicies, and the causes that it names
 balancers: ## An upgrade under traffic, behind load balancers that behave like those of AKS, GKE and EKS
 own-dns: ## `verify` where pods ask Tombolo's DNS themselves, privileged namespaces are forbidden, and a cluster is drained

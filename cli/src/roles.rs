@@ -117,6 +117,7 @@ pub(crate) async fn gateway(config: &Path) -> Result<()> {
         site,
         section: gateway,
         own_ports: agent.directory().is_none(),
+        local_first: agent.local_first(),
         layout: file_layout(),
     };
     run_with_grace(

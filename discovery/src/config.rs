@@ -259,6 +259,15 @@ impl Section {
         }
     }
 
+    /// Whether clients without a sidecar prefer their own cluster.
+    #[must_use]
+    pub fn local_first(&self) -> bool {
+        match &self.platform {
+            PlatformSection::Directory(_) => true,
+            PlatformSection::Kubernetes(kubernetes) => kubernetes.local_first,
+        }
+    }
+
     /// Lifetime of leaf certificates.
     #[must_use]
     pub fn leaf_ttl(&self) -> Duration {

@@ -33,6 +33,7 @@ pub mod preflight;
 pub mod probe_pod;
 mod quantity;
 pub mod shell;
+mod upgrade_imports;
 pub mod upgrade_notes;
 mod upgrade_policies;
 pub mod values;

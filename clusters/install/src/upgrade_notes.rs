@@ -282,6 +282,13 @@ const NOTES: &[Note] = &[
                  cluster meanwhile",
         remedy: "to keep trying another cluster, add `tombolo.io/adaptive-failover: \"true\"` to `exportedAnnotations`",
     },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: false,
+        change: "with `tombolo.io/adaptive-failover: \"true\"`, unanswered bytes no longer move the connections of a protocol that is \
+                 not HTTP. Slow and refused connects still do",
+        remedy: "to move them away from a server that hangs, give its pods a readiness probe",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -107,10 +107,10 @@ impl DrainReports for DrainReporter {
         &self,
         request: Request<v1::CallerReport>,
     ) -> Result<Response<v1::DrainReportReply>, Status> {
-        if !request.get_ref().moves.is_empty() {
-            let moves = reported_moves(&request.get_ref().moves);
-            self.moves
-                .add(moves.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?);
+        let moves = reported_moves(request.get_ref());
+        let moves = moves.map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+        if !moves.is_empty() {
+            self.moves.add(moves);
             return Ok(Response::new(v1::DrainReportReply {}));
         }
 

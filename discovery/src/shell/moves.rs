@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, warning_start};
+use tombolo_clusterset::policy::FAILBACK_ANNOTATION;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::platform::ClusterProblem;
@@ -100,7 +101,7 @@ impl Collector for MoveReports {
         let counts = self.0.borrow();
         for (moved, count) in counts
             .iter()
-            .filter(|(moved, _)| moved.cause != Cause::Unreachable)
+            .filter(|(moved, _)| matches!(moved.cause, Cause::Overflow | Cause::Ejection))
         {
             let Move {
                 service, from, to, ..
@@ -156,6 +157,17 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
         cause,
     } = moved;
     let (reason, advice) = match cause {
+        Cause::OpenConnections => {
+            return ClusterProblem {
+                message: format!(
+                    "open connections to {service} stay in {to}, although {from} serves new ones"
+                ),
+                advice: format!(
+                    "to close them, add `{FAILBACK_ANNOTATION}: 30s` to `exportedAnnotations` of the ServiceExport"
+                ),
+                is_warning: true,
+            };
+        }
         Cause::Overflow => ("has failed calls", "check its pods and its link"),
         Cause::Ejection => (
             "has ejected pods",
@@ -201,6 +213,7 @@ fn figures(moved: &Move, recent: RecentCalls) -> Option<String> {
 mod tests {
     use tombolo_clusterset::moves::Successes;
     use tombolo_test_support::fixtures::{cluster, key};
+    use tombolo_wire::convert::{moves_report, reported_moves};
 
     use super::*;
 
@@ -248,6 +261,31 @@ mod tests {
             [start],
             "callers of earlier releases send no figures"
         );
+    }
+
+    #[test]
+    fn open_connections_are_named_with_their_remedy() {
+        let kept = Move {
+            service: key("shop/db"),
+            from: cluster("east"),
+            to: cluster("west"),
+            cause: Cause::OpenConnections,
+        };
+        let sent = moves_report([(&kept, &MovedCalls { new: 1, recent: None })].into_iter());
+        assert_eq!(
+            sent.moves,
+            [],
+            "agents of earlier releases would take it for a failover"
+        );
+
+        let reports = MoveReports::default();
+        reports.add(reported_moves(&sent).unwrap());
+        let warning = reports.next_publication().1.remove(0);
+        assert_eq!(
+            warning.message,
+            "open connections to shop/db stay in west, although east serves new ones"
+        );
+        assert!(warning.advice.contains("tombolo.io/failback"));
     }
 
     #[test]

@@ -454,10 +454,11 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     }
     let now = unix_ms(seams.clock.wall());
     let gateway = addresses.is_from_platform().then(|| layout.gateway_socket(&site));
-    let (denied, local_first) = match &section.platform {
-        PlatformSection::Directory(_) => (BTreeSet::new(), true),
-        PlatformSection::Kubernetes(kubernetes) => (kubernetes.denied(), kubernetes.local_first),
+    let denied = match &section.platform {
+        PlatformSection::Directory(_) => BTreeSet::new(),
+        PlatformSection::Kubernetes(kubernetes) => kubernetes.denied(),
     };
+    let local_first = section.local_first();
     let setup = Setup {
         site: site.clone(),
         gateways: resolved.of(&gateways),

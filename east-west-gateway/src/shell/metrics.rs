@@ -326,6 +326,22 @@ impl telemetry::Metrics for Metrics {
         }
     }
 
+    fn requested(&self, service: &ServiceKey, end: CallEnd, path: Security, bytes: [u64; 2]) {
+        self.calls.count(service, end);
+
+        let direction = match path {
+            Security::Tunnel => Direction::Outbound,
+            Security::Plain | Security::Mtls => Direction::Local,
+        };
+        for (towards, bytes) in [Towards::Peer, Towards::Client].into_iter().zip(bytes) {
+            if bytes > 0 {
+                self.bytes
+                    .get_or_create(&BytesLabels { direction, towards })
+                    .inc_by(bytes);
+            }
+        }
+    }
+
     fn datagram_dropped(&self) {
         self.datagrams_dropped.inc();
     }

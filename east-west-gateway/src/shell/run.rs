@@ -16,7 +16,7 @@ use tombolo_pool::links::LinkSettings;
 use tombolo_pool::{Dialler, Pool};
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
 use tombolo_proxy::drill::{Sender, send_traffic};
-use tombolo_proxy::gateway::Gateway;
+use tombolo_proxy::gateway::{Gateway, IDLE_GRACE};
 use tombolo_proxy::upstream::Settings;
 use tombolo_tunnel::{
     BindError, Endpoint, EndpointConfig, IdentityConfig, Limits, LocalIdentity, LocalIdentityError,
@@ -58,6 +58,8 @@ pub struct Config {
     /// Whether clients of this cluster reach the gateway at gateway ports (Kubernetes) or at the addresses of
     /// the imports.
     pub own_ports: bool,
+    /// The cluster's setting for kube-proxy: whether clients prefer local endpoints.
+    pub local_first: bool,
     /// Where its sockets are.
     pub layout: FileLayout,
 }
@@ -105,6 +107,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         site,
         section,
         own_ports,
+        local_first,
         layout,
     } = config;
     let listen_on = match own_ports {
@@ -172,6 +175,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         observer,
         own: None,
         pod: Vec::new(),
+        local_first,
     };
 
     let proxy = Gateway::new(settings, context::FLOWS_MAX, context::FLOWS_PER_SOURCE);
@@ -251,7 +255,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         send_traffic(Sender::Gateway(proxy), drills, agent, REPORT_MAX_BYTES),
     );
 
-    supervisor.essential("tunnels", drain(context, endpoint, drain_time));
+    supervisor.essential("tunnels", drain(context, endpoint, drain_time, own_ports));
     supervisor.run_until_shutdown().await.map(drop)?;
     Ok(())
 }
@@ -346,6 +350,7 @@ async fn drain(
     context: Arc<Context>,
     endpoint: Endpoint,
     max_time: Duration,
+    has_kube_proxy: bool,
 ) -> tombolo_daemon::supervise::TaskResult {
     context.shutdown.drain().await;
     let now = context.seams.clock.now();
@@ -354,8 +359,11 @@ async fn drain(
         .min(process_ends.checked_sub(DRAIN_MARGIN).unwrap_or(now))
         .max(now);
 
-    // A draining tunnel opens no flow, so accepted clients go first.
-    let limit = deadline.min(now + CONNECTING_MAX);
+    // A draining tunnel opens no flow, so accepted clients go first. Kept connections may send one more request before
+    // they move to another replica. Without kube-proxy, the next process waits for the address of the tunnels instead.
+    let last_request = if has_kube_proxy { now + IDLE_GRACE } else { now };
+    tokio::time::sleep_until(deadline.min(last_request)).await;
+    let limit = deadline.min(last_request + CONNECTING_MAX);
     if tokio::time::timeout_at(limit, context.proxy.until_connected())
         .await
         .is_err()

@@ -322,6 +322,7 @@ impl World {
             site,
             section,
             own_ports: self.with_ports == Some(cluster),
+            local_first: true,
             layout: FileLayout::Shared,
         };
         let gateway = tokio::spawn(tombolo_gateway::run(

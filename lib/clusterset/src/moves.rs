@@ -33,6 +33,8 @@ pub enum Cause {
     Ejection,
     /// A gateway cannot connect to the pods of its own cluster.
     Unreachable,
+    /// Their connections were opened earlier, and stay there. New ones are served by the cluster of their callers again.
+    OpenConnections,
 }
 
 /// The calls that have taken one [`Move`].
@@ -40,7 +42,7 @@ pub enum Cause {
 pub struct MovedCalls {
     /// Those since the last report.
     pub new: u64,
-    /// None for [`Cause::Unreachable`], and from callers before release 0.6.
+    /// None for [`Cause::Unreachable`] and [`Cause::OpenConnections`], and from callers before release 0.6.
     pub recent: Option<RecentCalls>,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::app_protocol::{AppProtocol, app_protocol};
 use crate::endpoint::Protocol;
-use crate::export::{ServicePort, ServiceSpec, SessionAffinity};
+use crate::export::{ServicePort, ServiceSpec, ServiceType, SessionAffinity};
 use crate::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
 use crate::mesh::{EXCLUDE_INBOUND_PORTS, SIDECAR_LABEL};
 use crate::name::{ClusterId, Namespace, ServiceKey, excerpt};
@@ -133,6 +133,15 @@ pub fn races_clusters(spec: &ServiceSpec, port: &ServicePort, is_request: bool) 
 pub fn is_adaptive(spec: &ServiceSpec, port: &ServicePort) -> bool {
     port.protocol == Protocol::Tcp
         && adaptive_choice(spec).unwrap_or_else(|| app_protocol(port) == AppProtocol::Http)
+}
+
+/// Whether the gateway of a client without a sidecar reads the requests to `port`, and chooses a cluster for each.
+#[must_use]
+pub fn balances_requests(spec: &ServiceSpec, port: &ServicePort, exporters: usize) -> bool {
+    exporters > 1
+        && spec.service_type == ServiceType::ClusterSetIp
+        && app_protocol(port) != AppProtocol::Other
+        && is_adaptive(spec, port)
 }
 
 /// Whether calls to `port` return gradually to a cluster that is smaller than before.

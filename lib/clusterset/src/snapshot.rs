@@ -10,14 +10,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 
 use crate::capacity::Pace;
-use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol};
+use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, Readiness};
 use crate::export::{ServicePort, ServiceSpec};
 use crate::foreign::ForeignBundles;
 use crate::locality::Locality;
 use crate::loss_policy::LossPolicy;
 use crate::name::{ClusterId, Label, ServiceKey};
 use crate::pod_name::PodName;
-use crate::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
+use crate::policy::{MTLS_ANNOTATION, MTLS_REQUIRED, kube_proxy_prefers_local};
 use crate::reachability::Lease;
 use crate::steering::{ClusterLabels, Steering};
 
@@ -182,6 +182,23 @@ impl Import {
             .ports
             .iter()
             .find(|port| port.protocol == protocol && port.port == number)
+    }
+
+    /// Whether kube-proxy sends all new connections to `port` straight to the pods of the cluster `own`. `local_first` is the setting
+    /// of that cluster.
+    #[must_use]
+    pub fn bypasses_gateway(&self, port: &ServicePort, own: &ClusterId, local_first: bool) -> bool {
+        let has_enough_pods = self.history.usually_ready.is_none();
+        if self.has_detour || !kube_proxy_prefers_local(&self.spec, local_first && has_enough_pods) {
+            return false;
+        }
+
+        let mut endpoints = self
+            .clusters
+            .get(own)
+            .into_iter()
+            .flat_map(|here| here.endpoints(port, None));
+        endpoints.any(|(endpoint, _)| endpoint.readiness == Readiness::Ready)
     }
 }
 

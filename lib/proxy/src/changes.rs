@@ -1,5 +1,5 @@
-//! Tells open calls when they must be checked again: after a change of policies, grants, drains, drills or
-//! failback.
+//! Tells open calls when they must be checked again: after a change of policies, grants, drains, drills,
+//! failback, or kube-proxy's use of the gateway.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
 use tombolo_clusterset::policy::failback_after;
-use tombolo_clusterset::{ClusterId, Drill, ServiceKey, Snapshot, Steering};
+use tombolo_clusterset::{ClusterId, Drill, Import, ServiceKey, Snapshot, Steering};
 use tombolo_wire::local::SnapshotFeed;
 
 /// A call that connects so soon after the last step of a drain has chosen its endpoint before that step.
@@ -151,6 +151,14 @@ impl LastSnapshot {
                 }
                 None => self.with_failback.remove(key),
             };
+
+            if let DiffItem::Update {
+                old,
+                new: (_, import),
+            } = change
+            {
+                has_changed |= has_left_gateway(old.1, import, &new.cluster);
+            }
         }
 
         has_changed
@@ -174,6 +182,13 @@ impl LastSnapshot {
 
 fn steering(snapshot: &Snapshot) -> impl Iterator<Item = (&ClusterId, Steering)> {
     snapshot.clusters.iter().map(|(id, view)| (id, view.steering))
+}
+
+/// Whether kube-proxy has ceased to send the clients of a port to the gateway of the cluster `own`. It may be
+/// wrong if that cluster has turned `local_first` off.
+fn has_left_gateway(old: &Import, new: &Import, own: &ClusterId) -> bool {
+    let has_left = |port| new.bypasses_gateway(port, own, true) && !old.bypasses_gateway(port, own, true);
+    !old.gateway_ports.is_empty() && new.spec.ports.iter().any(has_left)
 }
 
 /// An export that is deleted keeps its connections, as a Service does.

@@ -405,7 +405,16 @@ impl Edge {
         record.judge(judged);
 
         let never = |_| std::future::pending();
-        let end = Box::pin(flow::forward(upstream, client, limit, route, &mut record, never)).await;
+        let end = Box::pin(flow::forward(
+            upstream,
+            client,
+            limit,
+            route,
+            None,
+            &mut record,
+            never,
+        ))
+        .await;
         record.end(end);
         Ok(())
     }

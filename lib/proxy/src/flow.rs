@@ -46,12 +46,13 @@ impl Permit {
 }
 
 /// Connects a flow along `route`, and copies until it ends or `revoked` resolves. `limit` is the one that the
-/// flow counts against.
+/// flow counts against. `connected` is its backend, if it has one already.
 pub(crate) async fn forward<F: Future<Output = End>>(
     upstream: &Arc<Upstream>,
     mut client: Client,
     limit: &Limit,
     mut route: Box<Route>,
+    mut connected: Option<Box<BackendConnection>>,
     record: &mut FlowRecord<'_>,
     revoked: impl Fn(Attempt) -> F,
 ) -> Result<End, FlowError> {
@@ -59,9 +60,12 @@ pub(crate) async fn forward<F: Future<Output = End>>(
 
     loop {
         // Short steps are boxed, so that their memory is free while the flow lasts.
-        let connected = tokio::select! {
-            connected = Box::pin(upstream.connect_flow(&route)) => connected,
-            () = client.abandoned() => return Err(FlowError::abandoned()),
+        let connected = match connected.take() {
+            Some(connected) => Ok(*connected),
+            None => tokio::select! {
+                connected = Box::pin(upstream.connect_flow(&route)) => connected,
+                () = client.abandoned() => return Err(FlowError::abandoned()),
+            },
         };
         let BackendConnection {
             attempt,
@@ -135,6 +139,9 @@ pub(crate) async fn until_closure(
         return std::future::pending().await;
     }
 
+    let _open = placement
+        .as_ref()
+        .and_then(|placement| upstream.note_connection(placement));
     let closure = upstream.until_closure(|| placement, || record.progress()).await;
     if closure == Closure::Drill {
         record.ends_for_drill();

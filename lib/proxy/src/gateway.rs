@@ -2,11 +2,13 @@
 //! another cluster.
 //!
 //! ```text
-//! limit ─▶ route ─▶ pod of the client ─▶ access rules of the endpoints ─▶ connect ─▶ copy
+//! limit ─▶ detect ─┬─▶ other: route ─▶ pod of the client ─▶ access rules of the endpoints ─▶ connect ─▶ copy
+//!                  └─▶ HTTP to a service with several exporters: `requests`
 //! ```
 
 mod endpoint_rules;
 mod refusing_ports;
+mod requests;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,23 +23,28 @@ use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::places::Target;
 use tombolo_clusterset::pod_name::PodName;
+use tombolo_clusterset::policy::balances_requests;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::connection_limit::ConnectionLimit;
+use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
-use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Refusal, when_woken};
+use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, when_woken};
 
 use self::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 pub use self::refusing_ports::RefusingPort;
 use self::refusing_ports::RefusingPorts;
+pub use self::requests::IDLE_GRACE;
+use self::requests::Requests;
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
+use crate::flow::detect::{self, Expectation, PATIENCE, Protocol as Spoken, SILENCE};
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
 use crate::upstream::backends::{self, Side};
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::refusal::{RefusalProbe, Subject};
-use crate::upstream::{Attempt, NoRoute, Route, Settings, Upstream, View};
+use crate::upstream::{Attempt, BackendConnection, NoRoute, Route, Settings, Upstream, View};
 
 /// How often a flow to a named endpoint checks that the endpoint is still exported.
 const OFFER_CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -51,10 +58,10 @@ pub struct Gateway {
     clients: ConnectionLimit<IpAddr>,
     /// Flows from tunnels.
     peers: ConnectionLimit<IpAddr>,
-    rules: EndpointRules,
+    rules: Arc<EndpointRules>,
     refusing: Mutex<RefusingPorts>,
     /// Each flow of a client shares this lock until it has a backend.
-    connecting: tokio::sync::RwLock<()>,
+    connecting: Arc<tokio::sync::RwLock<()>>,
 }
 
 /// What a new flow asks for.
@@ -64,6 +71,14 @@ struct Opening {
     destination: Destination,
     /// Whether its peer may open it.
     admission: Result<(), FlowError>,
+}
+
+/// A flow whose way is known.
+#[derive(Debug)]
+enum Opened {
+    /// Its bytes pass unread. It has a backend already if its client was silent at first.
+    Bytes(Client, Box<Route>, Option<Box<BackendConnection>>),
+    Requests(Stream, Version),
 }
 
 /// Where a flow goes.
@@ -87,9 +102,9 @@ impl Gateway {
             upstream: Upstream::new(settings, None),
             clients: ConnectionLimit::new(flows_max, per_source),
             peers: ConnectionLimit::new(flows_max, per_source),
-            rules: EndpointRules::default(),
+            rules: Arc::default(),
             refusing: Mutex::default(),
-            connecting: tokio::sync::RwLock::default(),
+            connecting: Arc::default(),
         })
     }
 
@@ -211,26 +226,34 @@ impl Gateway {
         };
 
         let target = Box::new(opening.target.clone());
-        let routed = Box::pin(async {
-            let permit = permit?;
-            let is_balanced = direction == Direction::Outbound && opening.target.endpoint.is_none();
-            let (attempts, judged) = self.allowed_attempts(&mut caller, &id, opening).await?;
-            record.judge(judged);
-            if is_balanced {
-                record.report_to(upstream.failover_of_flows(&id));
+        let has_kube_proxy = matches!(opening.destination, Destination::Import { own_last: true });
+        let opened = Box::pin(async {
+            match permit {
+                Ok(permit) => Ok((
+                    permit,
+                    self.open(client, &mut caller, &id, opening, &mut record).await?,
+                )),
+                Err(full) => Err(client.refuse(full.into()).await),
             }
-            Ok((permit, attempts))
         });
-        let (_permit, attempts) = match routed.await {
-            Ok(routed) => routed,
-            Err(error) => {
-                let error = Box::pin(client.refuse(error)).await;
-                return self.end(record, Err(error), *target);
+        let (_permit, client, route, connected) = match opened.await {
+            Ok((permit, Opened::Bytes(client, route, connected))) => (permit, client, route, connected),
+            Ok((_permit, Opened::Requests(stream, version))) => {
+                let requests = Requests {
+                    upstream: Arc::clone(upstream),
+                    rules: Arc::clone(&self.rules),
+                    connecting: Arc::clone(&self.connecting),
+                    port: id.clone(),
+                    client: address,
+                    has_kube_proxy,
+                };
+                let end = Box::pin(requests.serve(stream, version, &mut record)).await;
+                record.end(end);
+                return None;
             }
+            Err(error) => return self.end(record, Err(error), *target),
         };
 
-        let mut route = new_route(&client, &caller, record.info.callee.clone(), attempts);
-        route.hostname = target.hostname().cloned();
         let revoked = Box::new(|attempt| {
             if direction == Direction::Inbound {
                 self.refusing.lock().on_success(&id);
@@ -245,7 +268,7 @@ impl Gateway {
         });
 
         let end = tokio::select! {
-            end = flow::forward(upstream, client, limit, route, &mut record, revoked) => end,
+            end = flow::forward(upstream, client, limit, route, connected, &mut record, revoked) => end,
             () = when_woken(process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
             Some(()) = OptionFuture::from(retirement.map(when_woken)) => Ok(End::Completed),
         };
@@ -256,6 +279,90 @@ impl Gateway {
             self.refusing.lock().on_failure(&id, &error.detail, process.now());
         }
         self.end(record, end, *target)
+    }
+
+    /// Detects whether the gateway balances the requests of `client`. If not, finds the route of its bytes.
+    async fn open(
+        &self,
+        mut client: Client,
+        caller: &mut FlowCaller,
+        id: &PortId,
+        opening: Box<Opening>,
+        record: &mut FlowRecord<'_>,
+    ) -> Result<Opened, FlowError> {
+        let is_balanced = record.info.direction == Direction::Outbound && opening.target.endpoint.is_none();
+        let silence = is_balanced.then(|| self.wait_for_requests(id)).flatten();
+
+        let mut is_silent = false;
+        client = match (client, silence) {
+            (Client::Connection(stream), Some(_)) => {
+                match detect::protocol(&self.upstream.process, stream, valid_requests(), silence).await? {
+                    (stream, Spoken::Http(version)) => return Ok(Opened::Requests(stream, version)),
+                    (stream, spoken) => {
+                        is_silent = spoken == Spoken::Silent;
+                        Client::Connection(stream)
+                    }
+                }
+            }
+            (client, _) => client,
+        };
+
+        let hostname = opening.target.hostname().cloned();
+        let (attempts, judged) = match self.allowed_attempts(caller, id, opening).await {
+            Ok(allowed) => allowed,
+            Err(error) => return Err(client.refuse(error).await),
+        };
+        let mut route = new_route(&client, caller, record.info.callee.clone(), attempts);
+        route.hostname = hostname;
+        if is_balanced {
+            record.report_to(self.upstream.failover_of_flows(id));
+        }
+
+        let opened = match client {
+            Client::Connection(stream) if is_silent => self.open_silent(stream, route, record).await,
+            client => Ok(Opened::Bytes(client, route, None)),
+        };
+        if !matches!(opened, Ok(Opened::Requests(..))) {
+            record.judge(judged);
+        }
+        opened
+    }
+
+    /// Connects a client that has sent nothing. Its server may speak first, or a pool may use it later.
+    async fn open_silent(
+        &self,
+        stream: Stream,
+        route: Box<Route>,
+        record: &mut FlowRecord<'_>,
+    ) -> Result<Opened, FlowError> {
+        let connected = self.upstream.connect_flow(&route).await?;
+        record.until_connected = None;
+
+        let (stream, backend, spoken) = tokio::select! {
+            first = detect::first_speaker(stream, connected.backend, valid_requests()) => first?,
+            () = self.upstream.process.shutdown.deadline_passed() => return Err(FlowError::abandoned()),
+        };
+        if let Spoken::Http(version) = spoken {
+            return Ok(Opened::Requests(stream, version));
+        }
+
+        let connected = Box::new(BackendConnection { backend, ..connected });
+        Ok(Opened::Bytes(Client::Connection(stream), route, Some(connected)))
+    }
+
+    /// How long a client of the port `id` may take to send its first bytes, before it gets a backend. None: the
+    /// gateway reads no requests there.
+    fn wait_for_requests(&self, id: &PortId) -> Option<Duration> {
+        let snapshot = self.upstream.process.snapshots.current()?;
+        let import = snapshot.service(id.scope, &id.service)?;
+        let port = import.port(id.protocol, id.port)?;
+
+        let wait = if app_protocol(port) == AppProtocol::Http {
+            PATIENCE
+        } else {
+            SILENCE
+        };
+        balances_requests(&import.spec, port, import.clusters.len()).then_some(wait)
     }
 
     /// Ends the record of a flow to `target`. Returns a probe if a client of this cluster has found no backend.
@@ -334,33 +441,19 @@ impl Gateway {
         FlowCaller { address, source, pod }
     }
 
-    /// The attempts that the rules allow. If these need the name of a new pod, the gateway of that pod waits
-    /// for it.
+    /// The attempts that the rules allow.
     async fn allowed_attempts(
         &self,
         caller: &mut FlowCaller,
         id: &PortId,
         opening: Box<Opening>,
     ) -> Result<(Vec<Attempt>, Option<JudgedCall>), FlowError> {
-        let upstream = &self.upstream;
-        let process = &self.upstream.process;
         opening.admission?;
         let (mut attempts, judged) = self.route(caller, id, &opening.target, &opening.destination)?;
 
-        if caller.pod == ClientPod::Pending {
-            match (self.rules.need_pod(process, id, &attempts), &caller.source) {
-                (false, None) => {}
-                (false, Some(_)) => caller.pod = ClientPod::Unnamed,
-                (true, None) => caller.pod = upstream.pods.wait_for(caller.address.ip(), process.now()).await,
-                (true, Some(_)) => {
-                    let detail = "the access rules need the pod of the client; its gateway tries again when it knows the pod";
-                    return Err(FlowError::new(ErrorKind::Refused(Refusal::NotGranted), detail));
-                }
-            }
-        }
-
         self.rules
-            .keep_allowed(&upstream.telemetry, Parties { caller, port: id }, &mut attempts)?;
+            .admit(&self.upstream, caller, id, &mut attempts)
+            .await?;
         Ok((attempts, judged))
     }
 
@@ -410,6 +503,14 @@ impl Gateway {
         }
 
         Ok((attempts, judged))
+    }
+}
+
+/// Whatever a sidecar would refuse passes as bytes, so that the server decides about it.
+fn valid_requests() -> Expectation {
+    Expectation {
+        needs_valid_head: true,
+        ..Expectation::default()
     }
 }
 

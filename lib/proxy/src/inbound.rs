@@ -385,6 +385,7 @@ impl Inbound {
             mtls: !caller.is_authenticated(),
             any_tls: policy.as_ref().is_some_and(|policy| policy.ends_all_tls),
             expects_http: policy.is_some_and(|policy| policy.expects_http),
+            needs_valid_head: false,
             is_patient: false,
         }
     }

@@ -8,12 +8,14 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls};
 use tombolo_clusterset::{ClusterId, ServiceKey};
-use tombolo_wire::convert::move_message;
+use tombolo_wire::convert::moves_report;
 use tombolo_wire::local::AgentConnection;
-use tombolo_wire::v1;
 
 /// The pause after a report, and its time limit.
 const REPORT_EVERY: Duration = Duration::from_secs(3);
+
+/// Open connections cause no event. So an idle process looks for them at this interval.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Pods are unreachable when so many flows in a row have not connected to them.
 const MISSES_MIN: u8 = 5;
@@ -72,7 +74,10 @@ impl Moves {
             notable = log_changes(&notable, &moves);
 
             if moves.is_empty() {
-                self.has_calls.notified().await;
+                tokio::select! {
+                    () = self.has_calls.notified() => {}
+                    () = sleep(LOOK_EVERY) => {}
+                }
             } else {
                 send(agent, &moves).await;
                 sleep(REPORT_EVERY).await;
@@ -113,12 +118,8 @@ fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> B
 }
 
 async fn send(agent: &AgentConnection, moves: &BTreeMap<Move, MovedCalls>) {
-    let new = moves.iter().filter(|(_, calls)| calls.new > 0).take(MOVES_MAX);
-    let report = v1::CallerReport {
-        moves: new.map(|(moved, calls)| move_message(moved, calls)).collect(),
-        ..Default::default()
-    };
-    if report.moves.is_empty() {
+    let report = moves_report(moves.iter().filter(|(_, calls)| calls.new > 0).take(MOVES_MAX));
+    if report.moves.is_empty() && report.open_connections.is_empty() {
         return;
     }
 

@@ -173,6 +173,7 @@ impl Outbound {
                 client,
                 &self.datagrams,
                 route,
+                None,
                 record,
                 never,
             ))

@@ -70,6 +70,8 @@ pub(crate) struct Telemetry {
     public: Mutex<public::Gateways>,
     /// For denied and audited calls.
     pub(crate) access_lines: LogLimit,
+    /// A gateway has no workload, and its calls to other clusters have no mTLS from pod to pod.
+    is_sidecar: bool,
     /// The zone of this process, as the endpoints of its pod or node show it.
     zone: ArcSwapOption<String>,
 }
@@ -99,6 +101,7 @@ impl Telemetry {
             arrivals: Mutex::default(),
             public: Mutex::default(),
             access_lines: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
+            is_sidecar,
             zone: ArcSwapOption::empty(),
         }
     }

@@ -23,7 +23,9 @@ mod open_calls;
 pub(crate) mod pool;
 pub(crate) mod port;
 mod ports;
+pub(crate) mod private_pools;
 pub(crate) mod refusal;
+mod remote_connections;
 pub(crate) mod retirement;
 mod route;
 
@@ -56,6 +58,7 @@ use self::ports::Ports;
 pub(crate) use self::ports::View;
 use self::refusal::Probes;
 pub use self::refusal::RefusalProbe;
+use self::remote_connections::RemoteConnections;
 pub use self::route::{Attempt, EgressTarget, Peer};
 pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
 use crate::changes::{ActiveDrill, Changes};
@@ -83,6 +86,8 @@ pub struct Settings {
     /// The addresses of the pod that this process is a sidecar of. The application there is called in plain
     /// text.
     pub pod: Vec<IpAddr>,
+    /// Whether clients prefer their own cluster. Only the setting `local_first` for kube-proxy turns that off.
+    pub local_first: bool,
     /// Clock, network, entropy.
     pub seams: Seams,
     /// Ends the flows.
@@ -120,6 +125,9 @@ pub struct Upstream {
     connector: Connector,
     dead_hosts: DeadHosts,
     probes: Probes,
+    remote_connections: RemoteConnections,
+    /// See [`Settings::local_first`].
+    pub(crate) local_first: bool,
     /// Whether it routes by policies.
     is_sidecar: bool,
 }
@@ -166,6 +174,8 @@ impl Upstream {
             probes: Probes::default(),
             dead_hosts: DeadHosts::default(),
             moves: Arc::default(),
+            remote_connections: RemoteConnections::default(),
+            local_first: settings.local_first,
         })
     }
 
@@ -175,7 +185,12 @@ impl Upstream {
         Box::pin(async move {
             tokio::join!(
                 self.telemetry.report_calls(&agent),
-                self.moves.report(&agent, || self.recent_moves())
+                self.moves.report(&agent, || {
+                    let mut moves = self.recent_moves();
+                    let kept = self.kept_connections(&moves);
+                    moves.extend(kept);
+                    moves
+                })
             );
         })
     }

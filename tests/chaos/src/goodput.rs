@@ -179,6 +179,7 @@ async fn caller(lab: &Lab, scenario: &Scenario, origin: usize) -> Result<Caller>
     let kind = match (way, scenario.failure) {
         (Way::NewConnections, Failure::None) => ClientKind::HalfClosing,
         (Way::NewConnections, _) => ClientKind::NewConnections,
+        (Way::Channel, _) => ClientKind::Grpc,
         (Way::Sidecar | Way::KeptConnections | Way::Database, _) => ClientKind::Pool,
     };
     Ok(Caller { node, address, kind })

@@ -1,4 +1,4 @@
-//! A sidecar or the edge must not harm the application. The reference is a direct connection between the same client and server.
+//! A sidecar, a gateway or the edge must not harm the application. The reference is a direct connection between the same client and server.
 //!
 //! - [`script`] makes a script from a seed, and [`play`] runs it over [`channel`]s.
 //! - [`lab`] has the ways from client to server.
@@ -30,6 +30,12 @@ const SEEDS: Range<u64> = 0..100;
 #[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn client_and_server_see_the_same_with_and_without_sidecars() {
     compare_ways(&[Way::Direct, Way::One, Way::Pair, Way::Far]);
+}
+
+#[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
+fn client_and_server_see_the_same_through_gateways() {
+    compare_ways(&[Way::Direct, Way::Gateways]);
 }
 
 #[test]

@@ -124,11 +124,11 @@ const FEATURES: &[Limit] = &[
         points: [2.0, 2.0],
     },
     Limit {
-        name: "gap: pools through a gateway",
-        applies: |one| one.clients.way == Way::KeptConnections && one.clients.have_deadline,
+        name: "gap: pools and channels at a gateway",
+        applies: |one| can_move(one) && one.clients.way.keeps_connections(),
         measure: Row::gap,
         statistic: Mean,
-        points: [20.0, 20.0],
+        points: [4.0, 4.0],
     },
     Limit {
         name: "remote while all clusters hang",
@@ -279,19 +279,16 @@ fn has_recovered(scenario: &Scenario) -> bool {
     scenario.failure != Failure::None && !has_backlog
 }
 
-/// Whether results can move each call. A gateway moves only new connections, and a call without a deadline has no result in a hang.
+/// Whether results can move each call. A database keeps its connections, and a call without a deadline has no result in a hang.
 fn can_move(scenario: &Scenario) -> bool {
     let clients = scenario.clients;
-    matches!(clients.way, Way::Sidecar | Way::NewConnections)
-        && clients.have_deadline
-        && !matches!(scenario.failure, Failure::Drain(_))
+    clients.way != Way::Database && clients.have_deadline && !matches!(scenario.failure, Failure::Drain(_))
 }
 
 /// Whether only the drain decides where each call ends. Retries and explicit ejections may still take calls back.
 fn is_drained_call_by_call(scenario: &Scenario) -> bool {
     let clients = scenario.clients;
     matches!(scenario.failure, Failure::Drain(_))
-        && clients.way != Way::KeptConnections
         && !clients.is_closed_loop
         && clients.policy == Policy::None
         // Long polls are not counted, so nothing could be measured.

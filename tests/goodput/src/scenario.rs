@@ -107,8 +107,17 @@ pub enum Way {
     NewConnections,
     /// Through a gateway, with a pool.
     KeptConnections,
-    /// The same on a port that is not declared as HTTP. Slow calls imitate queries, and long polls imitate one-way messages.
+    /// Through a gateway, with a gRPC channel. It keeps its connection when it cancels a call.
+    Channel,
+    /// A pool on a port that is not declared as HTTP. Slow calls imitate queries, and long polls imitate one-way messages.
     Database,
+}
+
+impl Way {
+    /// Whether clients keep their connections to a gateway.
+    pub fn keeps_connections(self) -> bool {
+        matches!(self, Self::KeptConnections | Self::Channel | Self::Database)
+    }
 }
 
 /// The TrafficPolicy of the service.

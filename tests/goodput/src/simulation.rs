@@ -60,7 +60,8 @@ struct Simulation<'s> {
 #[derive(Default)]
 struct Clients {
     waiting: usize,
-    idle_connections: Vec<Pod>,
+    /// Each with the pods to which the gateway has connections for it.
+    idle_connections: Vec<Vec<Pod>>,
 }
 
 struct MadeCall<'s> {
@@ -69,6 +70,8 @@ struct MadeCall<'s> {
     proxy: Option<usize>,
     /// The pods of the tries before the last one.
     earlier: Vec<Pod>,
+    /// The pods of the client's connection, if a pool keeps that.
+    connection: Vec<Pod>,
     pod: Pod,
     result: CallResult,
 }
@@ -135,10 +138,12 @@ impl<'s> Simulation<'s> {
             pods.behaviour = self.scenario.behaviour(cluster, time);
         }
 
-        for clients in &mut self.clients {
-            clients
-                .idle_connections
-                .retain(|pod| pod.number < self.scenario.ready_pods(pod.cluster, time).0);
+        for connection in self
+            .clients
+            .iter_mut()
+            .flat_map(|clients| &mut clients.idle_connections)
+        {
+            connection.retain(|pod| pod.number < self.scenario.ready_pods(pod.cluster, time).0);
         }
     }
 
@@ -153,20 +158,26 @@ impl<'s> Simulation<'s> {
         // In the basic scenarios, the callers of a standby stay there.
         let has_proxy = self.placement == Placement::Product
             && (call.origin == HOME || scenario.family == Family::Features);
-        let kept = if has_proxy {
-            clients.idle_connections.pop()
-        } else {
-            None
-        };
+        let mut connection = clients.idle_connections.pop().unwrap_or_default();
         let has_restarted = scenario.clients.restart && call.at >= scenario.times.fails_at;
         let proxy = has_proxy.then_some(call.caller + usize::from(has_restarted) * self.clients.len());
 
-        let pod = kept.unwrap_or_else(|| self.choose(call, proxy, &[], call.at));
+        let pod = match (scenario.clients.way, connection.first()) {
+            (Way::Database, Some(pod)) => *pod,
+            _ => self.choose(call, proxy, &[], call.at),
+        };
+        let now = self.start + Duration::from_secs_f64(call.at);
+        let pod = proxy.map_or(pod, |proxy| self.proxies[proxy].kept_pod(&connection, pod, now));
+        if proxy.is_some() && scenario.clients.way.keeps_connections() && !connection.contains(&pod) {
+            connection.push(pod);
+        }
+
         let result = self.send(self.made.len(), call, proxy, pod, call.at);
         self.made.push(MadeCall {
             call,
             proxy,
             earlier: Vec::new(),
+            connection,
             pod,
             result,
         });
@@ -269,6 +280,7 @@ impl<'s> Simulation<'s> {
                 call,
                 proxy,
                 earlier,
+                connection: Vec::new(),
                 pod,
                 result,
             };
@@ -277,13 +289,14 @@ impl<'s> Simulation<'s> {
 
         let clients = &mut self.clients[call.caller];
         clients.waiting -= 1;
-        let is_ready = pod.number < self.scenario.ready_pods(pod.cluster, time).0;
-        if matches!(self.scenario.clients.way, Way::KeptConnections | Way::Database)
-            && proxy.is_some()
-            && is_ready
-            && result.end != CallEnd::Abandoned
+
+        // A client of HTTP/1 can leave only by closing its connection.
+        let mut connection = std::mem::take(&mut self.made[index].connection);
+        connection.retain(|pod| pod.number < self.scenario.ready_pods(pod.cluster, time).0);
+        if !connection.is_empty()
+            && (result.end != CallEnd::Abandoned || self.scenario.clients.way == Way::Channel)
         {
-            clients.idle_connections.push(pod);
+            clients.idle_connections.push(connection);
         }
     }
 }

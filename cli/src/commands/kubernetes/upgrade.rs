@@ -10,6 +10,7 @@ use tombolo_install::shell::join::{JoinRequest, join};
 use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
+use tombolo_install::shell::upgrade_imports::changed_imports;
 use tombolo_install::shell::upgrade_policies::changed_policies;
 use tombolo_install::upgrade_notes::moved_traffic;
 
@@ -46,6 +47,7 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
         dry_run: args.dry_run,
     };
     let mut moved = moved_traffic(installed.from, request.options.mesh);
+    moved.extend(changed_imports(&cluster, installed.from).await);
     moved.extend(changed_policies(&cluster, installed.from, &request.options).await);
     progress.checked(&moved);
     let mut outcome = join(&cluster, &survey, &request, &mut progress).await;

@@ -224,6 +224,7 @@ pub(crate) fn gateway(site: ClusterSite, listen: SocketAddr, own_ports: bool) ->
             ..tombolo_gateway::Section::new(listen, free(listen.ip()))
         },
         own_ports,
+        local_first: true,
         layout: FileLayout::Shared,
     };
     Part::start(|seams, shutdown| async move {

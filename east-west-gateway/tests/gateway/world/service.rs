@@ -17,6 +17,8 @@ use super::PORT;
 pub(crate) struct Service {
     pub(crate) name: &'static str,
     pub(crate) protocol: Protocol,
+    /// `appProtocol` of its port.
+    pub(crate) app_protocol: &'static str,
     pub(crate) headless: bool,
     pub(crate) backends: BTreeMap<&'static str, Vec<SocketAddr>>,
     /// Clusters that export the service according to the imports, but not according to their own exports.
@@ -36,6 +38,7 @@ impl Service {
         Self {
             name,
             protocol: Protocol::Tcp,
+            app_protocol: "",
             headless: false,
             backends: BTreeMap::new(),
             stale_exporters: BTreeSet::new(),
@@ -43,6 +46,13 @@ impl Service {
             vip,
             requires_mtls: false,
             cheapest: None,
+        }
+    }
+
+    pub(crate) fn http(name: &'static str, vip: u8) -> Self {
+        Self {
+            app_protocol: "http",
+            ..Self::tcp(name, vip)
         }
     }
 
@@ -77,7 +87,7 @@ impl Service {
                 name: "main".into(),
                 protocol: self.protocol,
                 port: PORT,
-                app_protocol: String::new(),
+                app_protocol: self.app_protocol.to_owned(),
             }],
             ip_families: vec![IpFamily::V4],
             session_affinity: SessionAffinity::None,

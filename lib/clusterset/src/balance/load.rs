@@ -4,7 +4,7 @@
 //! Only a request can show that an endpoint has recovered. So the choice is random, with odds by cost, and a
 //! difference in latency fades when nothing confirms it.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -34,10 +34,15 @@ const FAILURE: Duration = Duration::from_secs(10);
 /// requests.
 const SHARPNESS: i32 = 3;
 
+/// A client keeps its endpoint down to this share of the requests against another one. That is at three times the cost.
+const KEPT_SHARE_MIN: f32 = 1.0 / 28.0;
+
 /// The load of one endpoint.
 #[derive(Debug, Default)]
 pub struct Load {
     pending: AtomicU32,
+    /// Whether the last request has failed, or was abandoned.
+    has_failed: AtomicBool,
     /// None before the first response.
     latency: Mutex<Option<Estimate>>,
 }
@@ -78,6 +83,11 @@ impl Load {
         1.0 / (1.0 + (slower.exp() * busier).powi(SHARPNESS))
     }
 
+    /// Whether a client with a connection to this endpoint should use it, rather than open one to `other`.
+    pub fn keeps_client(&self, other: &Self, now: Instant) -> bool {
+        !self.has_failed.load(Ordering::Relaxed) && self.share_against(other, now) >= KEPT_SHARE_MIN
+    }
+
     /// A request begins.
     pub fn begin(&self) {
         self.pending.fetch_add(1, Ordering::Relaxed);
@@ -90,6 +100,9 @@ impl Load {
 
     /// Learns from a request. Its wait is the time to the head of its response.
     pub fn observe(&self, result: CallResult, now: Instant) {
+        let has_failed = result.end.is_failure() || result.end == CallEnd::Abandoned;
+        self.has_failed.store(has_failed, Ordering::Relaxed);
+
         // An endpoint that fails or refuses work is quick, but must not attract more.
         let latency = match result.end.outcome() {
             Outcome::Failure | Outcome::RateLimit => result.wait.max(FAILURE),
@@ -160,6 +173,27 @@ mod tests {
     fn cancellation(wait: Duration) -> CallResult {
         let end = CallEnd::Abandoned;
         CallResult { end, wait }
+    }
+
+    #[test]
+    fn a_client_leaves_only_an_endpoint_that_fails_or_is_much_busier() {
+        let now = Instant::now();
+        let own = Load::default();
+        let other = Load::default();
+
+        for (result, is_kept) in [
+            (failure(MS), false),
+            (cancellation(SECOND), false),
+            (success(MS), true),
+        ] {
+            own.observe(result, now);
+            assert_eq!(own.keeps_client(&other, now), is_kept, "{result:?}");
+        }
+
+        own.begin();
+        assert!(own.keeps_client(&other, now));
+        (0..2).for_each(|_| own.begin());
+        assert!(!own.keeps_client(&other, now));
     }
 
     /// Two endpoints that get one request after the other. The second one always answers after `usual`.

@@ -1,7 +1,7 @@
 //! The access rules of endpoints without a sidecar. The gateway of their cluster checks them for the flows
 //! that it carries.
 //!
-//! A gateway reads no requests. So a rule about requests allows nothing here, and denies everything if it
+//! A gateway checks no requests. So a rule about requests allows nothing here, and denies everything if it
 //! denies.
 
 use std::collections::HashMap;
@@ -15,15 +15,15 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::access::{Peer as Caller, Rules};
 use tombolo_traffic::mtls::Workload;
 use tombolo_trust::SpiffeId;
-use tombolo_tunnel::ClientPod;
+use tombolo_tunnel::{ClientPod, Refusal};
 
 use crate::access::{Call, Rejection, peer};
 use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::policies::PolicySet;
 use crate::process::Process;
-use crate::telemetry::{End, Telemetry};
-use crate::upstream::{Attempt, Peer};
+use crate::telemetry::{End, ErrorKind, FlowError, Telemetry};
+use crate::upstream::{Attempt, Peer, Upstream};
 
 /// The client of a flow.
 #[derive(Debug)]
@@ -54,9 +54,35 @@ struct Cache {
 }
 
 impl EndpointRules {
+    /// Removes the attempts that the rules deny. If these need the name of a new pod, the gateway of that pod
+    /// waits for it.
+    pub(super) async fn admit(
+        &self,
+        upstream: &Upstream,
+        caller: &mut FlowCaller,
+        id: &PortId,
+        attempts: &mut Vec<Attempt>,
+    ) -> Result<(), FlowError> {
+        let process = &upstream.process;
+
+        if caller.pod == ClientPod::Pending {
+            match (self.need_pod(process, id, attempts), &caller.source) {
+                (false, None) => {}
+                (false, Some(_)) => caller.pod = ClientPod::Unnamed,
+                (true, None) => caller.pod = upstream.pods.wait_for(caller.address.ip(), process.now()).await,
+                (true, Some(_)) => {
+                    let detail = "the access rules need the pod of the client; its gateway tries again when it knows the pod";
+                    return Err(FlowError::new(ErrorKind::Refused(Refusal::NotGranted), detail));
+                }
+            }
+        }
+
+        Ok(self.keep_allowed(&upstream.telemetry, Parties { caller, port: id }, attempts)?)
+    }
+
     /// Whether the rules of an endpoint among `attempts` ask for the pod at the address of the client. Its
     /// sidecar may apply them.
-    pub(super) fn need_pod(&self, process: &Process, id: &PortId, attempts: &[Attempt]) -> bool {
+    fn need_pod(&self, process: &Process, id: &PortId, attempts: &[Attempt]) -> bool {
         let mut rules = attempts
             .iter()
             .filter_map(|attempt| self.find_rules(process, &id.service.namespace, attempt.address()?));
@@ -65,7 +91,7 @@ impl EndpointRules {
 
     /// Removes the attempts at endpoints whose rules deny the flow. Fails if none remains because of the
     /// rules.
-    pub(super) fn keep_allowed(
+    fn keep_allowed(
         &self,
         telemetry: &Telemetry,
         parties: Parties<'_>,

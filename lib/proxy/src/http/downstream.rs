@@ -1,5 +1,6 @@
 //! What belongs to the connection of one client, and ends with it.
 
+use std::fmt::Debug;
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,17 +8,21 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
+use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, WINDOW_OF_STREAM};
 use crate::codec::h2::windows::WindowBudget;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
+use crate::telemetry::FlowError;
 use crate::upstream::connection::Http1;
 use crate::upstream::endpoints::Endpoint;
-use crate::upstream::pool::Owner;
-use crate::upstream::{Attempt, Backend, Upstream};
+use crate::upstream::pool::{Owner, Pool};
+use crate::upstream::private_pools::PrivatePools;
+use crate::upstream::{Attempt, Backend, BackendConnection, Route, Upstream};
 
 /// Maximum number of backend connections that are pinned to one client. It needs one for each backend at
 /// which it has logged in.
@@ -44,11 +49,15 @@ pub(crate) struct Downstream {
     pub(crate) owner: Owner,
     /// Set if the client can be anyone. It gets less time and memory then.
     pub(crate) public: Option<Public>,
+    /// Set if the client has no sidecar, and calls through a gateway.
+    pub(crate) gateway: Option<Box<GatewayClient>>,
     dials: KeyedSemaphore<Attempt>,
     /// Dials that have ended, with or without a connection.
     dialled: AtomicU32,
-    /// The application takes no further HTTP/2 requests over this connection.
+    /// The client should send no further request over this connection.
     pub(crate) going_away: Arc<Notify>,
+    /// Whether the next HTTP/1 response ends the connection.
+    is_retired: AtomicBool,
     is_new: AtomicBool,
     pinned: Mutex<Vec<PinnedConnection>>,
     /// A connection to the application that has carried nothing yet.
@@ -62,6 +71,20 @@ pub(crate) struct Public {
     pub(crate) stall_max: Duration,
     pub(crate) compressor: Option<Compressor>,
     pub(crate) windows: WindowBudget,
+}
+
+/// How a client of a gateway is treated. It shares no backend connection, and an HTTP/1 client gets only the
+/// responses of its servers.
+#[derive(Debug)]
+pub(crate) struct GatewayClient {
+    pub(crate) dialler: Arc<dyn Dialler>,
+    pub(crate) pools: PrivatePools,
+}
+
+/// Opens the backend connections of one client.
+pub(crate) trait Dialler: Send + Sync + Debug {
+    /// The attempt of the result may leave the choice of the endpoint to its cluster.
+    fn connect(self: Arc<Self>, route: Route) -> BoxFuture<'static, Result<BackendConnection, FlowError>>;
 }
 
 /// An HTTP/1 connection that no other client may use: one to the application, or one with a login.
@@ -78,9 +101,11 @@ impl Default for Downstream {
         Self {
             owner: Owner::default(),
             public: None,
+            gateway: None,
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
+            is_retired: AtomicBool::new(false),
             is_new: AtomicBool::new(false),
             pinned: Mutex::default(),
             offered: Mutex::default(),
@@ -95,6 +120,41 @@ impl Downstream {
             public: Some(public),
             ..Self::default()
         }
+    }
+
+    /// For a client of a gateway.
+    pub(crate) fn of_gateway(dialler: Arc<dyn Dialler>) -> Self {
+        let pools = PrivatePools::default();
+        Self {
+            gateway: Some(Box::new(GatewayClient { dialler, pools })),
+            ..Self::default()
+        }
+    }
+
+    /// Calls `work` with the pool in which this client keeps its connections to `endpoint`.
+    pub(crate) fn with_pool<T>(&self, endpoint: &Arc<Endpoint>, work: impl FnOnce(&Pool) -> T) -> T {
+        match &self.gateway {
+            Some(gateway) => work(&gateway.pools.find_or_add(endpoint)),
+            None => work(&endpoint.pool),
+        }
+    }
+
+    /// The flow control window of each HTTP/2 request and response.
+    pub(crate) fn window(&self) -> u32 {
+        match self.gateway {
+            Some(_) => GATEWAY_WINDOW_OF_STREAM,
+            None => WINDOW_OF_STREAM,
+        }
+    }
+
+    /// Ends the client's connection between requests: with `Connection: close`, or with GOAWAY.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+        self.going_away.notify_one();
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
     }
 
     /// Waits until no other request dials `endpoint`, because HTTP/2 requests can use its connection. None:

@@ -123,6 +123,17 @@ impl Exchange<'_> {
         }
     }
 
+    /// Fails the request of a gateway's client, because its service is not known.
+    pub(crate) async fn refuse(&mut self, reason: &str, record: &mut Record<'_>) -> io::Result<NextStep> {
+        let mut answer = answer::error(&self.head, 503, reason);
+        if !self.reply.is_http1() {
+            return self.answer(answer, record).await;
+        }
+
+        record.answered_here(&mut answer.head, answer.cause, &[]);
+        Err(io::Error::other(reason))
+    }
+
     /// Resolves when the client has reset its connection or cancelled its request.
     pub(crate) async fn gone(&mut self) -> io::Error {
         gone(&mut self.body, &mut self.reply).await
@@ -147,7 +158,13 @@ impl Exchange<'_> {
         }
 
         let is_transparent = target.dedicated.is_some() && !record.is_from_sidecar();
+        let is_at_gateway = session.downstream.gateway.is_some();
         match (failure.event, &mut self.reply) {
+            (None, Reply::Http1 { .. }) if is_at_gateway => {
+                record.answered_here(&mut answer.head, answer.cause, &[]);
+                return Err(io::Error::other(failure.reason));
+            }
+            (Some(_), Reply::Http1 { .. }) if is_at_gateway => {}
             (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),
             (Some(Event::Refusal), Reply::Http2(respond, _)) if is_transparent => {
                 session.downstream.going_away.notify_one();

@@ -56,7 +56,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// A request was refused because its head cannot be read.
     fn note_unreadable(&self, _malformed: &Malformed) {}
 
-    /// How long an HTTP/1 connection still waits for a request when the process drains.
+    /// How long an HTTP/1 connection still waits for a request when it should end.
     fn drain_grace(&self) -> Duration {
         Duration::ZERO
     }
@@ -93,10 +93,10 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     let (mut reader, mut writer) = split(stream);
     let shutdown = &session.upstream.process.shutdown;
     let mut drain = pin!(when_woken(async {
-        shutdown.drain().await;
-        if shutdown.is_retiring() {
-            // The client may be sending a request. Its response ends the connection safely.
-            std::future::pending::<()>().await;
+        // While the process retires, the client may be sending a request. Its response ends the connection safely.
+        tokio::select! {
+            () = shutdown.stop() => {}
+            () = session.downstream.going_away.notified() => {}
         }
         if !handler.drain_grace().is_zero() {
             Box::pin(sleep(handler.drain_grace())).await;
@@ -161,6 +161,9 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
                 placement,
             } => {
                 let refuses_requests = is_connect && handler.checks_requests();
+                let _open = placement
+                    .as_ref()
+                    .and_then(|placement| session.upstream.note_connection(placement));
                 let closure = session
                     .upstream
                     .until_closure(|| placement.map(|boxed| *boxed), || None);
@@ -231,7 +234,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let gathered = Gathered::new(stream);
     let settings = match session.downstream.public.is_some() {
         true => settings::public_server(),
-        false => settings::server(),
+        false => settings::server(session.downstream.window()),
     };
 
     let mut uploads = Uploads::of(session);

@@ -32,6 +32,8 @@ pub(crate) struct Target<'t> {
     /// Whether the client's connection ends if the backend cannot be reached. The client then resolves its
     /// name again.
     pub(crate) ends_client_at_failure: bool,
+    /// Whether the request goes to another cluster even if the plan prefers this one. kube-proxy has chosen so.
+    pub(crate) leaves_cluster: bool,
     /// The version of HTTP that the backend gets.
     pub(crate) version: Version,
     /// The TLS that the application of the backend expects.
@@ -96,6 +98,7 @@ impl Target<'_> {
             backend,
             dedicated: None,
             ends_client_at_failure: false,
+            leaves_cluster: false,
             tls: None,
             changes: Vec::new(),
         }

@@ -1,4 +1,6 @@
 //! Finds the calls in a flow that is not parsed: the client sends, and then the server answers. Pure.
+//!
+//! Metrics and the judge count them. They move no calls.
 
 use std::time::{Duration, Instant};
 
@@ -80,9 +82,9 @@ impl Exchanges {
         Some(CallResult { end, wait })
     }
 
-    /// Whether the client has sent bytes that have no result yet.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.sent.is_some()
+    /// Whether the next bytes of the server begin a response.
+    pub(super) fn awaits_head(&self) -> bool {
+        self.sent.is_some() && self.missing == 0
     }
 
     /// Whether `event` shows that the flow will have no exchanges.
@@ -116,6 +118,15 @@ pub(crate) fn is_half_close(sent: Instant, ended: Instant) -> bool {
 pub(super) fn status_of(data: &[u8]) -> Option<u16> {
     let digits = data.strip_prefix(b"HTTP/1.")?.get(2..5)?;
     str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// `data` without the responses with a status of 1xx at its start. Status 101 is final.
+pub(super) fn after_interim_responses(mut data: &[u8]) -> &[u8] {
+    while let Some(100 | 102..200) = status_of(data) {
+        let end = memchr::memmem::find(data, b"\r\n\r\n");
+        data = end.map_or(&[], |end| &data[end + 4..]);
+    }
+    data
 }
 
 /// The rest of a short response that begins with `data`. None unless that has its whole head, with a length.
@@ -202,6 +213,16 @@ mod tests {
             ],
             &[(SERVED, 5), (Abandoned, 20)],
         );
+    }
+
+    #[test]
+    fn interim_responses_are_no_answer() {
+        let interim = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n";
+
+        for rest in ["", "HTTP/1.1 500 Error\r\n\r\n", "HTTP/1.1 101 Switching\r\n\r\n"] {
+            let data = format!("{interim}{rest}");
+            assert_eq!(after_interim_responses(data.as_bytes()), rest.as_bytes());
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 
 use super::end::{End, ErrorKind, FlowError};
-use super::exchanges::{Exchanges, status_of};
+use super::exchanges::{Exchanges, after_interim_responses, status_of};
 use super::ledger::Ticket;
 use super::metrics::{Bytes, Direction, FlowInfo};
 use super::record::{EndpointLabels, Record};
@@ -41,6 +41,8 @@ pub(crate) struct FlowRecord<'t> {
     /// Whether the client expects an answer to all that it sends. Set it before the flow is connected.
     pub(crate) has_exchanges: bool,
     failover: Option<Arc<PortFailover>>,
+    /// Whether each request has a record of its own.
+    has_requests: bool,
     /// Held until the flow has a backend. Boxed, because the record outlasts it.
     pub(crate) until_connected: Option<Box<RwLockReadGuard<'t, ()>>>,
     is_over: bool,
@@ -86,6 +88,7 @@ impl<'t> FlowRecord<'t> {
             settings: None,
             has_exchanges: false,
             failover: None,
+            has_requests: false,
             until_connected: None,
             is_over: false,
         }
@@ -96,7 +99,7 @@ impl<'t> FlowRecord<'t> {
         self.judged = call.and_then(|call| self.telemetry.begin_judged(call, false));
     }
 
-    /// `failover` learns the results of the flow. Call this before the flow is connected.
+    /// `failover` learns where the flow connects. Call this before the flow is connected.
     pub(crate) fn report_to(&mut self, failover: Option<Arc<PortFailover>>) {
         self.has_exchanges |= failover.as_ref().is_some_and(|failover| failover.moves_flows);
         self.failover = failover;
@@ -122,20 +125,23 @@ impl<'t> FlowRecord<'t> {
         Some(call.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum())
     }
 
-    /// Each request is recorded on its own.
+    /// Each request is recorded on its own. A gateway calls [`Self::count_backend`] for the first one.
     pub(crate) fn carries_requests(&mut self) {
+        self.has_requests = true;
+        self.until_connected = None;
         if let Some(ticket) = self.judged.take() {
             self.telemetry.ledger.lock().cancel(ticket);
         }
-        self.telemetry
-            .metrics
-            .connected(&self.info, None, 0, self.after());
+
+        if self.telemetry.is_sidecar {
+            self.telemetry
+                .metrics
+                .connected(&self.info, None, 0, self.after());
+        }
     }
 
-    /// The flow has a backend. The process of the client counts it as a call.
-    pub(crate) fn connected(&mut self, endpoint: EndpointLabels, attempts: usize) {
-        self.until_connected = None;
-
+    /// Counts the flow in the metrics as connected to `endpoint`.
+    pub(crate) fn count_backend(&mut self, endpoint: &EndpointLabels, attempts: usize) {
         let path = match endpoint.cluster == self.telemetry.process.cluster {
             true => Some(endpoint.security),
             false => Some(Security::Tunnel),
@@ -147,6 +153,12 @@ impl<'t> FlowRecord<'t> {
             .metrics
             .connected(&self.info, path, attempts, after);
         self.info.path = path;
+    }
+
+    /// The flow has a backend. The process of the client counts it as a call.
+    pub(crate) fn connected(&mut self, endpoint: EndpointLabels, attempts: usize) {
+        self.until_connected = None;
+        self.count_backend(&endpoint, attempts);
 
         if let Some(ticket) = self.judged {
             let greets = |port| self.telemetry.ledger.lock().greeters.contains(&port);
@@ -170,9 +182,7 @@ impl<'t> FlowRecord<'t> {
             });
             self.is_call(record);
 
-            if !self.has_exchanges {
-                self.report_connect(self.cluster(), CallEnd::SUCCESS);
-            }
+            self.report_connect(self.cluster(), CallEnd::SUCCESS);
             if self.info.callee.protocol() == Protocol::Udp {
                 self.telemetry.metrics.called(&self.info, CallEnd::SUCCESS);
             }
@@ -233,30 +243,20 @@ impl<'t> FlowRecord<'t> {
     }
 
     /// Notes what one end of a TCP flow has done.
-    pub(crate) fn observe(&self, party: Party, event: Event<'_>) {
+    pub(crate) fn observe(&self, party: Party, mut event: Event<'_>) {
         if let Some(call) = self.call.as_ref().filter(|_| self.has_exchanges) {
-            let mut exchanges = call.exchanges.lock();
-            if exchanges.opens_frames(party, event) {
-                self.telemetry.metrics.called(&self.info, CallEnd::SUCCESS);
-                self.report_connect(self.cluster(), CallEnd::SUCCESS);
-            }
-
-            let was_waiting = exchanges.is_waiting();
-            if let Some(result) = exchanges.on_event(party, event, || self.telemetry.process.now()) {
-                self.exchange_ended(result);
-            } else if !was_waiting
-                && exchanges.is_waiting()
-                && let Some((failover, cluster)) = self.failover.as_ref().zip(self.cluster())
+            // `100 Continue` is no answer.
+            if let (Party::Server, Event::Data(data)) = (party, event)
+                && call.exchanges.lock().awaits_head()
             {
-                failover.begin(cluster);
+                let rest = after_interim_responses(data);
+                self.add_bytes(0, (data.len() - rest.len()) as u64);
+                if rest.is_empty() {
+                    return;
+                }
+                event = Event::Data(rest);
             }
-
-            if let (Some(ticket), Party::Server, Event::Data(data)) = (self.judged, party, event)
-                && let Some(status) = status_of(data)
-            {
-                self.telemetry
-                    .end_judged(ticket, |call| call.outcome = Outcome::of_response(status, None));
-            }
+            self.observe_exchange(call, party, event);
         }
 
         if !self.has_exchanges && self.info.direction == Direction::Outbound {
@@ -267,6 +267,23 @@ impl<'t> FlowRecord<'t> {
             (Party::Client, Event::Data(data)) => self.count(data.len() as u64, 0),
             (Party::Server, Event::Data(data)) => self.count(0, data.len() as u64),
             (_, Event::End | Event::Reset) => {}
+        }
+    }
+
+    fn observe_exchange(&self, call: &Call<'_>, party: Party, event: Event<'_>) {
+        let mut exchanges = call.exchanges.lock();
+        if exchanges.opens_frames(party, event) {
+            self.telemetry.metrics.called(&self.info, CallEnd::SUCCESS);
+        }
+        if let Some(result) = exchanges.on_event(party, event, || self.telemetry.process.now()) {
+            self.exchange_ended(result);
+        }
+
+        if let (Some(ticket), Party::Server, Event::Data(data)) = (self.judged, party, event)
+            && let Some(status) = status_of(data)
+        {
+            self.telemetry
+                .end_judged(ticket, |call| call.outcome = Outcome::of_response(status, None));
         }
     }
 
@@ -293,7 +310,6 @@ impl<'t> FlowRecord<'t> {
     fn exchange_ended(&self, result: CallResult) {
         tracing::trace!(flow = %self.info.callee, cluster = ?self.cluster(), ?result, "exchange ended");
         self.telemetry.metrics.called(&self.info, result.end);
-        self.finish_exchange(Some(result));
 
         if let (Some(ticket), CallEnd::Abandoned) = (self.judged, result.end) {
             self.telemetry
@@ -301,29 +317,12 @@ impl<'t> FlowRecord<'t> {
         }
     }
 
-    fn finish_exchange(&self, result: Option<CallResult>) {
-        if let Some((failover, cluster)) = self.failover.as_ref().zip(self.cluster()) {
-            failover.finish(cluster, result, None, self.telemetry.process.now());
-        }
-    }
-
-    /// Counts payload.
+    /// Counts payload, which a drain or a drill takes for a question or an answer.
     pub(crate) fn count(&self, from_client: u64, to_client: u64) {
-        let counters = [&self.bytes.from_client, &self.bytes.to_client];
-        for (counter, bytes) in counters.into_iter().zip([from_client, to_client]) {
-            if bytes > 0 {
-                counter.inc_by(bytes);
-            }
-        }
-
-        let Some(call) = &self.call else {
+        let Some([sent, received]) = self.add_bytes(from_client, to_client) else {
             return;
         };
-
-        call.series.carried(from_client, to_client);
-        let sent = call.bytes[0].fetch_add(from_client, Ordering::Relaxed);
-        let received = call.bytes[1].fetch_add(to_client, Ordering::Relaxed);
-        if from_client + to_client > 0 {
+        if let Some(call) = self.call.as_ref().filter(|_| from_client + to_client > 0) {
             call.awaits_answer.store(to_client == 0, Ordering::Relaxed);
         }
 
@@ -341,6 +340,23 @@ impl<'t> FlowRecord<'t> {
             }
             _ => {}
         }
+    }
+
+    /// Returns the earlier bytes from and to the client, if the flow is a call.
+    fn add_bytes(&self, from_client: u64, to_client: u64) -> Option<[u64; 2]> {
+        let counters = [&self.bytes.from_client, &self.bytes.to_client];
+        for (counter, bytes) in counters.into_iter().zip([from_client, to_client]) {
+            if bytes > 0 {
+                counter.inc_by(bytes);
+            }
+        }
+
+        let call = self.call.as_ref()?;
+        call.series.carried(from_client, to_client);
+        Some([
+            call.bytes[0].fetch_add(from_client, Ordering::Relaxed),
+            call.bytes[1].fetch_add(to_client, Ordering::Relaxed),
+        ])
     }
 
     /// Ends the record.
@@ -369,16 +385,11 @@ impl<'t> FlowRecord<'t> {
     fn finish(&mut self, end: &Result<End, FlowError>) {
         self.is_over = true;
         self.end_judged(end);
-        if self
-            .call
-            .as_ref()
-            .is_some_and(|call| call.exchanges.lock().is_waiting())
-        {
-            self.finish_exchange(None);
-        }
         self.telemetry.metrics.ended(&self.info, end, self.after());
 
-        if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end) {
+        if let (None, Direction::Outbound, Err(error)) = (&self.call, self.info.direction, end)
+            && !self.has_requests
+        {
             let mut record = self.outbound();
             record.labels.cause = Some(match error.kind {
                 ErrorKind::Abandoned => return,

@@ -33,6 +33,10 @@ pub trait Metrics: Send + Sync + Debug {
     /// flow itself.
     fn called(&self, _flow: &FlowInfo, _end: CallEnd) {}
 
+    /// A request of a gateway's client has ended. `path` led to its backend. `bytes` are the lengths of the
+    /// bodies from and to the client.
+    fn requested(&self, _service: &ServiceKey, _end: CallEnd, _path: Security, _bytes: [u64; 2]) {}
+
     /// A datagram was dropped: a queue or a table was full, or the datagram was too long for the path.
     fn datagram_dropped(&self);
 

@@ -214,16 +214,19 @@ impl<'t> Record<'t> {
     }
 
     fn outcome(&self) -> Outcome {
+        self.end().outcome()
+    }
+
+    fn end(&self) -> CallEnd {
         let labels = &self.labels;
-        let end = match labels.status {
+        match labels.status {
             _ if labels.is_failure() => CallEnd::Broken,
             status if status == CLIENT_GONE || labels.cause == Some(Cause::ClientGone) => CallEnd::Abandoned,
             status => CallEnd::Answered {
                 status,
                 grpc: labels.grpc_status,
             },
-        };
-        end.outcome()
+        }
     }
 
     /// Whether the response needs more of its body to be an answer.
@@ -283,7 +286,13 @@ impl<'t> Record<'t> {
         if !self.is_inbound() {
             self.labels.cluster = Some(endpoint.cluster.clone());
             self.labels.version.clone_from(&endpoint.version);
-            self.labels.security = endpoint.security;
+            let is_tunnelled =
+                !self.telemetry.is_sidecar && endpoint.cluster != self.telemetry.process.cluster;
+            self.labels.security = if is_tunnelled {
+                Security::Tunnel
+            } else {
+                endpoint.security
+            };
             self.measured.is_other_zone = self.telemetry.is_other_zone(&endpoint.zone);
         }
     }
@@ -294,6 +303,10 @@ impl<'t> Record<'t> {
         if let Some(ticket) = self.judged {
             self.telemetry
                 .note_judged(ticket, |call| call.served_by = Some(endpoint.cluster.clone()));
+        }
+
+        if !self.telemetry.is_sidecar {
+            return;
         }
 
         head.headers.remove(PEER_HEADER);
@@ -436,6 +449,15 @@ impl<'t> Record<'t> {
         }
 
         let telemetry = self.telemetry;
+        if !telemetry.is_sidecar
+            && let Some(service) = &self.labels.service
+        {
+            let bytes = [self.measured.request_bytes, self.measured.response_bytes];
+            telemetry
+                .metrics
+                .requested(service, self.end(), self.labels.security, bytes);
+        }
+
         let labels = &mut self.labels;
         let process = &telemetry.process;
         if let Some(fault) = &self.fault {

@@ -226,7 +226,7 @@ impl Connection {
         }
 
         let gathered = Gathered::new(stream);
-        let handshake = settings::client().handshake(gathered.clone());
+        let handshake = settings::client(options.window).handshake(gathered.clone());
         let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
         let handles = Arc::new(HandleState {
             sender: Mutex::new(sender.clone()),

@@ -270,6 +270,22 @@ impl Endpoints {
         self.choose_among(self.tiers.iter(), |one| one.labels.cluster == other, choice, rng)
     }
 
+    /// A healthy endpoint of the nearest other cluster.
+    pub(crate) fn choose_remote(&self, choice: Choice<'_>, rng: &mut impl Rng) -> Option<Arc<Endpoint>> {
+        let mut tiers = self.tiers.iter();
+        let at = tiers.position(|tier| matches!(tier.rank, Rank::Remote(_)))?;
+        self.choose_in_tier(self.aperture(at, choice, rng), choice, rng)
+            .cloned()
+    }
+
+    /// Whether the plan treats both endpoints alike.
+    pub(super) fn are_in_one_tier(&self, one: &Arc<Endpoint>, other: &Arc<Endpoint>) -> bool {
+        let has =
+            |tier: &Tier<Arc<Endpoint>>, wanted| tier.candidates.iter().any(|own| Arc::ptr_eq(own, wanted));
+        one.labels.cluster == other.labels.cluster
+            && self.tiers.iter().any(|tier| has(tier, one) && has(tier, other))
+    }
+
     /// The tier of a call that [`PortFailover`] moves out of the cluster of the tier `planned`.
     fn tier_after_failover(&self, planned: usize, choice: Choice<'_>, rng: &mut impl Rng) -> Option<usize> {
         let failover = self.failover()?;

@@ -16,7 +16,7 @@ pub use tombolo_clusterset::balance::ejection::Member;
 use tombolo_clusterset::balance::ejection::{NewEjection, Outliers};
 use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::endpoint::{Protocol, Readiness};
-use tombolo_clusterset::policy::adaptive_annotation;
+use tombolo_clusterset::policy::{adaptive_annotation, balances_requests};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::model::Ejection;
@@ -31,7 +31,8 @@ pub(crate) type Members = BTreeSet<Member>;
 /// The health of all endpoints that had a failure. Others need no memory.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// Whether this process chooses among the endpoints of other clusters as well.
+    /// Whether this process chooses among the endpoints of other clusters for all ports. A gateway does so only
+    /// where it balances requests.
     knows_all_clusters: bool,
     ports: Mutex<BTreeMap<PortId, Outliers>>,
     /// Endpoints that no snapshot lists. Locked after `ports`.
@@ -196,8 +197,10 @@ impl Health {
 
         let mut all: Members = members(snapshot, port).collect();
         let import = snapshot.service(port.scope, &port.service);
-        if let Some(import) = import.filter(|_| self.knows_all_clusters)
+        if let Some(import) = import
             && let Some(service_port) = import.port(port.protocol, port.port)
+            && (self.knows_all_clusters
+                || balances_requests(&import.spec, service_port, import.clusters.len()))
         {
             let others = import.clusters.iter().filter(|(id, _)| **id != snapshot.cluster);
             all.extend(others.flat_map(|(id, imported)| {

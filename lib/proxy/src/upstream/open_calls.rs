@@ -169,7 +169,7 @@ impl Upstream {
         }
     }
 
-    fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
+    pub(super) fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
         let policies = self.is_sidecar.then(|| self.process.compiler.of(snapshot));
         let view = View {
             snapshot,

@@ -62,6 +62,8 @@ pub(crate) struct Pool {
     http2: Mutex<Vec<Entry<Http2>>>,
     /// The requests of all clients. Each waiting HTTP/1 connection to a dead pod would take one more.
     pub(crate) signs: Signs,
+    /// The pools of clients that share no connection. They are swept and dropped with this one.
+    private: Mutex<Vec<Arc<Pool>>>,
 }
 
 #[derive(Debug)]
@@ -228,9 +230,31 @@ impl Pool {
         }
     }
 
+    /// A further pool for the same endpoint and one client. This pool keeps it while anything else refers to it.
+    pub(super) fn add_private(&self) -> Arc<Self> {
+        let pool = Arc::default();
+        self.private.lock().push(Arc::clone(&pool));
+        pool
+    }
+
+    pub(super) fn has_connections(&self) -> bool {
+        !self.waiting.lock().is_empty() || !self.http2.lock().is_empty()
+    }
+
+    /// Closes each connection as soon as it carries no request.
+    pub(super) fn close(&self) {
+        self.waiting.lock().clear();
+        self.http2.lock().clear();
+    }
+
     /// Closes connections that the server has ended, that have waited longer than `idle`, that are retired,
     /// or whose client has gone.
     pub(crate) fn sweep(&self, idle: Duration, now: Instant) {
+        self.private.lock().retain(|pool| {
+            pool.sweep(idle, now);
+            Arc::strong_count(pool) > 1 || Arc::weak_count(pool) > 0
+        });
+
         self.http2.lock().retain_mut(|entry| {
             if entry.connection.is_busy() {
                 entry.used = now;

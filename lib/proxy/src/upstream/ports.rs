@@ -94,7 +94,7 @@ impl Upstream {
         Ok((self.balance(&port, None, key), port.judged_call(None)))
     }
 
-    /// What must learn the results of a flow that was just routed to the port `id`.
+    /// What must learn where the flows to the port `id` connect.
     pub(crate) fn failover_of_flows(&self, id: &PortId) -> Option<Arc<PortFailover>> {
         self.ports.imports.read().get(id)?.port.all.failover.clone()
     }

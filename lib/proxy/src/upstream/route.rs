@@ -91,7 +91,7 @@ impl Route {
 }
 
 /// Where an open call goes.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Placement {
     pub(crate) port: PortId,
     pub(crate) subset: Option<Arc<str>>,

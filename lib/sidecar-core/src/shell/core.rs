@@ -211,6 +211,7 @@ impl Core {
             observer: Arc::clone(&observer),
             own: setup.own,
             pod: setup.pod,
+            local_first: true,
         };
         let namespace = setup.namespace;
         let labels = setup.labels;

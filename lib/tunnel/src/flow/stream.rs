@@ -3,27 +3,41 @@
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 
 use super::Flow;
 
-/// Dropping the stream before both directions have ended aborts the flow.
+/// How long a dropped stream waits for the other side to end too.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Dropping the stream before both directions have ended aborts the flow. After `reset_on_drop(false)`, it ends the flow as a
+/// closed socket would.
 impl From<Box<Flow>> for Stream {
     fn from(flow: Box<Flow>) -> Self {
-        Self::Other(Box::new(FlowStream(Some(flow))))
+        Self::Other(Box::new(FlowStream {
+            flow: Some(flow),
+            resets: AtomicBool::new(true),
+        }))
     }
 }
 
-/// The flow is taken only when the stream is dropped.
 #[derive(Debug)]
-struct FlowStream(Option<Box<Flow>>);
+struct FlowStream {
+    /// It is taken only when the stream is dropped.
+    flow: Option<Box<Flow>>,
+    resets: AtomicBool,
+}
 
 impl FlowStream {
     fn flow(&mut self) -> io::Result<Pin<&mut Flow>> {
-        let flow = self.0.as_deref_mut().ok_or(io::ErrorKind::NotConnected)?;
+        let flow = self.flow.as_deref_mut().ok_or(io::ErrorKind::NotConnected)?;
         Ok(Pin::new(flow))
     }
 }
@@ -32,9 +46,26 @@ impl Drop for FlowStream {
     fn drop(&mut self) {
         let is_cut_off = |flow: &mut Box<Flow>| !(flow.send.is_finished() && flow.recv.is_finished());
 
-        if let Some(flow) = self.0.take_if(is_cut_off) {
-            flow.abort();
+        let Some(flow) = self.flow.take_if(is_cut_off) else {
+            return;
+        };
+
+        match Handle::try_current() {
+            Ok(runtime) if !*self.resets.get_mut() => drop(runtime.spawn(close(flow))),
+            _ => flow.abort(),
         }
+    }
+}
+
+/// Ends this direction. The flow is aborted if the other side sends more, or does not end in time.
+async fn close(mut flow: Box<Flow>) {
+    let ended = async {
+        flow.shutdown().await?;
+        flow.read(&mut [0]).await
+    };
+
+    if !matches!(timeout(LINGER, ended).await, Ok(Ok(0))) {
+        flow.abort();
     }
 }
 
@@ -51,12 +82,15 @@ impl Duplex for FlowStream {
         Ok(())
     }
 
-    fn reset_on_drop(&self, _: bool) -> io::Result<()> {
+    fn reset_on_drop(&self, resets: bool) -> io::Result<()> {
+        self.resets.store(resets, Ordering::Relaxed);
         Ok(())
     }
 
     fn has_failed(&self) -> bool {
-        self.0.as_ref().is_none_or(|flow| flow.guard.state().has_failed())
+        self.flow
+            .as_ref()
+            .is_none_or(|flow| flow.guard.state().has_failed())
     }
 }
 

@@ -45,7 +45,7 @@ pub use interest::MAX_INTEREST;
 pub use link::{LinkLoad, LinkReport};
 pub use listener::{apply_listeners_update, listeners_update};
 pub use member::gateways;
-pub use moves::{move_message, reported_moves};
+pub use moves::{moves_report, reported_moves};
 pub(crate) use snapshot::trust_bundle;
 pub use snapshot::{SnapshotBatch, meta_of};
 pub use steering::{close_after, cluster_labels, label_messages, label_text, weight};

@@ -5,9 +5,22 @@ use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls,
 use super::{InvalidField, check_count, cluster_id, service_key};
 use crate::v1;
 
-/// The message for the `calls` of one move.
+/// The report of these moves, each with its calls.
 #[must_use]
-pub fn move_message(moved: &Move, calls: &MovedCalls) -> v1::Move {
+pub fn moves_report<'m>(moves: impl Iterator<Item = (&'m Move, &'m MovedCalls)>) -> v1::CallerReport {
+    let mut report = v1::CallerReport::default();
+
+    for (moved, calls) in moves {
+        let list = match moved.cause {
+            Cause::OpenConnections => &mut report.open_connections,
+            Cause::Overflow | Cause::Ejection | Cause::Unreachable => &mut report.moves,
+        };
+        list.push(move_message(moved, calls));
+    }
+    report
+}
+
+fn move_message(moved: &Move, calls: &MovedCalls) -> v1::Move {
     v1::Move {
         service: Some((&moved.service).into()),
         from: moved.from.to_string(),
@@ -30,29 +43,43 @@ pub fn move_message(moved: &Move, calls: &MovedCalls) -> v1::Move {
 ///
 /// # Errors
 /// A name is invalid, or there are too many.
-pub fn reported_moves(sent: &[v1::Move]) -> Result<Vec<(Move, MovedCalls)>, InvalidField> {
-    check_count("moves", sent.len(), MOVES_MAX)?;
+pub fn reported_moves(report: &v1::CallerReport) -> Result<Vec<(Move, MovedCalls)>, InvalidField> {
+    check_count(
+        "moves",
+        report.moves.len() + report.open_connections.len(),
+        MOVES_MAX,
+    )?;
 
-    let parse = |sent: &v1::Move| {
-        let moved = Move {
-            service: service_key("moves.service", sent.service.as_ref())?,
-            from: cluster_id("moves.from", &sent.from)?,
-            to: cluster_id("moves.to", &sent.to)?,
-            cause: if sent.is_unreachable {
-                Cause::Unreachable
-            } else if sent.is_ejection {
-                Cause::Ejection
-            } else {
-                Cause::Overflow
-            },
-        };
-        let calls = MovedCalls {
-            new: sent.calls,
-            recent: sent.recent.map(recent_calls),
-        };
-        Ok((moved, calls))
+    let moves = report.moves.iter().map(|sent| parse_move(sent, cause_of(sent)));
+    let open = report
+        .open_connections
+        .iter()
+        .map(|sent| parse_move(sent, Cause::OpenConnections));
+    moves.chain(open).collect()
+}
+
+fn cause_of(sent: &v1::Move) -> Cause {
+    if sent.is_unreachable {
+        Cause::Unreachable
+    } else if sent.is_ejection {
+        Cause::Ejection
+    } else {
+        Cause::Overflow
+    }
+}
+
+fn parse_move(sent: &v1::Move, cause: Cause) -> Result<(Move, MovedCalls), InvalidField> {
+    let moved = Move {
+        service: service_key("moves.service", sent.service.as_ref())?,
+        from: cluster_id("moves.from", &sent.from)?,
+        to: cluster_id("moves.to", &sent.to)?,
+        cause,
     };
-    sent.iter().map(parse).collect()
+    let calls = MovedCalls {
+        new: sent.calls,
+        recent: sent.recent.map(recent_calls),
+    };
+    Ok((moved, calls))
 }
 
 fn recent_calls(sent: v1::RecentCalls) -> RecentCalls {

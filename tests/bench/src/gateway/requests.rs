@@ -56,7 +56,7 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Measures sidecars in two clusters.
+/// Measures requests between two clusters.
 pub(crate) fn run_clusters(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     let runtime = serving()?;
 
@@ -66,7 +66,16 @@ pub(crate) fn run_clusters(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
         proxies::haproxies_in_two_clusters(bed, &clusterset)?,
     ];
     let mut rows = two_clusters(Field::new(&mut far, &runtime, effort))?;
-    drop((far, clusterset));
+    drop(far);
+
+    let mut unmeshed = [
+        clusterset.gateways_for_requests(bed)?,
+        proxies::haproxies_with_mtls(bed, &clusterset)?,
+    ];
+    let figure = "two gateways that balance requests, no sidecars: CPU per request";
+    let mut field = Field::new(&mut unmeshed, &runtime, effort);
+    rows.push(cpu_row(&mut field, figure, 1.0, CLIENTS, load::calls)?);
+    drop((unmeshed, clusterset));
 
     let clusterset = Clusterset::start_on_shared_network(bed)?;
     let mut direct = [

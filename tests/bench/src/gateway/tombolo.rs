@@ -153,6 +153,36 @@ impl Clusterset {
         })
     }
 
+    /// The pair of gateways on the way to `shop/web`, whose requests the first one balances. Both clusters export it
+    /// from now on, and only `far` has a pod.
+    pub(super) fn gateways_for_requests(&self, bed: &Bed) -> Result<Contender> {
+        for cluster in [NEAR, FAR] {
+            let manifest = service_manifest("web", BACKEND)
+                .replace("name: calls", "name: http")
+                .replace("ready: true", &format!("ready: {}", cluster.name == FAR.name));
+            let unfinished = self.folder.join("web.yaml");
+            fs::write(&unfinished, manifest)?;
+            fs::rename(
+                unfinished,
+                self.folder.join(cluster.name).join("manifests/web.yaml"),
+            )?;
+        }
+
+        let mut gateways = self.gateways(bed, SERVER_CORE)?;
+        gateways.entry = gateways.processes[0].until("it reads the requests to shop/web", || {
+            let entry = self.listener(NEAR, VIP_RANGE, "web", BACKEND.port())?;
+            get(entry, "/")?;
+            let report: Value = serde_json::from_str(&get(NEAR.admin("gateway"), "/traffic")?)?;
+            let edges = report["edges"].as_array().context("no edges in /traffic")?;
+            ensure!(
+                edges.iter().any(|edge| edge[1]["requests"].as_u64() > Some(0)),
+                "{edges:?}"
+            );
+            Ok(entry)
+        })?;
+        Ok(gateways)
+    }
+
     /// Starts the sidecar of a workload in `far` that calls `service`.
     pub(super) fn sidecar(&self, bed: &Bed, service: &str) -> Result<Contender> {
         self.sidecar_in(bed, FAR, service)
@@ -425,29 +455,34 @@ fn manifests() -> String {
             .replace("NAME", name)
             .replace("PORT", &endpoint.port().to_string())
     });
-    let services = called.into_iter().chain(others).map(|(name, endpoint)| {
-        include_str!("service.yaml")
-            .replace("NAME", &name)
-            .replace(
-                "SIDECAR",
-                if endpoint == GUARDED {
-                    concat!(", tombolo.io/sidecar: ", env!("CARGO_PKG_VERSION"))
-                } else {
-                    ""
-                },
-            )
-            .replace("HOST", &endpoint.ip().to_string())
-            .replace("PORT", &endpoint.port().to_string())
-            .replace(
-                "MTLS",
-                if endpoint == GUARDED {
-                    "tombolo.io/mtls: required"
-                } else {
-                    ""
-                },
-            )
-    });
+    let services = called
+        .into_iter()
+        .chain(others)
+        .map(|(name, endpoint)| service_manifest(&name, endpoint));
     services.chain(routes).collect()
+}
+
+fn service_manifest(name: &str, endpoint: SocketAddr) -> String {
+    include_str!("service.yaml")
+        .replace("NAME", name)
+        .replace(
+            "SIDECAR",
+            if endpoint == GUARDED {
+                concat!(", tombolo.io/sidecar: ", env!("CARGO_PKG_VERSION"))
+            } else {
+                ""
+            },
+        )
+        .replace("HOST", &endpoint.ip().to_string())
+        .replace("PORT", &endpoint.port().to_string())
+        .replace(
+            "MTLS",
+            if endpoint == GUARDED {
+                "tombolo.io/mtls: required"
+            } else {
+                ""
+            },
+        )
 }
 
 /// The address of a gateway's listener for `shop/backend`.

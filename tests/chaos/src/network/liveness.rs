@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use tombolo_lab::Lab;
-use tombolo_lab::client::{Call, Load, Outcome, Request};
+use tombolo_lab::client::{Call, Caller, ClientKind, Load, Outcome, Request};
 use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
 use tombolo_lab::wait::{SETTLE_LIMIT, until};
 use tombolo_lab::wide_area::{EKS, Fault, Link, Node};
+use tombolo_lab::{Cluster, Clusterset, Lab, Port, Protocol, Service};
 
 use super::gateways::{filter_replica, has_replica_dialled, link_metric, mark_replica};
 use crate::clock::percentile;
@@ -93,6 +94,60 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
     let figures = lines.join("\n");
     ensure!(is_in_time, "too few calls were in time:\n{figures}");
     Ok(figures)
+}
+
+/// Lets the serving cluster vanish under a pool and a gRPC channel without sidecars. Returns a line with figures for each.
+///
+/// # Errors
+/// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time.
+pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
+    let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
+    let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
+    lab.start(Clusterset {
+        links: vec![
+            (CALLER, SERVER, Link::clean(RTT_MS)),
+            (CALLER, STANDBY, Link::clean(DISTANT_RTT_MS)),
+        ],
+        ..Clusterset::of([Cluster::new(CALLER)].into_iter().chain(exporters))
+    })
+    .await?;
+
+    let address = lab.address(CALLER, "web", false).await?;
+    let callers = [ClientKind::Pool, ClientKind::Grpc].map(|kind| Caller {
+        node: CALLER,
+        address,
+        kind,
+    });
+    let is_preferred = async || callers[0].check_served_by(SERVER, load(10 * CALL_INTERVAL)).await;
+    until("the nearer cluster gets all calls", SETTLE_LIMIT, is_preferred).await?;
+
+    let failure = async {
+        sleep(BEFORE_FAILURE).await;
+        lab.network.impose(&[Fault::Isolated(SERVER)])?;
+        anyhow::Ok(Instant::now())
+    };
+    let calls = try_join_all(callers.map(|caller| caller.call(load(BEFORE_FAILURE + AFTER_FAILURE))));
+    let (failed_at, calls) = tokio::try_join!(failure, calls)?;
+
+    let mut lines = Vec::new();
+    for (caller, calls) in callers.iter().zip(calls) {
+        let is_bad = |call: &&Call| !call.is_served_by(STANDBY) || call.wait > FAILOVER_MAX;
+        let last_bad = calls
+            .iter()
+            .filter(is_bad)
+            .map(|call| call.began)
+            .max()
+            .context("the server got no call")?;
+        let after = last_bad.saturating_duration_since(failed_at);
+
+        let line = format!(
+            "{:?}: the last late or failed call began {after:.0?} after the failure",
+            caller.kind
+        );
+        ensure!(after < FAILOVER_MAX, line);
+        lines.push(line);
+    }
+    Ok(lines.join("\n"))
 }
 
 /// Watches a link with loss, first idle and then busy. Returns a line with the figures.

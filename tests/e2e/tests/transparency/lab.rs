@@ -29,6 +29,8 @@ pub(super) enum Way {
     Pair,
     /// Two sidecars in two clusters.
     Far,
+    /// Two gateways. The client's cluster exports the service too, but has no pods.
+    Gateways,
     /// The edge.
     Edge,
 }
@@ -84,7 +86,7 @@ impl Lab {
             way,
             servers: at(11, 1),
             endpoints: match way {
-                Way::Direct | Way::One | Way::Edge => at(11, 1),
+                Way::Direct | Way::One | Way::Gateways | Way::Edge => at(11, 1),
                 Way::Pair => at(11, 2),
                 Way::Far => at(12, 2),
             },
@@ -98,12 +100,20 @@ impl Lab {
             .map(|(at, one)| json!({ "addresses": [one.ip()], "zone": format!("zone-{at}") }))
             .collect();
         let export = match way {
-            Way::Direct | Way::One | Way::Edge => json!({}),
+            Way::Direct | Way::One | Way::Gateways | Way::Edge => json!({}),
             Way::Pair | Way::Far => json!({ "exportedAnnotations": { "tombolo.io/mtls": "required" } }),
         };
-        self.objects[usize::from(way == Way::Far)].extend([
+        let exported = [
             object("v1", "Service", name, &json!({ "ports": ports })),
             object("multicluster.x-k8s.io/v1beta1", "ServiceExport", name, &export),
+        ];
+        if way == Way::Gateways {
+            self.objects[0].extend(exported.clone());
+        }
+
+        let serving = &mut self.objects[usize::from(matches!(way, Way::Far | Way::Gateways))];
+        serving.extend(exported);
+        serving.extend([
             json!({
                 "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
                 "metadata": { "name": name, "namespace": "shop", "labels": { "kubernetes.io/service-name": name } },
@@ -155,7 +165,7 @@ impl Lab {
             addresses,
         };
         for service in self.services.iter().filter(|service| service.way != Way::Direct) {
-            eventually(TIMEOUT, "the sidecar listens", || {
+            eventually(TIMEOUT, "the proxy listens", || {
                 is_listening(running.address(service))
             });
         }
@@ -246,6 +256,10 @@ fn address(imports: &Value, gateways: &Value, service: &Service) -> Option<Socke
         |item: &&Value| item["seen_from"] == "near" && item["service"] == format!("shop/{}", service.name);
     let import = imports["items"].as_array()?.iter().find(is_it)?;
     let [a, b, c, d] = import["ips"][0].as_str()?.parse::<Ipv4Addr>().ok()?.octets();
+    if service.way == Way::Gateways {
+        let has_both = import["clusters"].as_array()?.len() == CLUSTERS.len();
+        return has_both.then(|| SocketAddr::from(([a, b, c, d], service.servers[0].port())));
+    }
     Some(SocketAddr::from(([a, b, c + 16, d], service.servers[0].port())))
 }
 

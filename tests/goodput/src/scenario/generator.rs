@@ -243,7 +243,15 @@ impl Outline {
         let failure = one_of(rng, &failures);
         let long_polls = Calls::LongPolls(one_of(rng, &[0.05, 0.3, 0.7, 1.0]));
 
-        let way = match one_of(rng, &[Way::NewConnections, Way::KeptConnections, Way::Database]) {
+        let way = match one_of(
+            rng,
+            &[
+                Way::NewConnections,
+                Way::KeptConnections,
+                Way::Channel,
+                Way::Database,
+            ],
+        ) {
             _ if rng.random_bool(0.6) => Way::Sidecar,
             // Readiness and drains move the connections of any protocol.
             Way::Database

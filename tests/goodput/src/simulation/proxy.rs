@@ -18,8 +18,8 @@ use super::view::{IDS, View};
 use crate::scenario::{Policy, RETRIES, Scenario, Way};
 
 pub(super) struct Proxy {
-    /// A gateway sees no latencies of single pods, and ejects only those that it cannot connect to.
-    is_sidecar: bool,
+    /// Otherwise it passes bytes, and sees no results.
+    reads_requests: bool,
     /// The version of the view that `tiers` were made from. None after an ejection has changed.
     version: Option<u32>,
     tiers: Vec<Tier>,
@@ -43,7 +43,7 @@ impl Proxy {
         outliers.set_policy(policy, None);
 
         Self {
-            is_sidecar: scenario.clients.way == Way::Sidecar,
+            reads_requests: scenario.clients.way != Way::Database,
             version: None,
             tiers: Vec::new(),
             may_move: false,
@@ -95,6 +95,21 @@ impl Proxy {
             .unwrap_or(tried[0])
     }
 
+    /// The pod that a client of a gateway calls instead of `drawn`, if it has connections to the pods `known`.
+    pub(super) fn kept_pod(&self, known: &[Pod], drawn: Pod, now: Instant) -> Pod {
+        if known.contains(&drawn) {
+            return drawn;
+        }
+
+        let has = |tier: &Tier, pod: Pod| tier.candidates.iter().any(|one| pod_of(one) == pod);
+        let is_kept = |pod: &&Pod| {
+            pod.cluster == drawn.cluster
+                && self.load(**pod).keeps_client(self.load(drawn), now)
+                && self.tiers.iter().any(|tier| has(tier, **pod) && has(tier, drawn))
+        };
+        known.iter().find(is_kept).copied().unwrap_or(drawn)
+    }
+
     pub(super) fn begin(&mut self, pod: Pod) {
         self.failover.begin(&IDS[pod.cluster]);
         self.load(pod).begin();
@@ -103,7 +118,7 @@ impl Proxy {
     pub(super) fn finish(&mut self, pod: Pod, result: CallResult, now: Instant) {
         self.failover.finish(&IDS[pod.cluster], Some(result));
         self.load(pod).end();
-        if !self.is_sidecar {
+        if !self.reads_requests {
             return;
         }
 
@@ -147,7 +162,7 @@ impl Proxy {
     }
 
     fn choose_among(&self, candidates: &[Candidate], now: Instant, rng: &mut impl Rng) -> Option<Pod> {
-        let chosen = if self.is_sidecar {
+        let chosen = if self.reads_requests {
             least_latency(candidates, |one| self.load(pod_of(one)), now, rng)
         } else {
             candidates.choose(rng)

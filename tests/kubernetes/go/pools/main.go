@@ -17,9 +17,11 @@ import (
 
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	grpcstatus "google.golang.org/grpc/status"
 )
 
 const usage = "usage: pools serve | status CODE | call HOST KIND…"
@@ -56,14 +58,21 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// serve answers HTTP with the status that was last asked for, and the health checks of gRPC.
+// serve answers HTTP with the status that was last asked for. The health checks of gRPC fail unless that is 200.
 func serve() {
-	server := grpc.NewServer(grpc.UnknownServiceHandler(echo))
+	var status atomic.Int32
+	status.Store(http.StatusOK)
+
+	failWithStatus := func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		if code := status.Load(); code != http.StatusOK {
+			return nil, grpcstatus.Errorf(codes.Internal, "status %d", code)
+		}
+		return handle(ctx, request)
+	}
+	server := grpc.NewServer(grpc.UnknownServiceHandler(echo), grpc.UnaryInterceptor(failWithStatus))
 	healthpb.RegisterHealthServer(server, health.NewServer())
 	go func() { log.Fatal(server.Serve(must(net.Listen("tcp", ":9090")))) }()
 
-	var status atomic.Int32
-	status.Store(http.StatusOK)
 	log.Fatal(http.ListenAndServe(":8080", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var wanted int32
 		if _, err := fmt.Sscan(r.URL.Query().Get("status"), &wanted); err == nil {

@@ -139,7 +139,7 @@ fn start_joined(specs: &[ClusterSpec], options: &str) -> (Testbed, Installation)
         installation.join(
             cluster,
             testbed.kubeconfig().as_os_str(),
-            &Vec::from_iter(options.replace("@CLUSTER@", cluster.name()).split(' ')),
+            &Vec::from_iter(options.replace("@CLUSTER@", cluster.name()).split_whitespace()),
         )
     };
     testbed.in_each(join).expect("the clusters join");

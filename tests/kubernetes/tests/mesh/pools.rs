@@ -54,7 +54,7 @@ pub(crate) fn start_server(cluster: &Cluster, mesh: &str) {
     );
 }
 
-/// Lets the server answer HTTP requests with `status`.
+/// Lets the server answer HTTP requests with `status`. Its gRPC calls fail unless that is 200.
 pub(crate) fn answer_with(cluster: &Cluster, status: &str) {
     let words = [
         "exec",

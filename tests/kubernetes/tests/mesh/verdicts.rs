@@ -16,16 +16,23 @@ const SYSTEM: &str = "--namespace=tombolo-system";
 /// New connections work again after this time when the node of a gateway has died, milliseconds.
 const DEAD_NODE_MS: u128 = 5_000;
 
+/// Kept connections have left the gateways so long after their own cluster has returned, milliseconds.
+const RETURN_MS: u128 = 20_000;
+
 struct Stage {
     testbed: Testbed,
     installation: Installation,
 }
 
 impl Stage {
-    /// Two clusters in different networks. The first has this number of nodes.
+    /// Two clusters with the mesh, in different networks. The first has this number of nodes.
     fn start(nodes: usize) -> Self {
+        Self::start_with(nodes, "--mesh")
+    }
+
+    fn start_with(nodes: usize, options: &str) -> Self {
         let [one, two] = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
-        let (testbed, installation) = start_joined(&[ClusterSpec { nodes, ..one }, two], "--mesh");
+        let (testbed, installation) = start_joined(&[ClusterSpec { nodes, ..one }, two], options);
         load_images(&testbed);
 
         Self {
@@ -289,4 +296,61 @@ fn status_and_check_name_each_cause() {
     kubectl(two, "delete namespace tombolo-system --wait=false");
     stage.await_finding("no pod of Tombolo runs in tombolo-system of c2");
     stage.expect("check --context c2", 1, "no pod of Tombolo runs");
+}
+
+#[test]
+#[ignore = "needs real clusters; `make kept-connections` runs it"]
+fn pools_and_channels_without_sidecars_leave_and_return() {
+    let stage = Stage::start_with(1, "");
+    let [one, two] = stage.clusters();
+    start_server(one, "disabled");
+    start_server(two, "disabled");
+    stage.await_health();
+
+    let caller = Caller::start(one, "disabled", &["keep-alive", "post", "grpc"]);
+
+    println!("the local pods go, and the gateways of both clusters are replaced");
+    kubectl(one, "delete pod web --namespace=shop");
+    caller.await_success();
+    let began = now_ms();
+    for cluster in [one, two] {
+        kubectl(cluster, &format!("rollout restart deployment/tombolo {SYSTEM}"));
+        kubectl(
+            cluster,
+            &format!("rollout status deployment/tombolo {SYSTEM} --timeout=180s"),
+        );
+        within(TIMEOUT, "the old pods have stopped", || {
+            let pods = kubectl(cluster, &format!("get pods {SYSTEM}"));
+            (!pods.contains("Terminating")).then_some(()).ok_or(pods)
+        });
+    }
+    assert_eq!(caller.failures(began, now_ms()), []);
+
+    println!("the local pods return");
+    // Without the mesh, the label only gives this caller another name.
+    let stream = Caller::start(one, "enabled", &["stream"]);
+    let began = now_ms();
+    start_server(one, "disabled");
+    let returned = now_ms();
+    stage.await_finding("open connections to shop/web stay in c2");
+
+    // A gateway sends calls only to the other cluster now. So each call that passes one fails.
+    assert_eq!(caller.failures(began, returned + RETURN_MS), []);
+    answer_with(two, "500");
+    let broken = now_ms();
+    assert!(broken < returned + 60_000, "the test is too slow");
+    assert_eq!(caller.failures(broken, broken + 10_000), []);
+    assert_eq!(stream.failures(began, broken), []);
+    kubectl(one, "delete pod enabled --namespace=shop");
+
+    println!("a drain of the other cluster into one with gRPC errors rolls back");
+    answer_with(two, "200");
+    kubectl(one, "delete pod disabled --namespace=shop");
+    stage.expect("cluster set c2 --cost 1", 0, "");
+    stage.expect("cluster set c1 --cost 2", 0, "");
+    stage.await_health();
+    answer_with(one, "500");
+    let channel = Caller::start(one, "disabled", &["grpc"]);
+    stage.expect("drain c2 --steps 50,0 --step-duration 6s", 1, "rolled back");
+    channel.await_success();
 }

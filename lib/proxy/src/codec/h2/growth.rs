@@ -9,13 +9,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tombolo_tunnel::window::{Budget, ReceiveWindow};
 
-use super::settings::WINDOW_OF_STREAM;
-
 /// The most requests at once in a connection with a grown window. Windows grow within a quarter of the budget,
 /// so those of all requests stay near the whole.
 pub(crate) const GROWN_STREAMS_MAX: usize = 4;
 
-/// Below this round trip, the first window is enough for 100 MB/s.
+/// Below this round trip, a first window of 1 MiB is enough for 100 MB/s.
 const RTT_MIN: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -26,11 +24,11 @@ pub(crate) struct WindowGrowth {
 }
 
 impl WindowGrowth {
-    /// None if the path is too short to need it.
-    pub(crate) fn new(budget: &Arc<Budget>, rtt: Duration) -> Option<Self> {
+    /// It begins with the window `first`. None if the path is too short to need it.
+    pub(crate) fn new(budget: &Arc<Budget>, first: u32, rtt: Duration) -> Option<Self> {
         (rtt >= RTT_MIN).then(|| Self {
             budget: Arc::clone(budget),
-            window: budget.open_above(WINDOW_OF_STREAM),
+            window: budget.open_above(first),
             rtt,
         })
     }
@@ -51,6 +49,7 @@ impl WindowGrowth {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::h2::settings::WINDOW_OF_STREAM;
 
     const MIB: usize = 1 << 20;
     const RTT: Duration = Duration::from_millis(200);
@@ -64,7 +63,7 @@ mod tests {
 
     #[test]
     fn only_a_fast_download_with_few_neighbours_gets_a_larger_window() {
-        let new = || WindowGrowth::new(&Budget::new(128 * MIB), RTT).unwrap();
+        let new = || WindowGrowth::new(&Budget::new(128 * MIB), WINDOW_OF_STREAM, RTT).unwrap();
 
         assert_eq!(windows(&mut new(), 1, RTT / 10), [2, 4, 8]);
         assert!(windows(&mut new(), 1, 2 * RTT).is_empty());
@@ -74,7 +73,9 @@ mod tests {
     #[test]
     fn all_connections_share_a_quarter_of_the_budget() {
         let budget = Budget::new(128 * MIB);
-        let mut connections: Vec<_> = (0..50).filter_map(|_| WindowGrowth::new(&budget, RTT)).collect();
+        let mut connections: Vec<_> = (0..50)
+            .filter_map(|_| WindowGrowth::new(&budget, WINDOW_OF_STREAM, RTT))
+            .collect();
         for growth in &mut connections {
             windows(growth, 1, RTT / 10);
         }

@@ -7,7 +7,10 @@ use crate::codec::h1::head::HEAD_MAX;
 pub(crate) const STREAMS_MAX: u32 = 1024;
 
 /// Flow control window of one request: enough for 100 MB/s at 10 ms.
-pub(super) const WINDOW_OF_STREAM: u32 = 1 << 20;
+pub(crate) const WINDOW_OF_STREAM: u32 = 1 << 20;
+
+/// The same at a gateway, whose memory all clients of a cluster share. The window of a download can grow.
+pub(crate) const GATEWAY_WINDOW_OF_STREAM: u32 = windows::WINDOW_OF_STREAM;
 
 /// The window of a connection has room for the windows of all its streams, so that unread streams never stop
 /// another one.
@@ -17,11 +20,11 @@ const WINDOW_OF_CONNECTION: u32 = STREAMS_MAX * WINDOW_OF_STREAM;
 /// share of frames that arrive after a refusal, so a smaller budget would run out.
 const SMALL_FRAMES_MAX: usize = WINDOW_OF_CONNECTION as usize;
 
-/// For connections of clients.
-pub(crate) fn server() -> h2::server::Builder {
+/// For connections of clients. Each request has this `window`.
+pub(crate) fn server(window: u32) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(WINDOW_OF_STREAM)
+        .initial_window_size(window)
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .data_frame_budget(SMALL_FRAMES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
@@ -54,11 +57,11 @@ pub(crate) fn public_server() -> h2::server::Builder {
     builder
 }
 
-/// For connections to backends.
-pub(crate) fn client() -> h2::client::Builder {
+/// For connections to backends. Each response has this `window` at first.
+pub(crate) fn client(window: u32) -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
-        .initial_window_size(WINDOW_OF_STREAM)
+        .initial_window_size(window)
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         // Each response joins its waiting frames. Any budget would run out through cancelled calls.
         .data_frame_budget(usize::MAX)

@@ -12,6 +12,7 @@ use tombolo_daemon::seam::net::Stream;
 use super::guess::{Guess, guess, is_promising};
 use super::hello::HANDSHAKE;
 use crate::codec::Version;
+use crate::codec::h1::head::{HEAD_MAX, Search, take_request};
 
 /// How long to wait for the rest of what has begun like a known protocol.
 const REST: Duration = Duration::from_secs(10);
@@ -45,6 +46,8 @@ pub(crate) struct Expectation {
     pub(crate) expects_http: bool,
     /// No other protocol is likely, so the rest of a first line may take its time.
     pub(crate) is_patient: bool,
+    /// HTTP/1 counts only if the whole head of the first request arrives, and is valid.
+    pub(crate) needs_valid_head: bool,
 }
 
 /// The first bytes of a client.
@@ -52,6 +55,7 @@ pub(crate) struct Expectation {
 pub(super) struct FirstBytes {
     expectation: Expectation,
     pub(super) head: BytesMut,
+    search: Search,
 }
 
 impl FirstBytes {
@@ -59,6 +63,7 @@ impl FirstBytes {
         Self {
             expectation,
             head: BytesMut::new(),
+            search: Search::default(),
         }
     }
 
@@ -92,7 +97,7 @@ impl FirstBytes {
     }
 
     /// `is_over`: no further bytes will come in time.
-    fn detect(&self, is_over: bool) -> Option<Protocol> {
+    fn detect(&mut self, is_over: bool) -> Option<Protocol> {
         let guess = match guess(&self.head, self.expectation.expects_http) {
             None if is_over && self.head.is_empty() => return Some(Protocol::Nothing),
             // A pause in the first line must not hide a request.
@@ -100,6 +105,14 @@ impl FirstBytes {
             None if is_over => Guess::Other,
             guess => guess?,
         };
+
+        if guess == Guess::Http1 && self.expectation.needs_valid_head {
+            match self.has_valid_head() {
+                None if !is_over => return None,
+                None | Some(false) => return Some(Protocol::Other),
+                Some(true) => {}
+            }
+        }
 
         let Expectation { mtls, any_tls, .. } = self.expectation;
         Some(match guess {
@@ -109,5 +122,17 @@ impl FirstBytes {
             Guess::Http2 => Protocol::Http(Version::Http2),
             _ => Protocol::Other,
         })
+    }
+
+    /// None: more bytes are needed.
+    fn has_valid_head(&mut self) -> Option<bool> {
+        if !self.search.has_end(&self.head) && self.head.len() <= HEAD_MAX {
+            return None;
+        }
+
+        match take_request(&mut self.head.clone(), &mut Search::default()) {
+            Ok(request) => request.map(|_| true),
+            Err(_) => Some(false),
+        }
     }
 }

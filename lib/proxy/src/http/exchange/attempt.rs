@@ -143,7 +143,9 @@ impl<'t> Try<'t> {
                 if !is_pinned {
                     let now = self.session.upstream.process.now();
                     let is_reserved = downstream.is_new() && exchange.head.length != Length::Empty;
-                    endpoint.pool.put(connection, &downstream.owner, is_reserved, now);
+                    downstream.with_pool(&endpoint, |pool| {
+                        pool.put(connection, &downstream.owner, is_reserved, now)
+                    });
                     self.target.port.counts.freed.notify_one();
                 } else if exchange.reply.is_http1() {
                     downstream.pin(PinnedConnection {
@@ -190,9 +192,10 @@ impl<'t> Try<'t> {
             }
             // The server has probably moved or restarted. Its other idle connections would use up the tries.
             if is_reused && is_retry {
-                endpoint
-                    .pool
-                    .sweep(Duration::ZERO, self.session.upstream.process.now());
+                let now = self.session.upstream.process.now();
+                self.session
+                    .downstream
+                    .with_pool(endpoint, |pool| pool.sweep(Duration::ZERO, now));
             }
 
             let outcome = error.outcome(is_reused);
@@ -239,7 +242,8 @@ impl<'t> Try<'t> {
         progress.lock().on_head(&mut response);
 
         self.adapt_response(head, &mut response, ends_client);
-        if upload.is_refused() || (!answer.keeps_alive() && (ends_client || upload.runs())) {
+        let follows_backend = !answer.keeps_alive() && (ends_client || upload.runs());
+        if follows_backend || upload.is_refused() || self.session.downstream.is_retired() {
             reply.close();
         }
 

@@ -63,7 +63,11 @@ impl Lease {
     }
 
     fn pooled(session: &Session, endpoint: &Arc<Endpoint>, demand: Demand<'_>) -> Option<Self> {
-        let connection = endpoint.pool.take(demand, session.upstream.process.now())?;
+        let now = session.upstream.process.now();
+        let connection = match &session.downstream.gateway {
+            Some(gateway) => gateway.pools.find(endpoint)?.take(demand, now)?,
+            None => endpoint.pool.take(demand, now)?,
+        };
         Some(Self::reused(endpoint, connection))
     }
 }
@@ -126,7 +130,21 @@ pub(super) async fn find(
     let chosen = elsewhere
         .flatten()
         .or_else(|| endpoints.choose(choice, visited, &mut process.rng()));
-    let chosen = chosen.ok_or_else(none)?;
+    let mut chosen = chosen.ok_or_else(none)?;
+    if target.leaves_cluster && visited.is_empty() && chosen.attempt.cluster().is_none() {
+        chosen = endpoints
+            .choose_remote(choice, &mut process.rng())
+            .unwrap_or(chosen);
+    }
+    if let Some(gateway) = &session.downstream.gateway
+        && visited.is_empty()
+        && choice.key.is_none()
+    {
+        chosen = gateway
+            .pools
+            .instead_of(&chosen, endpoints, choice.now)
+            .unwrap_or(chosen);
+    }
     visited.push(Arc::clone(&chosen));
 
     let mut lease = match Lease::pooled(session, &chosen, demand) {
@@ -188,7 +206,7 @@ async fn lease_dedicated(
         let backend = connected.map_err(|error| refused(error.detail))?;
         let options = Http2Options {
             going_away: Some(Arc::clone(&downstream.going_away)),
-            growth: None,
+            ..Http2Options::default()
         };
         let connection = Connection::new(backend, version, None, options).await;
         let connection = connection.map_err(|error| refused(error.to_string()))?;
@@ -276,6 +294,10 @@ async fn dial(
     };
 
     let connecting = async {
+        if let Some(gateway) = &session.downstream.gateway {
+            return Arc::clone(&gateway.dialler).connect(route).await;
+        }
+
         match port.fallback.as_ref().filter(|_| target.subset().is_none()) {
             Some(fallback) => Box::pin(session.upstream.connect_to_host(&route, fallback, |_| true)).await,
             None => session.upstream.connect(&route).await,
@@ -294,10 +316,14 @@ async fn dial(
         _ => Failure::unreachable(error.detail),
     })?;
 
-    let endpoint = candidates
-        .into_iter()
-        .find(|one| one.attempt == connected.attempt);
-    let endpoint = endpoint.unwrap_or(chosen);
+    // If another cluster has chosen the endpoint, its first one stands for it.
+    let exact = candidates.iter().find(|one| one.attempt == connected.attempt);
+    let of_cluster = || {
+        candidates
+            .iter()
+            .find(|one| one.attempt.cluster() == connected.attempt.cluster())
+    };
+    let endpoint = exact.or_else(of_cluster).copied().unwrap_or(chosen);
 
     let mut backend = connected.backend;
     if let Some(client) = &target.tls {
@@ -308,9 +334,11 @@ async fn dial(
 
     let rtt =
         (endpoint.attempt.cluster()).and_then(|cluster| session.upstream.links.borrow().get(cluster)?.rtt);
+    let window = session.downstream.window();
     let options = Http2Options {
+        window,
         going_away: None,
-        growth: rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, rtt)),
+        growth: rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, window, rtt)),
     };
     let connection = Connection::new(backend, target.version, Some(open), options).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
@@ -318,7 +346,9 @@ async fn dial(
     connection.retire(connected.retirement);
     let connection = connection.limited(target.policy().limits.requests_per_connection);
 
-    endpoint.pool.share(&connection, demand.owner, process.now());
+    session.downstream.with_pool(endpoint, |pool| {
+        pool.share(&connection, demand.owner, process.now())
+    });
     if demand.http2 {
         port.counts.freed.notify_one();
     }

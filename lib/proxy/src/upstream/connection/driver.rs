@@ -15,13 +15,26 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
 use crate::codec::h2::growth::WindowGrowth;
+use crate::codec::h2::settings::WINDOW_OF_STREAM;
 
 /// What only an HTTP/2 connection needs.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Http2Options {
+    /// The first window of each response.
+    pub(crate) window: u32,
     /// Notified as soon as the server takes no further requests.
     pub(crate) going_away: Option<Arc<Notify>>,
     pub(crate) growth: Option<WindowGrowth>,
+}
+
+impl Default for Http2Options {
+    fn default() -> Self {
+        Self {
+            window: WINDOW_OF_STREAM,
+            going_away: None,
+            growth: None,
+        }
+    }
 }
 
 /// What the handles of a connection share with its task.

@@ -1,0 +1,30 @@
+//! Reads the imports of a cluster, to name those whose calls take another way after an upgrade.
+
+use kube::api::ListParams;
+
+use super::cluster::Cluster;
+use super::leave::imports;
+use super::list;
+use crate::preflight::Finding;
+use crate::upgrade_imports::{SINCE, balanced_requests, name_if_balanced};
+use crate::versions::Release;
+
+/// A warning with these services, or one that they cannot be read.
+pub async fn changed_imports(cluster: &Cluster, from: Release) -> Option<Finding> {
+    if from >= SINCE {
+        return None;
+    }
+
+    match list::all(&imports(cluster), ListParams::default(), |import| {
+        name_if_balanced(&import)
+    })
+    .await
+    {
+        Ok(services) => balanced_requests(&services),
+        Err(error) => Some(Finding::warn(
+            "moves-traffic",
+            format!("cannot list the ServiceImports: {error}"),
+            "ask for the permission, to see for which services the gateways will balance requests",
+        )),
+    }
+}
