@@ -16,6 +16,7 @@ use tombolo_tunnel::{Endpoint, EndpointConfig, FlowHeader, NoFlows, OpenError, T
 use crate::agent::count;
 use crate::backend::{self, ask};
 use crate::drills::drill;
+use crate::http::Server;
 use crate::world::{Service, Site, TIMEOUT, World, eventually, only};
 
 const BOTH: [(&str, bool); 2] = [("aks", false), ("kind", false)];
@@ -82,7 +83,8 @@ async fn endpoints_that_require_mtls_never_get_plain_connections() {
     let world = world
         .with(secured(Service::tcp("a", 0).at("aks", [in_aks])))
         .with(secured(Service::tcp("k", 1).at("kind", [in_kind])));
-    backend::tcp(in_aks, "plain").await;
+    // It answers a handshake with an error. A silent server would be waited for.
+    Server::start(in_aks, "plain").await;
     backend::mtls(in_kind, "kind", &world.workload("kind")).await;
     let _sites = world.start_all(Transport::Quic).await;
     for from in ["aks", "kind"] {

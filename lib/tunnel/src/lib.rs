@@ -16,6 +16,7 @@
 //! limits, metrics                  what a peer may use, and what it has used
 //! compat                           serves earlier releases
 //! window, pace, pieces             flow control, and the sizes of writes and reads
+//! loss                             when a tunnel changes to BBR
 //! liveness, udp_idle               when silence ends a tunnel or a flow
 //! control, header, reply, capsule  the messages
 //! when_woken                       skips needless polls
@@ -60,6 +61,7 @@ pub mod health;
 pub mod identity;
 pub mod limits;
 pub mod liveness;
+mod loss;
 pub mod metrics;
 pub mod monitor;
 mod pace;

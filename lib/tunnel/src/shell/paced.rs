@@ -1,4 +1,5 @@
-//! The TCP connection of a tunnel. It keeps as few unsent bytes as [`crate::pace`] decides.
+//! The TCP connection of a tunnel. It keeps as few unsent bytes as [`crate::pace`] decides, and
+//! changes to BBR when [`crate::loss`] says so.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,8 +9,10 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
-use tombolo_daemon::seam::net::Stream;
+use tombolo_daemon::seam::net::{Acknowledgements, Stream};
 
+use super::tcp_options;
+use crate::loss::LossMeter;
 use crate::pace::{BATCH_MIN, BATCH_USUAL, Pace};
 
 /// The current size of batches, for the layers that write to the connection.
@@ -31,6 +34,8 @@ impl BatchSize {
 pub(crate) struct PacedStream {
     inner: Stream,
     pace: Pace,
+    /// None once the congestion control is final.
+    loss: Option<LossMeter>,
     batch: BatchSize,
     /// The bytes since the kernel last had room.
     unchecked: usize,
@@ -41,6 +46,7 @@ impl PacedStream {
         let stream = Self {
             inner,
             pace: Pace::new(Instant::now()),
+            loss: Some(LossMeter::new(Instant::now())),
             batch: BatchSize(Arc::default()),
             unchecked: 0,
         };
@@ -64,6 +70,21 @@ impl PacedStream {
         }
         self.unchecked = 0;
         Poll::Ready(Ok(()))
+    }
+
+    fn watch_loss(&mut self, written: usize, now: Instant) -> io::Result<()> {
+        let (Stream::Tcp(tcp), Some(meter)) = (&self.inner, &mut self.loss) else {
+            return Ok(());
+        };
+
+        if meter.on_written(written, now)
+            && let Some(state) = Acknowledgements::of(tcp)?
+            && meter.is_lossy(state.segments)
+        {
+            self.loss = None;
+            tcp_options::use_bbr(tcp);
+        }
+        Ok(())
     }
 
     fn set_batch(&self, bytes: usize) -> io::Result<()> {
@@ -108,7 +129,13 @@ impl AsyncWrite for PacedStream {
         };
 
         self.unchecked += written;
-        let batch = self.pace.on_written(written, Instant::now());
+        let now = Instant::now();
+        if let Err(error) = self.watch_loss(written, now) {
+            tracing::debug!(%error, "the kernel does not tell the retransmissions of a tunnel");
+            self.loss = None;
+        }
+
+        let batch = self.pace.on_written(written, now);
         self.set_batch(batch)?;
         Poll::Ready(Ok(written))
     }

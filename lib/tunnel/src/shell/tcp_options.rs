@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
 use tombolo_daemon::seam::net::Stream;
 
 use crate::limits::{IDLE_TIMEOUT, KEEPALIVE_EVERY};
@@ -45,6 +46,23 @@ pub(crate) fn configure(stream: &Stream, direction: Direction) -> io::Result<()>
     linux::configure(&socket)?;
     Ok(())
 }
+
+/// Changes the congestion control of a tunnel that loses packets.
+#[cfg(target_os = "linux")]
+pub(crate) fn use_bbr(tcp: &TcpStream) {
+    let peer = tcp.peer_addr().ok();
+
+    match SockRef::from(tcp).set_tcp_congestion(b"bbr") {
+        Ok(()) => tracing::debug!(?peer, "a tunnel loses packets, and uses BBR now"),
+        Err(error) => {
+            tracing::info!(?peer, %error, "a tunnel loses packets; it is faster if the node has loaded the module tcp_bbr")
+        }
+    }
+}
+
+/// Only Linux has BBR.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn use_bbr(_tcp: &TcpStream) {}
 
 #[cfg(target_os = "linux")]
 mod linux {

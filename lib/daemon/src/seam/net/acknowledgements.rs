@@ -16,6 +16,17 @@ pub struct Acknowledgements {
     pub is_overdue: bool,
     /// The time since the last acknowledgement.
     pub age: Duration,
+    /// The segments with data so far.
+    pub segments: Segments,
+}
+
+/// Counts of sent segments. They wrap around.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Segments {
+    /// All of them.
+    pub sent: u32,
+    /// The retransmissions among them.
+    pub repeated: u32,
 }
 
 impl Acknowledgements {
@@ -45,7 +56,7 @@ mod linux {
         AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
     };
 
-    use super::{Acknowledgements, Duration, TcpStream, io};
+    use super::{Acknowledgements, Duration, Segments, TcpStream, io};
 
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const INET_DIAG_INFO: u16 = 2;
@@ -62,6 +73,8 @@ mod linux {
     const RETRANSMITS_AND_PROBES_AT: usize = 2;
     const LAST_DATA_SENT_AT: usize = 44;
     const LAST_ACK_RECEIVED_AT: usize = 56;
+    const TOTAL_RETRANSMISSIONS_AT: usize = 100;
+    const DATA_SEGMENTS_SENT_AT: usize = 156;
 
     pub(super) fn ask(stream: &TcpStream) -> io::Result<Acknowledgements> {
         let kernel = socket_with(
@@ -140,6 +153,10 @@ mod linux {
             // Probes of a closed window can be minutes apart, so a single lost one does not count.
             is_overdue: (retransmits > 0 && sent_ago_ms < acknowledged_ago_ms) || probes > 1,
             age: Duration::from_millis(acknowledged_ago_ms.into()),
+            segments: Segments {
+                sent: u32::from_ne_bytes(field(info, DATA_SEGMENTS_SENT_AT)?),
+                repeated: u32::from_ne_bytes(field(info, TOTAL_RETRANSMISSIONS_AT)?),
+            },
         })
     }
 
@@ -169,10 +186,14 @@ mod tests {
     async fn check_stopped_reader(address: &str) {
         let listener = TcpListener::bind(address).await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        assert!(!Acknowledgements::of(&stream).unwrap().unwrap().is_sending);
+        let new = Acknowledgements::of(&stream).unwrap().unwrap();
+        assert_eq!((new.is_sending, new.segments), (false, Segments::default()));
 
         while stream.try_write(&[0; 65_536]).is_ok() {}
         let full = Acknowledgements::of(&stream).unwrap().unwrap();
-        assert!(full.is_sending && !full.is_overdue, "{full:?}");
+        assert!(
+            full.is_sending && !full.is_overdue && full.segments.sent > 0,
+            "{full:?}"
+        );
     }
 }
