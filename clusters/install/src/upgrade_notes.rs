@@ -266,7 +266,7 @@ const NOTES: &[Note] = &[
         since: Release::new(0, 6, 0),
         needs_mesh: true,
         change: "by default, restarted sidecars eject a pod for its answers only if its neighbours do better, and ejections move no call to \
-                 another cluster. So calls with affinity, a hash or a locality policy stay in a cluster that answers 503",
+                 another cluster",
         remedy: "to keep the old behaviour, set `ejection: { enabled: true }` in the TrafficPolicy of the service",
     },
     Note {

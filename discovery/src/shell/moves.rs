@@ -11,7 +11,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, warning_start};
+use tombolo_clusterset::moves::{
+    Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, further_warning, warning_start,
+};
 use tombolo_clusterset::policy::FAILBACK_ANNOTATION;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
@@ -23,8 +25,8 @@ const KEPT: Duration = Duration::from_secs(15);
 /// Each change of a warning goes to the brokers. Callers report as often.
 const PUBLISH_EVERY: Duration = Duration::from_secs(3);
 
-/// The most warnings about moves. A slow link concerns every service behind it.
-const WARNINGS_MAX: usize = 8;
+/// The most warnings about single moves. A slow link concerns every service behind it.
+const WARNINGS_MAX: usize = 7;
 
 /// The current moves. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -83,12 +85,24 @@ impl MoveReports {
 
         let counts = self.0.borrow();
         let notable = || counts.iter().filter(|(_, count)| count.published.are_notable());
+
+        // The brokers keep only the first warnings, so the summary of the last ones comes first.
+        let further: BTreeSet<&ServiceKey> = notable()
+            .skip(WARNINGS_MAX)
+            .map(|(moved, _)| &moved.service)
+            .collect();
+        let summary = (!further.is_empty()).then(|| ClusterProblem {
+            message: further_warning(further.into_iter()),
+            advice: "see the metric `tombolo_agent_overflow_calls_total`".to_owned(),
+            is_warning: true,
+        });
+        let single = notable()
+            .take(WARNINGS_MAX)
+            .map(|(moved, count)| warning(moved, count));
+
         (
             notable().map(|(moved, _)| moved.clone()).collect(),
-            notable()
-                .take(WARNINGS_MAX)
-                .map(|(moved, count)| warning(moved, count))
-                .collect(),
+            summary.into_iter().chain(single).collect(),
         )
     }
 }
@@ -211,7 +225,7 @@ fn figures(moved: &Move, recent: RecentCalls) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::moves::Successes;
+    use tombolo_clusterset::moves::{Successes, is_warning_about};
     use tombolo_test_support::fixtures::{cluster, key};
     use tombolo_wire::convert::{moves_report, reported_moves};
 
@@ -286,6 +300,33 @@ mod tests {
             "open connections to shop/db stay in west, although east serves new ones"
         );
         assert!(warning.advice.contains("tombolo.io/failback"));
+    }
+
+    #[test]
+    fn every_service_whose_calls_move_is_named() {
+        let names: Vec<String> = (0..20).map(|number| format!("shop/s{number}")).collect();
+        let moved = |name: &String| Move {
+            service: key(name),
+            from: cluster("east"),
+            to: cluster("west"),
+            cause: Cause::Overflow,
+        };
+        let reports = MoveReports::default();
+        reports.add(
+            names
+                .iter()
+                .map(|name| (moved(name), MovedCalls::default()))
+                .collect(),
+        );
+
+        let warnings = reports.next_publication().1;
+        let is_named = |name: &str| {
+            warnings
+                .iter()
+                .any(|warning| is_warning_about(&warning.message, name))
+        };
+        assert_eq!(warnings.len(), WARNINGS_MAX + 1);
+        assert!(names.iter().all(|name| is_named(name)) && !is_named("shop/s"));
     }
 
     #[test]

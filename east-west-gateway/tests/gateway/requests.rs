@@ -163,6 +163,27 @@ async fn an_exporter_chooses_another_pod_if_the_caller_knows_only_old_ones() {
 }
 
 #[tokio::test]
+async fn a_channel_completes_no_handshake_without_a_server() {
+    let world = World::new(&BOTH);
+    let pods = BOTH.map(|(cluster, _)| world.backend(cluster, 0));
+    let world = world.with(Service::http("web", 0).at("aks", [pods[0]]).at("kind", [pods[1]]));
+    let sites = world.start_all(Transport::Auto).await;
+
+    let mut channel = TcpStream::connect(world.vip("aks", 0)).await.unwrap();
+    channel
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        .await
+        .unwrap();
+    assert!(channel.read_u8().await.is_err());
+
+    let failed = r#"destination_service_name="web",outcome="failed"} 1"#;
+    eventually("the call counts as failed", async || {
+        sites[0].metrics().await.contains(failed).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_client_returns_to_kube_proxy_after_its_running_request() {
     let clusters = Clusters::start(World::new(&BOTH).with_ports("aks")).await;
     let address = clusters.world.port("aks", 0);

@@ -11,6 +11,8 @@ pub const MOVES_MAX: usize = 256;
 const NOTABLE_PERCENT: u64 = 10;
 const NOTABLE_CALLS: u64 = 3;
 
+const FURTHER: &str = "further services are served in other clusters: ";
+
 /// Calls that go elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Move {
@@ -127,4 +129,21 @@ fn percent(some: u64, all: u64) -> Option<u64> {
 #[must_use]
 pub fn warning_start(service: &impl std::fmt::Display) -> String {
     format!("calls to {service} move to")
+}
+
+/// An agent's warning about the moves for which it has no single warnings.
+#[must_use]
+pub fn further_warning<'s>(services: impl ExactSizeIterator<Item = &'s ServiceKey>) -> String {
+    let count = services.len();
+    let names: Vec<String> = services.map(ToString::to_string).collect();
+    format!("calls to {count} {FURTHER}{}", names.join(", "))
+}
+
+/// Whether an agent's `warning` says that calls to `service` move.
+#[must_use]
+pub fn is_warning_about(warning: &str, service: &str) -> bool {
+    match warning.split_once(FURTHER) {
+        Some((_, names)) => names.split(", ").any(|name| name == service),
+        None => warning.starts_with(&warning_start(&service)),
+    }
 }

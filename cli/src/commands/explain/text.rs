@@ -1,6 +1,6 @@
 //! The explanation as text.
 
-use tombolo_clusterset::moves::warning_start;
+use tombolo_clusterset::moves::is_warning_about;
 
 use super::{Exporter, Finding, Merge, Port, ServiceExplanation};
 use crate::output::{Tone, format_duration, paint};
@@ -43,10 +43,9 @@ pub(super) fn of(explained: &ServiceExplanation) -> String {
     for missing in not_imported {
         lines.push(format!("  {}  not imported: {}", missing.cluster, missing.reason));
     }
-    let start = warning_start(service);
     let (moves, others): (Vec<&Finding>, Vec<&Finding>) = findings
         .iter()
-        .partition(|finding| finding.message.starts_with(&start));
+        .partition(|finding| is_warning_about(&finding.message, service));
     if !moves.is_empty() {
         lines.extend([String::new(), paint(Tone::Bold, "Where calls are served now")]);
         lines.extend(moves.iter().map(|finding| format!("  {}", finding.line())));

@@ -1,6 +1,6 @@
 //! Moves calls from a cluster to another one that serves clearly more of them, and back. It needs no clock.
 //!
-//! A cluster's *success rate* is the share of its last calls that it has served. Its *window* is a limit of open calls, as in
+//! A cluster's *success rate* is the share of its last calls that got a status below 400. Its *window* is a limit of open calls, as in
 //! TCP. A *planned* cluster gets calls from the [plan](crate::select), and a *standby* gets none.
 //!
 //! 1. A call goes to its planned cluster if it fits into the window there, else to another one where it fits, else it stays.
@@ -13,6 +13,9 @@
 //! For example, `east` is planned and hangs while 20 calls are open. Its success rate falls to 80 % after seven timeouts, and
 //! `west` has 100 %. So `east` gets a window of its open calls, and each further timeout shrinks it. New calls go to `west`,
 //! whose window doubles with each round of answers. Probes show when `east` has recovered.
+//!
+//! A status of 4xx is a *rejection*. It makes no cluster look better. It moves no call either, so nobody escapes a rate limit: a
+//! planned cluster is compared as if its rejections beyond those of the other cluster were successes.
 //!
 //! The fraction of a window is a probability. At 0.1, a cluster without open calls gets one call in ten. So hundreds of callers
 //! can share one pod.
@@ -82,7 +85,8 @@ struct Cluster {
     window: f64,
     open: u32,
     success_rate: f64,
-    /// The calls behind that rate, at most [`MEMORY`].
+    rejection_rate: f64,
+    /// The calls behind these rates, at most [`MEMORY`].
     samples: f64,
     /// The late calls since the last prompt answer.
     late_run: u32,
@@ -126,7 +130,7 @@ impl Failover {
         let doubt = if planned.has_window() {
             1.0
         } else {
-            1.0 - planned.success_rate
+            planned.failure_rate()
         };
 
         let chosen = if doubt > 0.0 && rng.random::<f64>() < PROBE_SHARE * doubt {
@@ -175,7 +179,6 @@ impl Failover {
     fn learn(&mut self, at: usize, result: CallResult) {
         let place = &self.clusters[at].place;
         let latency = result.wait.saturating_sub(place.round_trip).as_secs_f64();
-        // 4xx counts as served in a planned cluster, so that failover does not bypass a rate limit. In a standby it counts as failed.
         let is_served = result.end.is_success() || (place.is_planned && result.end.is_rejection());
         let all_open = f64::from(self.clusters.iter().map(|one| one.open).sum::<u32>().max(1));
 
@@ -187,27 +190,49 @@ impl Failover {
         }
 
         let cluster = &mut self.clusters[at];
-        cluster.count(is_served, latency > LATE_FACTOR * self.usual_latency);
+        cluster.count(result.end, latency > LATE_FACTOR * self.usual_latency);
         let has_queued = cluster.late_run >= QUEUE_RUN && latency > LATE_FACTOR * self.usual_latency;
 
         if !cluster.place.is_planned {
             cluster.adjust_as_standby(result.end, has_queued);
         } else if cluster.has_window() || !is_served {
             self.adjust_planned(at, is_served, has_queued, all_open);
+        } else {
+            self.forget_failures_of_standbys(at);
+        }
+    }
+
+    /// A healthy cluster sends no probes. So the old failures of a standby fade, until it looks as good as the cluster `at`.
+    fn forget_failures_of_standbys(&mut self, at: usize) {
+        let Cluster {
+            success_rate,
+            rejection_rate,
+            ..
+        } = self.clusters[at];
+
+        for other in &mut self.clusters {
+            if !other.place.is_planned && other.success_rate < success_rate {
+                other.success_rate += (success_rate - other.success_rate) / (2.0 * MEMORY);
+                other.rejection_rate += (rejection_rate - other.rejection_rate) / (2.0 * MEMORY);
+            }
         }
     }
 
     fn adjust_planned(&mut self, at: usize, is_served: bool, has_queued: bool, all_open: f64) {
-        let others = self.others(&self.clusters[at]);
-        let best = others.map(|other| other.success_rate).fold(0.0, f64::max);
+        let own = &self.clusters[at];
+        let best = self
+            .others(own)
+            .max_by(|one, other| one.success_rate.total_cmp(&other.success_rate));
+        let is_worse = best.is_some_and(|best| own.fails_clearly_more_than(best));
+        let best = best.map_or(0.0, |best| 1.0 - best.failure_rate());
         let cluster = &mut self.clusters[at];
-        let is_worse = cluster.is_clearly_below(best);
 
         // The weights `best` and `1 - best` cancel the failures that the best other cluster has too.
         match (is_served, is_worse) {
             (false, false) => {}
             (false, true) => cluster.shrink(CUT * best),
-            (true, false) if !has_queued => cluster.window += 1.0,
+            // Idle streams may have filled the window. The call that has ended is still counted as open.
+            (true, false) if !has_queued => cluster.window = (cluster.window + 1.0).max(cluster.open.into()),
             (true, _) => cluster.window += CUT * (1.0 - best + TOLERATED_FAILURES),
         }
 
@@ -264,6 +289,7 @@ impl Cluster {
             window: 0.0,
             open: 0,
             success_rate: 1.0,
+            rejection_rate: 0.0,
             samples: ASSUMED_SUCCESSES,
             late_run: 0,
         };
@@ -275,6 +301,7 @@ impl Cluster {
     fn continue_from(&mut self, old: &Self) {
         self.open = old.open;
         self.success_rate = old.success_rate;
+        self.rejection_rate = old.rejection_rate;
         self.samples = old.samples;
         self.late_run = old.late_run;
 
@@ -283,12 +310,21 @@ impl Cluster {
         }
     }
 
-    /// Few samples need a larger difference. Otherwise one failed call would move the next calls of a new caller.
-    fn is_clearly_below(&self, success_rate: f64) -> bool {
-        let mean = f64::midpoint(self.success_rate, success_rate);
-        let standard_error = (mean * (1.0 - mean) / self.samples).sqrt();
+    fn failure_rate(&self) -> f64 {
+        1.0 - self.success_rate - self.rejection_rate
+    }
 
-        success_rate - self.success_rate > CLEAR_GAP + CLEAR_STANDARD_ERRORS * standard_error
+    fn is_clearly_below(&self, success_rate: f64) -> bool {
+        is_clear_gap(self.success_rate, success_rate, self.samples)
+    }
+
+    fn fails_clearly_more_than(&self, other: &Self) -> bool {
+        let own_rejections = (self.rejection_rate - other.rejection_rate).max(0.0);
+        is_clear_gap(
+            self.success_rate + own_rejections,
+            other.success_rate,
+            self.samples,
+        )
     }
 
     fn has_window(&self) -> bool {
@@ -307,14 +343,15 @@ impl Cluster {
         };
     }
 
-    fn count(&mut self, is_served: bool, is_late: bool) {
+    fn count(&mut self, end: CallEnd, is_late: bool) {
         self.samples = (self.samples + 1.0).min(MEMORY);
-        self.success_rate += (f64::from(is_served) - self.success_rate) / self.samples;
+        self.success_rate += (f64::from(end.is_success()) - self.success_rate) / self.samples;
+        self.rejection_rate += (f64::from(end.is_rejection()) - self.rejection_rate) / self.samples;
 
         // A call that fails quickly leaves the run unchanged, because it may have failed before it reached the queue.
         if is_late {
             self.late_run = self.late_run.saturating_add(1);
-        } else if is_served {
+        } else if end.is_success() || end.is_rejection() {
             self.late_run = 0;
         }
     }
@@ -339,6 +376,13 @@ impl Cluster {
     fn shrink(&mut self, by: f64) {
         self.window = (self.window.min(self.open.into()) - by).max(PROBE_SHARE * self.size);
     }
+}
+
+/// Few `samples` need a larger difference. Otherwise one failed call would move the next calls of a new caller.
+fn is_clear_gap(lower: f64, higher: f64, samples: f64) -> bool {
+    let mean = f64::midpoint(lower, higher);
+    let standard_error = (mean * (1.0 - mean) / samples).sqrt();
+    higher - lower > CLEAR_GAP + CLEAR_STANDARD_ERRORS * standard_error
 }
 
 /// The first of `clusters`, unless a later one is clearly better.

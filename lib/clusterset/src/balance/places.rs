@@ -9,6 +9,7 @@ use crate::name::ClusterId;
 use crate::policy::{adaptive_choice, is_local_first};
 use crate::select::{Located, Rank, Signals, Tier, nearest_first};
 use crate::snapshot::{Import, Snapshot};
+use crate::steering::ALL_PERCENT;
 
 /// A cluster that can take calls now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,8 +44,10 @@ pub fn places<C: Located>(
             cluster: cluster.clone(),
             pods: 0,
             is_planned: false,
-            // The judge of a drain must see how the other clusters serve the calls that it moves.
-            takes_moved_calls: imported.steering.step.is_none(),
+            // The judge of a drain must see how the other clusters serve the calls that it moves. Its baseline must see
+            // the calls where they are.
+            takes_moved_calls: imported.steering.step.is_none()
+                || imported.steering.accepted_percent == ALL_PERCENT,
             round_trip: signals.link(cluster).rtt.unwrap_or_default(),
         };
 

@@ -244,6 +244,24 @@ pub(crate) struct RequestHead {
 }
 
 impl RequestHead {
+    /// `OPTIONS *` without headers.
+    pub(crate) fn placeholder() -> Self {
+        Self {
+            method: "OPTIONS".into(),
+            prefix: Bytes::new(),
+            is_https: false,
+            is_secure: false,
+            path: "*".into(),
+            raw_path: None,
+            authority: Bytes::new(),
+            headers: Headers::default(),
+            length: Length::Empty,
+            upgrade: None,
+            accepts_trailers: false,
+            expects_continue: false,
+        }
+    }
+
     pub(crate) fn is(&self, method: &str) -> bool {
         self.method == method.as_bytes()
     }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::{RwLock, oneshot};
 use tokio::time::sleep;
+use tombolo_clusterset::{ClusterId, Lease};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::call::{Cause, Labels};
 use tombolo_tunnel::when_woken;
@@ -24,6 +25,7 @@ use super::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::codec::Version;
+use crate::codec::message::RequestHead;
 use crate::http::{self, Dialler, Downstream, Exchange, Handler, NextStep, Session, Target};
 use crate::stream::revocable;
 use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, Record};
@@ -38,6 +40,10 @@ pub const IDLE_GRACE: Duration = Duration::from_secs(1);
 /// A client is sent back to kube-proxy after one to two times this wait. Nodes need time for their new rules,
 /// and the local pods must not get all connections at once.
 const RETURN_AFTER: Duration = Duration::from_secs(4);
+
+/// A connection whose pod the other cluster has chosen takes requests for so long. This gateway would not
+/// notice that the pod goes.
+const UNNAMED_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// A client that sends requests to an import.
 #[derive(Debug)]
@@ -115,7 +121,7 @@ impl Requests {
         let end = tokio::select! {
             biased;
             _ = when_woken(stopped) => End::ResetAtDrain,
-            end = http::serve(handler, stream) => end,
+            end = handler.serve_connection(stream) => end,
         };
         connection.error.lock().take().map_or(Ok(end), Err)
     }
@@ -180,20 +186,8 @@ impl Handler for RequestHandler {
     }
 
     async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
-        let Requests {
-            upstream,
-            port,
-            client,
-            ..
-        } = &self.connection.requests;
-        let labels = Labels {
-            service: Some(port.service.clone()),
-            ..Labels::default()
-        };
-        let mut record = Record::begin(&upstream.telemetry, labels, *client, port.port);
-        record.count_request(&mut exchange.head, None);
-
-        let served = match self.target(exchange) {
+        let mut record = self.record(&mut exchange.head);
+        let served = match self.target(&exchange.head) {
             Ok(target) => {
                 record.judge(target.port.judged_call(None));
                 exchange
@@ -204,7 +198,7 @@ impl Handler for RequestHandler {
         };
 
         if record.labels.cluster.is_none() && !record.reason.is_empty() {
-            self.on_unserved(&mut record);
+            self.on_unserved(&record);
         }
         served
     }
@@ -215,7 +209,54 @@ impl Handler for RequestHandler {
 }
 
 impl RequestHandler {
-    fn target(&self, exchange: &Exchange<'_>) -> Result<Target<'_>, NoRoute> {
+    async fn serve_connection(self, stream: Stream) -> End {
+        // A gRPC channel takes a completed handshake as proof of a server. Its calls would fail, and not wait for one.
+        if self.session.version == Version::Http2
+            && let Err(reason) = Box::pin(self.connect_ahead()).await
+        {
+            *self.connection.error.lock() = Some(FlowError::new(ErrorKind::NotConnected, &reason));
+            self.count_unserved_connection();
+            return End::ResetByLocal(reason);
+        }
+        http::serve(self, stream).await
+    }
+
+    async fn connect_ahead(&self) -> Result<(), String> {
+        let head = RequestHead::placeholder();
+        let target = self.target(&head).map_err(|error| error.to_string())?;
+        http::connect_ahead(&self.session, &target, &head).await
+    }
+
+    /// Its requests are never read, so it counts as one failed call.
+    fn count_unserved_connection(&self) {
+        let mut record = self.record(&mut RequestHead::placeholder());
+        record.judge(
+            self.target(&RequestHead::placeholder())
+                .ok()
+                .and_then(|target| target.port.judged_call(None)),
+        );
+        record.labels.status = 503;
+        record.labels.cause = Some(Cause::NotConnected);
+    }
+
+    fn record(&self, head: &mut RequestHead) -> Record<'_> {
+        let Requests {
+            upstream,
+            port,
+            client,
+            ..
+        } = &self.connection.requests;
+        let labels = Labels {
+            service: Some(port.service.clone()),
+            ..Labels::default()
+        };
+
+        let mut record = Record::begin(&upstream.telemetry, labels, *client, port.port);
+        record.count_request(head, None);
+        record
+    }
+
+    fn target(&self, head: &RequestHead) -> Result<Target<'_>, NoRoute> {
         let requests = &self.connection.requests;
         let snapshot = &requests
             .upstream
@@ -237,20 +278,19 @@ impl RequestHandler {
                 .is_some_and(|import| import.has_detour)
         };
 
-        let mut target = Target::new(&self.session, &exchange.head, None, port, None);
+        let mut target = Target::new(&self.session, head, None, port, None);
         target.leaves_cluster = requests.has_kube_proxy && !has_detour();
         Ok(target)
     }
 
     /// The request has reached no server.
-    fn on_unserved(&self, record: &mut Record<'_>) {
+    fn on_unserved(&self, record: &Record<'_>) {
         let Requests {
             upstream,
             port,
             client,
             ..
         } = &self.connection.requests;
-        record.labels.cause.get_or_insert(Cause::NotConnected);
         let error = FlowError::new(ErrorKind::NotConnected, &record.reason);
 
         match self.session.version {
@@ -285,7 +325,13 @@ impl Dialler for Connection {
                 source: None,
                 pod: upstream.pods.find(client.ip()),
             };
-            let_exporters_choose(&mut route.attempts);
+            let snapshot = upstream.process.snapshots.current();
+            let is_current = |cluster: &ClusterId| {
+                snapshot
+                    .as_ref()
+                    .is_some_and(|snapshot| snapshot.lease(cluster) == Some(Lease::Alive))
+            };
+            let_exporters_choose(&mut route.attempts, is_current);
             let admitted = rules
                 .admit(upstream, &mut caller, port, &mut route.attempts)
                 .await;
@@ -304,6 +350,10 @@ impl Dialler for Connection {
                 )));
             }
 
+            if matches!(connected.attempt, Attempt::Cluster { endpoint: None, .. }) {
+                connected.retirement.by(upstream.process.now() + UNNAMED_AGE_MAX);
+            }
+
             let lost = |error| FlowError::new(ErrorKind::NotConnected, error);
             let (mut stream, own) = connected.backend.into_stream().map_err(lost)?;
             stream.reset_on_drop(false).map_err(lost)?;
@@ -320,15 +370,13 @@ impl Dialler for Connection {
     }
 }
 
-/// Only the first attempt names an endpoint of another cluster. That cluster knows its pods better, above all
-/// while the brokers are away.
-fn let_exporters_choose(attempts: &mut Vec<Attempt>) {
-    let mut unnamed: Vec<Attempt> = attempts
+/// Only the first attempt names an endpoint of another cluster, and only if the list of its endpoints
+/// `is_current`. That cluster knows its pods better.
+fn let_exporters_choose(attempts: &mut Vec<Attempt>, is_current: impl Fn(&ClusterId) -> bool) {
+    let named = attempts
         .first()
-        .filter(|first| first.cluster().is_some())
-        .cloned()
-        .into_iter()
-        .collect();
+        .filter(|first| first.cluster().is_some_and(&is_current));
+    let mut unnamed = Vec::from_iter(named.cloned());
 
     for mut attempt in attempts.drain(..) {
         if let Attempt::Cluster { endpoint, .. } = &mut attempt {

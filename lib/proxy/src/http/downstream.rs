@@ -14,11 +14,13 @@ use tokio::sync::Notify;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
-use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, WINDOW_OF_STREAM};
+use crate::codec::h2::settings::{
+    GATEWAY_WINDOW_OF_STREAM, WIDE_CONNECTIONS_MAX, WIDE_WINDOW_OF_STREAM, WINDOW_OF_STREAM,
+};
 use crate::codec::h2::windows::WindowBudget;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::telemetry::FlowError;
-use crate::upstream::connection::Http1;
+use crate::upstream::connection::{Http1, Http2Options};
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::pool::{Owner, Pool};
 use crate::upstream::private_pools::PrivatePools;
@@ -79,6 +81,8 @@ pub(crate) struct Public {
 pub(crate) struct GatewayClient {
     pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) pools: PrivatePools,
+    /// Each wide connection refers to it.
+    wide: Arc<()>,
 }
 
 /// Opens the backend connections of one client.
@@ -126,7 +130,11 @@ impl Downstream {
     pub(crate) fn of_gateway(dialler: Arc<dyn Dialler>) -> Self {
         let pools = PrivatePools::default();
         Self {
-            gateway: Some(Box::new(GatewayClient { dialler, pools })),
+            gateway: Some(Box::new(GatewayClient {
+                dialler,
+                pools,
+                wide: Arc::default(),
+            })),
             ..Self::default()
         }
     }
@@ -139,7 +147,25 @@ impl Downstream {
         }
     }
 
-    /// The flow control window of each HTTP/2 request and response.
+    /// The windows of a new HTTP/2 connection to a backend. `is_remote`: that is in another cluster.
+    pub(crate) fn backend_options(&self, is_remote: bool) -> Http2Options {
+        let gateway = self.gateway.as_ref().filter(|_| is_remote);
+        let wide = gateway.map(|gateway| Arc::clone(&gateway.wide));
+        // The client itself has one reference.
+        let wide = wide.filter(|wide| Arc::strong_count(wide) <= WIDE_CONNECTIONS_MAX + 1);
+
+        Http2Options {
+            window: if wide.is_some() {
+                WIDE_WINDOW_OF_STREAM
+            } else {
+                self.window()
+            },
+            wide,
+            ..Http2Options::default()
+        }
+    }
+
+    /// The usual flow control window of each HTTP/2 request and response.
     pub(crate) fn window(&self) -> u32 {
         match self.gateway {
             Some(_) => GATEWAY_WINDOW_OF_STREAM,

@@ -165,6 +165,11 @@ impl Exchange<'_> {
                 return Err(io::Error::other(failure.reason));
             }
             (Some(_), Reply::Http1 { .. }) if is_at_gateway => {}
+            // The client repeats the request on a new connection, which fails until a server is there.
+            (None, Reply::Http2(respond, _)) if is_at_gateway && failure.status == 503 => {
+                session.downstream.retire();
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+            }
             (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),
             (Some(Event::Refusal), Reply::Http2(respond, _)) if is_transparent => {
                 session.downstream.going_away.notify_one();
@@ -287,6 +292,16 @@ impl Exchange<'_> {
             false => NextStep::Close,
         })
     }
+}
+
+/// Opens an HTTP/2 connection for the first requests of a client. An error has the reason.
+pub(crate) async fn connect_ahead(
+    session: &Session,
+    target: &Target<'_>,
+    head: &RequestHead,
+) -> Result<(), String> {
+    let found = connection::find(session, target, head, &mut Visited::new(), false).await;
+    found.map(drop).map_err(|failure| failure.reason)
 }
 
 /// Decides about further tries of one request.

@@ -164,13 +164,17 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
                 let _open = placement
                     .as_ref()
                     .and_then(|placement| session.upstream.note_connection(placement));
+                let cluster = placement.as_ref().map(|placement| placement.cluster.clone());
                 let closure = session
                     .upstream
                     .until_closure(|| placement.map(|boxed| *boxed), || None);
                 let (client, from_client) = join(reader, writer);
                 return tokio::select! {
                     ended = Box::pin(upgrade::relay(client, from_client, *backend, refuses_requests)) => ended,
-                    closure = Box::pin(closure) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure)),
+                    closure = Box::pin(closure) => {
+                        cluster.inspect(|cluster| session.upstream.telemetry.note_reset(cluster));
+                        Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure))
+                    }
                 };
             }
         }

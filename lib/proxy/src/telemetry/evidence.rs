@@ -31,6 +31,11 @@ impl Telemetry {
         successors.note_closed(service, cluster, was_answered, self.process.now());
     }
 
+    /// A stream or an upgraded connection to `cluster` was cut off. A drill of that cluster counts it.
+    pub(crate) fn note_reset(&self, cluster: &ClusterId) {
+        self.ledger.lock().note_reset(cluster, self.process.now());
+    }
+
     /// Begins to count `call`. None if it does not count.
     pub(super) fn begin_judged(&self, call: JudgedCall, is_request: bool) -> Option<Ticket> {
         self.ledger.lock().begin(call, is_request, self.process.now())

@@ -427,10 +427,7 @@ impl<'t> FlowRecord<'t> {
             .cluster()
             .filter(|_| is_reset && self.info.direction == Direction::Outbound)
         {
-            telemetry
-                .ledger
-                .lock()
-                .note_reset(cluster, telemetry.process.now());
+            telemetry.note_reset(cluster);
         }
 
         match (self.judged.take(), end) {

@@ -453,9 +453,12 @@ impl<'t> Record<'t> {
             && let Some(service) = &self.labels.service
         {
             let bytes = [self.measured.request_bytes, self.measured.response_bytes];
+            // A denied request has reached no server, and has failed as a denied flow has.
+            let is_unserved = self.labels.cluster.is_none() && self.labels.status != CLIENT_GONE;
+            let end = if is_unserved { CallEnd::Broken } else { self.end() };
             telemetry
                 .metrics
-                .requested(service, self.end(), self.labels.security, bytes);
+                .requested(service, end, self.labels.security, bytes);
         }
 
         let labels = &mut self.labels;

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::Reason;
@@ -27,7 +28,7 @@ use crate::codec::h1::body::{BodyDecoder, Encoding};
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h2::body::Receiver;
 use crate::codec::h2::growth::GROWN_STREAMS_MAX;
-use crate::codec::h2::settings::{self, STREAMS_MAX};
+use crate::codec::h2::settings::{self, STREAMS_MAX, WIDE_STREAMS_MAX};
 use crate::codec::h2::{self as convert, of_h2};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 
@@ -40,6 +41,8 @@ pub(crate) struct Http1 {
     pub(crate) remaining: BodyDecoder,
     /// Whether another request may follow.
     pub(crate) keeps_alive: bool,
+    /// How long the connection may wait for it, if the server has named its own limit.
+    pub(crate) idle_max: Option<Duration>,
     pub(crate) retirement: Retirement,
     /// See [`Connection::mark_tls`].
     pub(crate) tls: u64,
@@ -95,6 +98,11 @@ impl Http2 {
             0 => STREAMS_MAX as usize,
             most if self.handles.has_grown.load(Ordering::Relaxed) => most.min(GROWN_STREAMS_MAX),
             most => most,
+        };
+        let most = if self.handles.is_wide {
+            most.min(WIDE_STREAMS_MAX)
+        } else {
+            most
         };
         Arc::strong_count(&self.handles) <= most
     }
@@ -155,6 +163,7 @@ pub(crate) enum Response<'u> {
         reader: &'u mut Reader,
         remaining: &'u mut BodyDecoder,
         keeps_alive: &'u mut bool,
+        idle_max: &'u mut Option<Duration>,
     },
     Http2 {
         response: h2::client::ResponseFuture,
@@ -217,6 +226,7 @@ impl Connection {
                 writer,
                 remaining: BodyDecoder::Nothing,
                 keeps_alive: true,
+                idle_max: None,
                 retirement: Retirement::default(),
                 tls: 0,
                 allowance: Allowance::default(),
@@ -231,6 +241,7 @@ impl Connection {
         let handles = Arc::new(HandleState {
             sender: Mutex::new(sender.clone()),
             has_grown: false.into(),
+            is_wide: options.wide.is_some(),
         });
 
         let driver = Driver {
@@ -319,6 +330,7 @@ impl Http1 {
             writer,
             remaining,
             keeps_alive,
+            idle_max,
             ..
         } = self;
         writer.request(head);
@@ -334,6 +346,7 @@ impl Http1 {
             reader,
             remaining,
             keeps_alive,
+            idle_max,
         };
 
         Ok((Sink::Http1 { writer, encoding }, answer))
@@ -348,6 +361,7 @@ impl<'u> Response<'u> {
                 reader,
                 remaining,
                 keeps_alive,
+                idle_max,
             } => {
                 let read = reader.response(&request.method).await;
                 let (head, connection) = read.map_err(|error| match error {
@@ -358,6 +372,7 @@ impl<'u> Response<'u> {
                 **remaining = BodyDecoder::new(head.length, connection.is_chunked);
                 if !head.is_informational() {
                     **keeps_alive = connection.keeps_alive && !request.lacks_host();
+                    **idle_max = head.headers.get("keep-alive").and_then(safe_idle_time);
                 }
 
                 Ok(head)
@@ -408,5 +423,30 @@ impl<'u> Response<'u> {
             Self::Http2 { body: Some(body), .. } => Body::Http2(Receiver::new(body)),
             Self::Http2 { body: None, .. } => Body::Kept(Default::default()),
         }
+    }
+}
+
+/// How long a connection may wait, if its server has sent `Keep-Alive: timeout=N`. A request must arrive well
+/// before the server closes it.
+fn safe_idle_time(keep_alive: &[u8]) -> Option<Duration> {
+    let mut parameters = str::from_utf8(keep_alive).ok()?.split(',');
+    let seconds = parameters.find_map(|parameter| parameter.trim().strip_prefix("timeout="))?;
+
+    let limit = Duration::from_secs(seconds.parse().ok()?);
+    Some(limit.saturating_sub(Duration::from_secs(1)).max(limit / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_not_used_shortly_before_its_server_closes_it() {
+        let ms = |header: &str| safe_idle_time(header.as_bytes()).map(|time| time.as_millis());
+
+        assert_eq!(
+            ["timeout=1", "max=100, timeout=5", "max=100", "timeout=x"].map(ms),
+            [Some(500), Some(4_000), None, None]
+        );
     }
 }

@@ -16,6 +16,7 @@ pub use tombolo_clusterset::balance::ejection::Member;
 use tombolo_clusterset::balance::ejection::{NewEjection, Outliers};
 use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::endpoint::{Protocol, Readiness};
+use tombolo_clusterset::export::SessionAffinity;
 use tombolo_clusterset::policy::{adaptive_annotation, balances_requests};
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::clock::at;
@@ -305,7 +306,11 @@ pub(super) async fn unlisted(process: &Process, port: &PortId, endpoint: SocketA
 fn fails_over_by_ejection(snapshot: &Snapshot, port: &PortId) -> bool {
     let service = snapshot.service(port.scope, &port.service);
     port.protocol == Protocol::Udp
-        || service.is_some_and(|service| adaptive_annotation(&service.spec) == Some(false))
+        || service.is_some_and(|service| {
+            let is_sticky =
+                service.spec.session_affinity == SessionAffinity::ClientIp && service.clusters.len() > 1;
+            is_sticky || adaptive_annotation(&service.spec) == Some(false)
+        })
 }
 
 /// The endpoints of this cluster that may have flows on `port`.

@@ -136,6 +136,7 @@ impl Pool {
             let at = found.or_else(|| replaceable(&waiting))?;
             let mut entry = waiting.remove(at);
             drop(waiting);
+            let oldest = entry.connection.idle_max.map_or(oldest, |own| own.min(oldest));
             if found.is_none() || entry.is_older(oldest, now) || self.signs.is_unanswered(now) {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::egress::GatewayName;
-use tombolo_traffic::model::{Backend, Balancing, ServicePolicy, Subset};
+use tombolo_traffic::model::{Backend, Balancing, Ejection, ServicePolicy, Subset};
 use tombolo_traffic::routes::{Frontend, RouteTable};
 use tombolo_traffic_api::Policies;
 use tombolo_traffic_api::policies::ServiceSettings;
@@ -186,6 +186,17 @@ impl Port {
     /// The endpoints of a subset. None if there is no such subset.
     pub(crate) fn endpoints(&self, subset: Option<&str>) -> Option<&Endpoints> {
         subset.map_or(Some(&self.all), |name| self.subsets.get(name))
+    }
+
+    /// The ejection for the calls to `subset`. Results move no call with a hash or a locality policy, so there
+    /// ejections must.
+    pub(crate) fn ejection(&self, subset: Option<&str>) -> Ejection {
+        let policy = self.policy(subset);
+        let is_pinned = matches!(policy.balancing, Balancing::Hash(_)) || policy.localities.is_some();
+
+        let mut ejection = policy.ejection;
+        ejection.policy.is_explicit |= is_pinned && self.all.failover.is_some();
+        ejection
     }
 
     pub(crate) fn policy(&self, subset: Option<&str>) -> &Arc<ServicePolicy> {

@@ -109,7 +109,7 @@ impl Upstream {
 
     /// What the policies of the port `id` say about ejection. None if no client of this cluster has called it.
     pub(super) fn ejection_of(&self, id: &PortId) -> Option<Ejection> {
-        Some(self.ports.imports.read().get(id)?.port.settings.policy.ejection)
+        Some(self.ports.imports.read().get(id)?.port.ejection(None))
     }
 
     /// The recent calls of all ports that have left their cluster.
@@ -291,7 +291,8 @@ impl Upstream {
         };
         new.judged = self.judged(id.scope, import, |cluster| without_ejections().share_of(cluster));
 
-        let may_spill = signals.ejections_spill && !signals.ejected.is_empty();
+        // Default ejections move the calls of a subset that has lost its last local pod.
+        let may_spill = !signals.ejected.is_empty();
         let spill = may_spill
             .then(|| spill_of(&without_ejections(), &signals.ejected))
             .flatten();

@@ -94,6 +94,11 @@ impl Retirement {
         }
     }
 
+    /// The connection gets no request after `latest`.
+    pub(crate) fn by(&mut self, latest: Instant) {
+        self.at = Some(self.at.map_or(latest, |at| at.min(latest)));
+    }
+
     /// Whether the connection should get no request now.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.is_final(now) || self.is_silent() || self.is_unanswered(now)

@@ -40,17 +40,22 @@ impl Caller {
 
     /// The percentage of 1,000 calls that each cluster gets while its calls end so.
     fn call(&mut self, ends: [CallEnd; 3]) -> [usize; 3] {
+        self.call_with(1_000, |_| ends)
+    }
+
+    /// The same for `count` calls, whose `ends` depend on their number.
+    fn call_with(&mut self, count: usize, ends: impl Fn(usize) -> [CallEnd; 3]) -> [usize; 3] {
         let planned = id(NAMES[0]);
         let mut calls = [0; 3];
 
-        for _ in 0..1_000 {
+        for number in 0..count {
             let cluster = self
                 .failover
                 .choose(&planned, &mut self.rng)
                 .unwrap_or(&planned)
                 .clone();
             let at = NAMES.iter().position(|name| *name == cluster.as_str()).unwrap();
-            let end = ends[at];
+            let end = ends(number)[at];
             let wait = Duration::from_millis(if matches!(end, Abandoned | TimedOut) {
                 1_000
             } else {
@@ -61,7 +66,7 @@ impl Caller {
             self.failover.finish(&cluster, Some(CallResult { end, wait }));
             calls[at] += 1;
         }
-        calls.map(|calls| calls / 10)
+        calls.map(|calls| 100 * calls / count)
     }
 }
 
@@ -90,6 +95,58 @@ fn calls_go_to_the_nearest_cluster_that_serves_them_and_return() {
         caller.call([OK; 3]);
         assert_eq!(caller.call([OK; 3]), [100, 0, 0], "{ends:?}");
     }
+}
+
+#[test]
+fn rejections_that_all_clusters_share_cancel_out() {
+    let mut caller = Caller::new(places());
+    let ends = |number| {
+        if number % 2 == 0 {
+            [CallEnd::answered(404); 3]
+        } else {
+            [Broken, OK, OK]
+        }
+    };
+
+    caller.call_with(1_000, ends);
+    assert!(caller.call_with(1_000, ends)[0] <= 15);
+}
+
+#[test]
+fn no_call_moves_to_a_planned_cluster_that_only_rejects() {
+    let mut places = places();
+    places.truncate(2);
+    places[1].is_planned = true;
+    let mut caller = Caller::new(places);
+    let ends = |number| {
+        [
+            if number % 2 == 0 { Broken } else { OK },
+            CallEnd::answered(404),
+            OK,
+        ]
+    };
+
+    caller.call_with(1_000, ends);
+    assert!(caller.call_with(1_000, ends)[0] >= 95);
+}
+
+#[test]
+fn an_earlier_outage_of_all_clusters_delays_no_failover() {
+    let mut caller = Caller::new(places());
+    caller.call_with(5_000, |_| [Broken; 3]);
+    caller.call_with(300, |_| [OK; 3]);
+
+    assert!(caller.call_with(100, |_| [Broken, OK, OK])[0] <= 25);
+}
+
+#[test]
+fn idle_streams_delay_no_failback() {
+    let mut caller = Caller::new(places());
+    (0..100).for_each(|_| caller.failover.begin(&id("east")));
+    caller.call([Broken, OK, OK]);
+
+    caller.call_with(6_000, |_| [OK; 3]);
+    assert!(caller.call([OK; 3])[0] >= 95);
 }
 
 #[test]

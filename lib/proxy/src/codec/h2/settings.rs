@@ -9,8 +9,15 @@ pub(crate) const STREAMS_MAX: u32 = 1024;
 /// Flow control window of one request: enough for 100 MB/s at 10 ms.
 pub(crate) const WINDOW_OF_STREAM: u32 = 1 << 20;
 
-/// The same at a gateway, whose memory all clients of a cluster share. The window of a download can grow.
-pub(crate) const GATEWAY_WINDOW_OF_STREAM: u32 = windows::WINDOW_OF_STREAM;
+/// The same at a gateway, whose memory all clients of a cluster share. A client is near, so it suffices for
+/// uploads. The window of a download can grow.
+pub(crate) const GATEWAY_WINDOW_OF_STREAM: u32 = 64 * 1024;
+
+/// Distant downloads need more. So the first backend connections of a gateway's client are *wide*: they have
+/// this window, but only few streams. Together they hold at most 16 MiB.
+pub(crate) const WIDE_WINDOW_OF_STREAM: u32 = 256 * 1024;
+pub(crate) const WIDE_STREAMS_MAX: usize = 16;
+pub(crate) const WIDE_CONNECTIONS_MAX: usize = 4;
 
 /// The window of a connection has room for the windows of all its streams, so that unread streams never stop
 /// another one.

@@ -146,7 +146,7 @@ impl<'t> Try<'t> {
                     downstream.with_pool(&endpoint, |pool| {
                         pool.put(connection, &downstream.owner, is_reserved, now)
                     });
-                    self.target.port.counts.freed.notify_one();
+                    self.target.port.counts.freed.notify_waiters();
                 } else if exchange.reply.is_http1() {
                     downstream.pin(PinnedConnection {
                         endpoint,
@@ -268,7 +268,10 @@ impl<'t> Try<'t> {
         let copied = tokio::select! {
             copied = downloading => copied,
             error = &mut uploading => Err(CopyError::To(error)),
-            closure = &mut closure => Err(CopyError::From(aborted(closure))),
+            closure = &mut closure => {
+                self.session.upstream.telemetry.note_reset(&endpoint.labels.cluster);
+                Err(CopyError::From(aborted(closure)))
+            }
             () = at(body_until.map(Into::into)) => Err(CopyError::From(io::ErrorKind::TimedOut.into())),
         };
         progress.lock().on_end(copied.as_ref().err());

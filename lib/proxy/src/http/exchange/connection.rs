@@ -256,7 +256,7 @@ async fn open(
         }
     }
 
-    let open = match wait_for_capacity(session, port, endpoints, policy.limits.connections, demand).await {
+    let open = match wait_for_capacity(session, port, selection, policy.limits.connections, demand).await {
         Capacity::New(open) => open,
         Capacity::Used(lease) => return Ok(lease),
     };
@@ -334,12 +334,10 @@ async fn dial(
 
     let rtt =
         (endpoint.attempt.cluster()).and_then(|cluster| session.upstream.links.borrow().get(cluster)?.rtt);
-    let window = session.downstream.window();
-    let options = Http2Options {
-        window,
-        going_away: None,
-        growth: rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, window, rtt)),
-    };
+    let mut options = session
+        .downstream
+        .backend_options(endpoint.attempt.cluster().is_some());
+    options.growth = rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, options.window, rtt));
     let connection = Connection::new(backend, target.version, Some(open), options).await;
     let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
     connection.mark_tls(demand.tls);
@@ -350,7 +348,7 @@ async fn dial(
         pool.share(&connection, demand.owner, process.now())
     });
     if demand.http2 {
-        port.counts.freed.notify_one();
+        port.counts.freed.notify_waiters();
     }
 
     Ok(Lease::new(endpoint, connection))
@@ -369,34 +367,38 @@ enum Capacity {
     Used(Lease),
 }
 
-/// Waits until the service may have another connection, or one is free.
+/// Waits until the service may have another connection, or one to the chosen cluster is free.
 async fn wait_for_capacity(
     session: &Session,
     port: &Port,
-    endpoints: &Endpoints,
+    selection: Selection<'_>,
     most: Option<u32>,
     demand: Demand<'_>,
 ) -> Capacity {
+    let endpoints = selection.endpoints;
+    let cluster = &selection.chosen.labels.cluster;
+
     loop {
-        if let Some(open) = port.counts.open(most) {
+        // Subscribed first, so that a connection which is freed meanwhile is not missed.
+        let freed = port.counts.freed.notified();
+        if let Some(open) = port.counts.open(most, cluster) {
             return Capacity::New(open);
         }
 
-        let free = endpoints.iter().find_map(|one| {
-            let shared = || Some(Lease::reused(one, one.pool.take_shared(demand)?));
-            Lease::pooled(session, one, demand).or_else(shared)
-        });
+        let free = endpoints
+            .iter()
+            .filter(|one| one.labels.cluster == *cluster)
+            .find_map(|one| {
+                let shared = || Some(Lease::reused(one, one.pool.take_shared(demand)?));
+                Lease::pooled(session, one, demand).or_else(shared)
+            });
         if let Some(lease) = free {
-            if demand.http2 {
-                // The next request that waits can share the connection too.
-                port.counts.freed.notify_one();
-            }
             return Capacity::Used(lease);
         }
 
         // Connections that this request cannot use make room for a new one.
         if !endpoints.iter().any(|one| one.pool.close_useless(demand)) {
-            port.counts.freed.notified().await;
+            freed.await;
         }
     }
 }

@@ -119,7 +119,7 @@ impl<'f> Feedback<'f> {
         let wait = self.head_after.unwrap_or(now.saturating_duration_since(began));
         self.endpoint.load.observe(CallResult { end, wait }, now);
 
-        let ejection = &self.target.policy().ejection;
+        let ejection = &self.target.port.ejection(self.target.subset().map(AsRef::as_ref));
         if ejection.enabled
             && self.target.dedicated.is_none()
             && (end.is_failure() || upstream.health.has_failures())

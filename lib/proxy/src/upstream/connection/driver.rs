@@ -22,6 +22,8 @@ use crate::codec::h2::settings::WINDOW_OF_STREAM;
 pub(crate) struct Http2Options {
     /// The first window of each response.
     pub(crate) window: u32,
+    /// Set for a [wide](crate::codec::h2::settings::WIDE_WINDOW_OF_STREAM) connection, which holds it while it is open.
+    pub(crate) wide: Option<Arc<()>>,
     /// Notified as soon as the server takes no further requests.
     pub(crate) going_away: Option<Arc<Notify>>,
     pub(crate) growth: Option<WindowGrowth>,
@@ -31,6 +33,7 @@ impl Default for Http2Options {
     fn default() -> Self {
         Self {
             window: WINDOW_OF_STREAM,
+            wide: None,
             going_away: None,
             growth: None,
         }
@@ -43,6 +46,7 @@ pub(super) struct HandleState {
     /// Lets the task see a GOAWAY.
     pub(super) sender: Mutex<SendRequest<Bytes>>,
     pub(super) has_grown: AtomicBool,
+    pub(super) is_wide: bool,
 }
 
 pub(super) struct Driver {
