@@ -29,6 +29,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    disable_huge_pages();
+
     let args =
         args::Args::try_parse().unwrap_or_else(|error| help::complete(error, std::env::args_os()).exit());
     if cfg!(target_os = "linux") {
@@ -52,6 +55,17 @@ fn main() -> ExitCode {
             output::print_error(&error);
             ExitCode::FAILURE
         }
+    }
+}
+
+/// With transparent huge pages, a heap of 4 MiB takes 20. This must run before the first allocation.
+#[cfg(target_os = "linux")]
+fn disable_huge_pages() {
+    // gVisor does not know this setting, and has no such pages either.
+    if let Err(error) = nix::sys::prctl::set_thp_disable(true)
+        && error != nix::errno::Errno::EINVAL
+    {
+        output::eprint_line(&format!("tombolo: cannot turn off huge pages: {error}"));
     }
 }
 
