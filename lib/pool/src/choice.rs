@@ -107,7 +107,8 @@ pub struct Occupancy {
 #[must_use]
 pub fn should_wait(limit: PoolLimit, occupancy: Occupancy, best: Candidate) -> bool {
     let wanted = limit.wanted(occupancy.flows);
-    let fair_share = occupancy.flows.div_ceil(wanted);
+    // A share that is rounded up would put 17 flows into 9 of 16 tunnels.
+    let fair_share = (occupancy.flows / wanted).max(1);
 
     occupancy.tunnels < wanted && best.flows >= fair_share
 }
@@ -225,6 +226,7 @@ mod tests {
             (80, 2, 2, 0, false),
             (80, 2, 3, 1, true),
             (80, 5, 16, 1, true),
+            (80, 5, 17, 1, true),
             (80, 5, 64, 3, false),
             (80, 16, 500, 40, false),
             (0, 1, 64, 63, false),

@@ -1,4 +1,4 @@
-//! HTTP/2 CONNECT over TLS, similar to HBONE, for paths that block UDP.
+//! HTTP/2 CONNECT over TLS, similar to HBONE. This is the default transport.
 //!
 //! The dialler is the HTTP/2 client and opens all streams. Each is a CONNECT with a header `tombolo-stream`:
 //! - `flow`: the first is the control stream, each other one a flow. The status is 200 at once. The flow's
