@@ -118,6 +118,7 @@ impl Edge {
                 stall_max: settings.send_timeout(),
                 compressor: settings.gzip.then(Compressor::new),
                 windows: WindowBudget::default(),
+                is_proxy: false,
             },
             settings,
             limiters: Limiters::default(),

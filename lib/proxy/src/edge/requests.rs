@@ -13,7 +13,7 @@ use crate::codec::Version;
 use crate::codec::h1::head::Malformed;
 use crate::codec::message::RequestHead;
 use crate::http::answer;
-use crate::http::{Downstream, Exchange, Handler, NextStep, Session};
+use crate::http::{Downstream, Exchange, Handler, NextStep, Public, Session};
 use crate::outbound::requests::Requests as Forwarder;
 use crate::outbound::routing::{self, Router};
 use crate::telemetry::{PublicCalls, Record};
@@ -36,7 +36,10 @@ impl Requests {
         calls: Arc<PublicCalls>,
     ) -> Self {
         let callee = Callee::Address(connection.local);
-        let downstream = Arc::new(Downstream::public(edge.public.clone()));
+        let downstream = Arc::new(Downstream::public(Public {
+            is_proxy: edge.is_proxy(connection.client),
+            ..edge.public.clone()
+        }));
 
         Self {
             forwarder: Forwarder::new(

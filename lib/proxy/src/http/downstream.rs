@@ -73,6 +73,8 @@ pub(crate) struct Public {
     pub(crate) stall_max: Duration,
     pub(crate) compressor: Option<Compressor>,
     pub(crate) windows: WindowBudget,
+    /// Whether the peer is a trusted proxy, such as a cloud's load balancer.
+    pub(crate) is_proxy: bool,
 }
 
 /// How a client of a gateway is treated. It shares no backend connection, and an HTTP/1 client gets only the

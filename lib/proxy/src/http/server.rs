@@ -33,7 +33,8 @@ use crate::telemetry::End;
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
-/// The same for a client of the edge, as in nginx.
+/// The same for a client of the edge, as in nginx. A trusted proxy gets [`IDLE_MAX`]: Google's load balancers keep
+/// their connections for 600 s, and answer 502 if one closes under a request.
 const PUBLIC_IDLE_MAX: Duration = Duration::from_secs(75);
 
 /// Time limit for the head of a request after its first byte, so that slow senders do not hold connections.
@@ -197,9 +198,9 @@ async fn read_head(reader: &mut Reader) -> Result<Option<(RequestHead, Connectio
 }
 
 fn idle_max(session: &Session) -> Duration {
-    match session.downstream.public.is_some() {
-        true => PUBLIC_IDLE_MAX,
-        false => IDLE_MAX,
+    match &session.downstream.public {
+        Some(public) if !public.is_proxy => PUBLIC_IDLE_MAX,
+        _ => IDLE_MAX,
     }
 }
 
