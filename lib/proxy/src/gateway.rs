@@ -229,16 +229,21 @@ impl Gateway {
         let has_kube_proxy = matches!(opening.destination, Destination::Import { own_last: true });
         let opened = Box::pin(async {
             match permit {
-                Ok(permit) => Ok((
-                    permit,
-                    self.open(client, &mut caller, &id, opening, &mut record).await?,
-                )),
+                Ok(permit) => {
+                    let opened = self.open(client, &mut caller, &id, opening, &mut record).await?;
+                    // Without a box, the task would keep room for it as long as the flow lasts.
+                    Ok(Box::new((permit, opened)))
+                }
                 Err(full) => Err(client.refuse(full.into()).await),
             }
         });
-        let (_permit, client, route, connected) = match opened.await {
-            Ok((permit, Opened::Bytes(client, route, connected))) => (permit, client, route, connected),
-            Ok((_permit, Opened::Requests(stream, version))) => {
+        let opened = match opened.await {
+            Ok(opened) => opened,
+            Err(error) => return self.end(record, Err(error), *target),
+        };
+        let (_permit, client, route, connected) = match *{ opened } {
+            (permit, Opened::Bytes(client, route, connected)) => (permit, client, route, connected),
+            (_permit, Opened::Requests(stream, version)) => {
                 let requests = Requests {
                     upstream: Arc::clone(upstream),
                     rules: Arc::clone(&self.rules),
@@ -251,7 +256,6 @@ impl Gateway {
                 record.end(end);
                 return None;
             }
-            Err(error) => return self.end(record, Err(error), *target),
         };
 
         let revoked = Box::new(|attempt| {
