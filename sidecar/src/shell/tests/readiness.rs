@@ -37,10 +37,10 @@ async fn flows_leave_the_cluster_after_an_outage_but_not_during_a_scale_up() {
     site.publish().await;
     let mut stayed = [0, 0];
     for (count, last) in stayed.iter_mut().zip([1, 2]) {
-        for _ in 0..20 {
+        for _ in 0..100 {
             *count += usize::from(reached(site.listener(last)).await.unwrap() == "home");
         }
     }
-    // The second service keeps one flow of 15. On a busy machine, a flow may also try the next cluster early.
-    assert!(stayed[0] > 15 && stayed[1] < 15, "{stayed:?}");
+    // Each cluster has one ready pod, so the second service keeps half of its flows. The margin is six standard deviations.
+    assert!(stayed[0] == 100 && (20..80).contains(&stayed[1]), "{stayed:?}");
 }
