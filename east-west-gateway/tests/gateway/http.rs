@@ -35,6 +35,8 @@ pub(crate) struct Server {
     /// Notified when a request for [`HELD`] has arrived.
     pub(crate) holds: Notify,
     pub(crate) release: Notify,
+    /// Closes its connections.
+    pub(crate) crash: Notify,
     /// How each connection has ended.
     pub(crate) ends: Mutex<Vec<Result<(), String>>>,
 }
@@ -76,7 +78,10 @@ impl Server {
         let service = service_fn(move |request| Arc::clone(&server).answer(request, names.clone()));
         let builder = auto::Builder::new(TokioExecutor::new());
 
-        let end = builder.serve_connection(TokioIo::new(stream), service).await;
+        let end = tokio::select! {
+            end = builder.serve_connection(TokioIo::new(stream), service) => end,
+            () = self.crash.notified() => return,
+        };
         self.ends.lock().push(end.map_err(|error| format!("{error:?}")));
     }
 

@@ -163,6 +163,16 @@ async fn an_exporter_chooses_another_pod_if_the_caller_knows_only_old_ones() {
 }
 
 #[tokio::test]
+async fn a_channel_ends_with_its_last_backend_connection() {
+    let clusters = Clusters::start(World::new(&BOTH)).await;
+    let mut client = Client::connect(clusters.address(), Version::Http2).await;
+    until_served_by(&mut client, "aks").await;
+
+    clusters.home.crash.notify_waiters();
+    until_closed(client).await;
+}
+
+#[tokio::test]
 async fn a_channel_completes_no_handshake_without_a_server() {
     let world = World::new(&BOTH);
     let pods = BOTH.map(|(cluster, _)| world.backend(cluster, 0));

@@ -85,6 +85,9 @@ pub(crate) struct GatewayClient {
     pub(crate) pools: PrivatePools,
     /// Each wide connection refers to it.
     wide: Arc<()>,
+    /// Each HTTP/2 connection refers to it. When the last one loses its server, the client gets GOAWAY. A gRPC
+    /// channel then waits for a server, as it does without a gateway.
+    connections: Arc<()>,
 }
 
 /// Opens the backend connections of one client.
@@ -136,6 +139,7 @@ impl Downstream {
                 dialler,
                 pools,
                 wide: Arc::default(),
+                connections: Arc::default(),
             })),
             ..Self::default()
         }
@@ -149,7 +153,7 @@ impl Downstream {
         }
     }
 
-    /// The windows of a new HTTP/2 connection to a backend. `is_remote`: that is in another cluster.
+    /// The options of a new HTTP/2 connection to a backend. `is_remote`: that is in another cluster.
     pub(crate) fn backend_options(&self, is_remote: bool) -> Http2Options {
         let gateway = self.gateway.as_ref().filter(|_| is_remote);
         let wide = gateway.map(|gateway| Arc::clone(&gateway.wide));
@@ -163,7 +167,9 @@ impl Downstream {
                 self.window()
             },
             wide,
-            ..Http2Options::default()
+            going_away: self.gateway.is_some().then(|| Arc::clone(&self.going_away)),
+            siblings: (self.gateway.as_ref()).map(|gateway| Arc::clone(&gateway.connections)),
+            growth: None,
         }
     }
 

@@ -165,7 +165,7 @@ impl Exchange<'_> {
                 return Err(io::Error::other(failure.reason));
             }
             (Some(_), Reply::Http1 { .. }) if is_at_gateway => {}
-            // The client repeats the request on a new connection, which fails until a server is there.
+            // The client may repeat the request. Its new connection fails until a server is there.
             (None, Reply::Http2(respond, _)) if is_at_gateway && failure.status == 503 => {
                 session.downstream.retire();
                 respond.send_reset(h2::Reason::REFUSED_STREAM);

@@ -248,8 +248,8 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
 
     let accept = async {
-        let mut drain = pin!(session.upstream.process.shutdown.drain());
-        let mut going_away = pin!(session.downstream.going_away.notified());
+        let mut drain = pin!(when_woken(session.upstream.process.shutdown.drain()));
+        let mut going_away = pin!(when_woken(session.downstream.going_away.notified()));
         let mut check = pin!(sleep(HEAD_TIMEOUT));
         let mut drains = false;
         let mut used = session.upstream.process.now();
@@ -264,6 +264,10 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
             });
 
             tokio::select! {
+                // GOAWAY must precede the refusal of a stream, so that its client repeats it on a new connection.
+                biased;
+                () = &mut going_away, if !drains => {}
+                () = &mut drain, if !drains => {}
                 accepted = next => {
                     let Some(accepted) = accepted else { return Ok(()) };
                     let (request, respond) = accepted.map_err(of_h2)?;
@@ -277,8 +281,6 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
                     tokio::spawn(boxed(|| serve_stream(handler, request, respond)));
                     continue;
                 }
-                () = &mut drain, if !drains => {}
-                () = &mut going_away, if !drains => {}
                 () = &mut check => {
                     let now = session.upstream.process.now();
                     check.as_mut().reset(Instant::from(now + HEAD_TIMEOUT));

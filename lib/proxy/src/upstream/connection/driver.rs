@@ -26,6 +26,8 @@ pub(crate) struct Http2Options {
     pub(crate) wide: Option<Arc<()>>,
     /// Notified as soon as the server takes no further requests.
     pub(crate) going_away: Option<Arc<Notify>>,
+    /// Shared by a client and its connections. If it is set, only the last of them notifies `going_away`.
+    pub(crate) siblings: Option<Arc<()>>,
     pub(crate) growth: Option<WindowGrowth>,
 }
 
@@ -35,6 +37,7 @@ impl Default for Http2Options {
             window: WINDOW_OF_STREAM,
             wide: None,
             going_away: None,
+            siblings: None,
             growth: None,
         }
     }
@@ -80,10 +83,16 @@ impl Driver {
     }
 
     fn report_going_away(&mut self, has_ended: bool) {
-        let refuses =
-            || (self.handles.upgrade()).is_some_and(|handles| !takes_requests(&mut handles.sender.lock()));
+        // Without handles, this side has given the connection up.
+        let refuses = |handles: Arc<HandleState>| has_ended || !takes_requests(&mut handles.sender.lock());
+        let Some(going_away) =
+            (self.options.going_away).take_if(|_| self.handles.upgrade().is_some_and(refuses))
+        else {
+            return;
+        };
 
-        if let Some(going_away) = self.options.going_away.take_if(|_| has_ended || refuses()) {
+        let siblings = self.options.siblings.take().map(|own| Arc::downgrade(&own));
+        if siblings.is_none_or(|siblings| siblings.strong_count() <= 1) {
             going_away.notify_one();
         }
     }
