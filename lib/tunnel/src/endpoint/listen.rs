@@ -162,6 +162,7 @@ pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs:
                 tokio::time::sleep(inner.limits.idle_timeout).await;
             }
         });
+        let_others_run().await;
     }
 }
 
@@ -284,7 +285,14 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
                 }
             }
         });
+        let_others_run().await;
     }
+}
+
+/// Begins one handshake in each turn of the scheduler. The rest of a burst waits in the listener's queue, and not in
+/// front of the probes of open tunnels.
+async fn let_others_run() {
+    tokio::task::yield_now().await;
 }
 
 /// Creates a tunnel from a new connection. Returns `slot` if the handshake failed.
