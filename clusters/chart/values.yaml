@@ -64,7 +64,7 @@ gateway:
   tunnelsMax: 16
   # The most memory for data that applications have not read yet: 16 to 65536. resources.gateway.memory should cover what you expect.
   bufferMiB: 512
-  # Worker threads of each gateway: 1 to 999. 0: one for each core of its node, up to 8.
+  # Worker threads of each gateway: 1 to 999. 0: one for each core of resources.gateway.cpuLimit, or else of its request.
   workers: 0
   # What the cloud reads: clusters/{aks,eks,gke,kind}/values.yaml.
   annotations: {}

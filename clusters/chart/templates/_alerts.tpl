@@ -77,6 +77,14 @@ groups:
           summary: "The gateway at {{ "{{" }} $labels.instance }} cannot reach {{ "{{" }} $labels.cluster }}"
           description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
           runbook: "docs/tasks/repair-a-link.md#1-find-the-link"
+      - alert: TomboloGatewaySaturated
+        expr: rate(process_cpu_seconds_total[5m]) / tombolo_gateway_workers > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The gateway at {{ "{{" }} $labels.instance }} uses almost all the time of its workers"
+          description: "Calls between clusters will get slower. Raise `replicas`, or `resources.gateway.cpu` for more workers."
+          runbook: "docs/tasks/troubleshooting.md#a-gateway-is-saturated"
       - alert: TomboloListenersFailed
         expr: tombolo_gateway_listeners_failed > 0
         for: 1m

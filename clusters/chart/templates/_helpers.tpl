@@ -177,6 +177,10 @@ node_agent = true
     - { name: TOMBOLO_SOCKETS_DIR, value: /run/tombolo }
     {{- if and (eq .name "gateway") .root.Values.gateway.workers }}
     - { name: TOMBOLO_WORKERS, value: {{ .root.Values.gateway.workers | quote }} }
+    {{- else if eq .name "gateway" }}
+    # Kubernetes rounds up to whole cores.
+    - name: TOMBOLO_WORKERS
+      valueFrom: { resourceFieldRef: { resource: {{ if get .resources "cpuLimit" }}limits{{ else }}requests{{ end }}.cpu, divisor: "1" } }
     {{- end }}
   ports:
     {{- range .ports }}

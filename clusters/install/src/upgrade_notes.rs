@@ -289,6 +289,13 @@ const NOTES: &[Note] = &[
                  not HTTP. Slow and refused connects still do",
         remedy: "to move them away from a server that hangs, give its pods a readiness probe",
     },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: false,
+        change: "a gateway has one worker thread for each core of its CPU limit, or else of its request. By default, it now uses at most \
+                 one core",
+        remedy: "if a gateway needs more, raise `replicas` or `resources.gateway.cpu`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -387,3 +387,20 @@ tests:
               summary: "The sidecar at a drops lines of its access log"
               description: "Its standard output is read too slowly. Set `accessLog.calls` of the TelemetryPolicy to `Errors`."
               runbook: "docs/tasks/observability.md#access-logs-and-traces"
+  - interval: 1m
+    input_series:
+      - { series: 'process_cpu_seconds_total{instance="a"}', values: 0+55x20 }
+      - { series: 'tombolo_gateway_workers{instance="a"}', values: 1x20 }
+      - { series: 'process_cpu_seconds_total{instance="b"}', values: 0+55x20 }
+      - { series: 'tombolo_gateway_workers{instance="b"}', values: 2x20 }
+      - { series: 'process_cpu_seconds_total{instance="sidecar"}', values: 0+55x20 }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: TomboloGatewaySaturated, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: TomboloGatewaySaturated
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "The gateway at a uses almost all the time of its workers"
+              description: "Calls between clusters will get slower. Raise `replicas`, or `resources.gateway.cpu` for more workers."
+              runbook: "docs/tasks/troubleshooting.md#a-gateway-is-saturated"

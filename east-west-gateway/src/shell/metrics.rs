@@ -118,6 +118,13 @@ pub(super) struct Metrics {
     datagrams_dropped: Counter,
 }
 
+/// Each worker can use one core, so an alert compares their number with the CPU time.
+pub(super) fn register_workers(registry: &mut Registry) {
+    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+    let gauge: Gauge = registry.add("workers", "Worker threads");
+    gauge.set(i64::try_from(workers).unwrap_or(i64::MAX));
+}
+
 fn open_histogram() -> Histogram {
     Histogram::new(OPEN_BUCKETS)
 }

@@ -31,7 +31,7 @@ use super::context::{self, Context};
 use super::inbound::Inbound;
 use super::listeners::ListenerTask;
 use super::load::LoadMeter;
-use super::metrics::Metrics;
+use super::metrics::{Metrics, register_workers};
 use super::peers::{INBOUND_QUEUE, Peers};
 use super::takeover::Takeover;
 use super::{drill, local_server, state};
@@ -121,6 +121,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         ["identity", "snapshot", "listening"].map(|name| startup.block(name));
     let ours = startup.registry().sub_registry_with_prefix("tombolo_gateway");
     let metrics = Metrics::register(ours);
+    register_workers(ours);
     let tunnel_metrics = tombolo_tunnel::Metrics::register(ours.sub_registry_with_prefix("tunnel"));
 
     let phases = shutdown_phases(&shutdown, own_ports, drain_time);

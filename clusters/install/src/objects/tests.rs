@@ -200,6 +200,20 @@ fn options_are_applied_to_the_objects() {
             "12",
         ),
         (
+            "resources: {gateway: {cpu: '2'}}",
+            "Deployment",
+            NAME,
+            "/spec/template/spec/containers/1/env/5/valueFrom/resourceFieldRef/resource",
+            "requests.cpu",
+        ),
+        (
+            "resources: {gateway: {cpuLimit: '2'}}",
+            "Deployment",
+            NAME,
+            "/spec/template/spec/containers/1/env/5/valueFrom/resourceFieldRef/resource",
+            "limits.cpu",
+        ),
+        (
             "minReadySeconds: 180",
             "Deployment",
             NAME,

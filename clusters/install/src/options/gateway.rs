@@ -72,7 +72,7 @@ pub struct Gateway {
     pub tunnels_max: u32,
     /// The most memory for data that applications have not read yet.
     pub buffer_mib: u32,
-    /// Worker threads. 0: the default of the process.
+    /// Worker threads. 0: one for each core of the CPU limit, or else of the request.
     pub workers: u32,
     /// Annotations of the Service, for the cloud provider.
     pub annotations: BTreeMap<String, String>,

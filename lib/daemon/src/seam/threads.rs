@@ -15,7 +15,10 @@ pub const WORKERS_MAX: u16 = 999;
 pub enum Duty {
     /// The calls of one pod. A cluster has thousands of such processes, and one worker needs the least CPU for a call.
     OnePod,
-    /// The calls or queries of a whole cluster.
+    /// The flows between clusters. A flow and its tunnel wake each other for every message, which costs more
+    /// between threads. Replicas add capacity.
+    Link,
+    /// The public calls or the queries of a whole cluster.
     Cluster,
     /// No calls.
     Control,
@@ -28,7 +31,7 @@ impl Duty {
         cores.clamp(
             1,
             match self {
-                Self::OnePod => 1,
+                Self::OnePod | Self::Link => 1,
                 Self::Cluster => 8,
                 Self::Control => 4,
             },
@@ -94,13 +97,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_roles_of_a_whole_cluster_follow_a_large_node() {
-        let defaults =
-            |cores| [Duty::OnePod, Duty::Control, Duty::Cluster].map(|duty| duty.default_workers(cores));
+    fn sidecars_and_gateways_have_one_worker_on_any_node() {
+        let duties = [Duty::OnePod, Duty::Link, Duty::Control, Duty::Cluster];
+        let defaults = |cores| duties.map(|duty| duty.default_workers(cores));
 
-        assert_eq!(defaults(1), [1, 1, 1]);
-        assert_eq!(defaults(2), [1, 2, 2]);
-        assert_eq!(defaults(64), [1, 4, 8]);
+        assert_eq!(defaults(1), [1, 1, 1, 1]);
+        assert_eq!(defaults(2), [1, 1, 2, 2]);
+        assert_eq!(defaults(64), [1, 1, 4, 8]);
     }
 
     #[test]
