@@ -34,7 +34,7 @@ impl Client {
     pub(super) async fn reconnect(&mut self) {
         let is_reused = self.http2.is_some() || self.http1.as_ref().is_some_and(Http1::is_open);
         let mut answer = self.ping().await;
-        if answer.is_err() && is_reused {
+        if is_reused && (answer.is_err() || self.has_got_goaway().await) {
             self.http1 = None;
             self.http2 = None;
             answer = self.ping().await;
@@ -46,6 +46,13 @@ impl Client {
             "the first request to {}",
             self.address
         );
+    }
+
+    async fn has_got_goaway(&self) -> bool {
+        match self.http2.clone() {
+            Some(client) => client.ready().await.is_err(),
+            None => false,
+        }
     }
 
     async fn ping(&mut self) -> Result<Head, Break> {
