@@ -69,7 +69,7 @@ pub(crate) fn run_clusters(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     drop(far);
 
     let mut unmeshed = [
-        clusterset.gateways_for_requests(bed)?,
+        clusterset.gateways_for_requests(bed, &runtime)?,
         proxies::haproxies_with_mtls(bed, &clusterset)?,
     ];
     let figure = "two gateways that balance requests, no sidecars: CPU per request";

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tokio::runtime::Runtime;
 use tombolo_test_support::try_within;
 
 use super::contender::Contender;
-use super::{BACKEND, GRPC, GUARDED};
+use super::{BACKEND, GRPC, GUARDED, load};
 use crate::admin::get;
 use crate::bed::{Bed, LOAD_CORE, SERVER_CORE};
 use crate::process::{Process, pinned};
@@ -154,8 +155,8 @@ impl Clusterset {
     }
 
     /// The pair of gateways on the way to `shop/web`, whose requests the first one balances. Both clusters export it
-    /// from now on, and only `far` has a pod.
-    pub(super) fn gateways_for_requests(&self, bed: &Bed) -> Result<Contender> {
+    /// from now on, and only `far` has a pod. `runtime` runs the backend.
+    pub(super) fn gateways_for_requests(&self, bed: &Bed, runtime: &Runtime) -> Result<Contender> {
         for cluster in [NEAR, FAR] {
             let manifest = service_manifest("web", BACKEND)
                 .replace("name: calls", "name: http")
@@ -171,7 +172,7 @@ impl Clusterset {
         let mut gateways = self.gateways(bed, SERVER_CORE)?;
         gateways.entry = gateways.processes[0].until("it reads the requests to shop/web", || {
             let entry = self.listener(NEAR, VIP_RANGE, "web", BACKEND.port())?;
-            get(entry, "/")?;
+            runtime.block_on(load::calls(entry, 1, Duration::from_millis(50)))?;
             let report: Value = serde_json::from_str(&get(NEAR.admin("gateway"), "/traffic")?)?;
             let edges = report["edges"].as_array().context("no edges in /traffic")?;
             ensure!(
