@@ -14,8 +14,10 @@
 //! `west` has 100 %. So `east` gets a window of its open calls, and each further timeout shrinks it. New calls go to `west`,
 //! whose window doubles with each round of answers. Probes show when `east` has recovered.
 //!
-//! A status of 4xx is a *rejection*. It makes no cluster look better. It moves no call either, so nobody escapes a rate limit: a
-//! planned cluster is compared as if its rejections beyond those of the other cluster were successes.
+//! A *rejection* is a response with a status of 4xx. It is not a success, so calls do not move to a cluster that answers only 403.
+//! Rejections also move no calls away from a planned cluster. Otherwise a client that gets 429 could bypass the rate limit through
+//! another cluster. For example, `east` rejects 30 % of its calls, and `west` 10 %. The comparison then adds the difference of 20
+//! points to the success rate of `east`.
 //!
 //! The fraction of a window is a probability. At 0.1, a cluster without open calls gets one call in ten. So hundreds of callers
 //! can share one pod.
