@@ -58,10 +58,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// With transparent huge pages, a heap of 4 MiB takes 20. This must run before the first allocation.
+/// With transparent huge pages, a heap of 4 MiB takes 20. Memory that is used before this call keeps them.
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() {
-    // gVisor does not know this setting, and has no such pages either.
+    // A kernel that does not know this setting answers EINVAL. The user can do nothing about that.
     if let Err(error) = nix::sys::prctl::set_thp_disable(true)
         && error != nix::errno::Errno::EINVAL
     {

@@ -241,6 +241,7 @@ impl Gateway {
             Ok(opened) => opened,
             Err(error) => return self.end(record, Err(error), *target),
         };
+        // The braces move the box, so that it is freed at the end of this statement.
         let (_permit, client, route, connected) = match *{ opened } {
             (permit, Opened::Bytes(client, route, connected)) => (permit, client, route, connected),
             (_permit, Opened::Requests(stream, version)) => {
